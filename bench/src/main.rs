@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::Keys,
     measure::{
-        amplification, cluster, fuse_read, memory, miss, mount, noise, pages, parquet,
+        access_log, amplification, cluster, fuse_read, memory, miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
         s3_get, small_files, stat, steps, store_proxy, streams, walk, write,
     },
@@ -55,6 +55,8 @@ type Measure = fn(&Plan) -> Result<Vec<Row>>;
 enum What {
     /// Warm GETs by S3 against nginx with sendfile.
     S3Get,
+    /// The same with the access log against without.
+    AccessLog,
     /// Reads of a resident file by FUSE against the original.
     FuseRead,
     /// Small operations on the mount against s3fs.
@@ -121,12 +123,13 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 17] = [
+const BENCHES: [(What, Measure); 18] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
     (What::Pages, pages::measure),
     (What::S3Get, s3_get::measure),
+    (What::AccessLog, access_log::measure),
     (What::FuseRead, fuse_read::measure),
     (What::Mount, mount::measure),
     (What::Miss, miss::measure),

@@ -2,6 +2,7 @@
 //! The benches, one file each. Each starts what it needs and measures a thing and its reference
 //! in the same minute, round by round, each side in turn first.
 
+pub mod access_log;
 pub mod amplification;
 pub mod asked;
 pub mod cluster;

@@ -30,11 +30,11 @@ use crate::{
 };
 
 /// The mount, the bucket, and the folder below nginx's root: so paths are the same on both sides.
-const BUCKET: &str = "bench";
+pub(super) const BUCKET: &str = "bench";
 /// Connections of a load.
 const CONNECTIONS: usize = 16;
 /// The sizes that have a floor: as many files as a job reads, all of them in the page cache.
-const SETS: [Set; 3] =
+pub(super) const SETS: [Set; 3] =
     [Set { size: 1 << 20, count: 1_024 }, Set { size: 100 << 10, count: 4_096 }, SMALL];
 /// Asked for by presigned URLs too.
 const SMALL: Set = Set { size: 4 << 10, count: 8_192 };
@@ -123,7 +123,7 @@ pub(super) fn compare(
 }
 
 /// A load, and the CPU seconds that the server and the harness spent on it.
-fn one_load(plan: &Plan, side: Side<'_>) -> Result<(Outcome, f64, f64)> {
+pub(super) fn one_load(plan: &Plan, side: Side<'_>) -> Result<(Outcome, f64, f64)> {
     let load = |time| Load {
         address: side.address,
         requests: side.requests,
@@ -141,7 +141,7 @@ fn one_load(plan: &Plan, side: Side<'_>) -> Result<(Outcome, f64, f64)> {
     Ok((outcome, cpu, cpu_seconds(std::process::id())? - client_before))
 }
 
-fn prepare(signer: &Signer, set: Set) -> Result<Vec<Prepared>> {
+pub(super) fn prepare(signer: &Signer, set: Set) -> Result<Vec<Prepared>> {
     set.paths().map(|path| signer.get(&format!("/{BUCKET}/{path}"), set.size)).collect()
 }
 
@@ -150,7 +150,11 @@ fn presign(signer: &Signer, set: Set) -> Result<Vec<Prepared>> {
 }
 
 /// Reads each object twice: what comes must be the file, the second time from the cache.
-fn verify(address: SocketAddr, requests: &[Prepared], (bucket, set): (&Path, Set)) -> Result<()> {
+pub(super) fn verify(
+    address: SocketAddr,
+    requests: &[Prepared],
+    (bucket, set): (&Path, Set),
+) -> Result<()> {
     let mut connection = Connection::open(address)?;
     for _ in 0..2 {
         for (request, path) in requests.iter().zip(set.paths()) {

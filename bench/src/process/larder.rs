@@ -226,6 +226,7 @@ fn isolate(command: &mut Command, store: Option<&Store>) {
             command.env_remove(name);
         }
     }
+    command.env("AWS_EC2_METADATA_DISABLED", "true");
     if let Some(store) = store {
         command
             .env("AWS_ENDPOINT_URL", format!("http://{}", store.address))

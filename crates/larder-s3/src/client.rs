@@ -2,6 +2,7 @@
 //! Who sent a request, and what the access log is told of it.
 
 use std::{
+    borrow::Cow,
     net::IpAddr,
     pin::Pin,
     sync::Arc,
@@ -53,14 +54,15 @@ impl Client {
             let Head { id, method, target, user_agent, operation, address: asked } = head();
             let request = Request {
                 operation: operation.map_or("REST.OTHER", Operation::logged),
-                id: id.to_str().unwrap_or_default().to_owned(),
-                bucket: asked.map(|asked| asked.bucket().to_owned()).unwrap_or_default(),
-                key: asked.map(|asked| asked.key().to_owned()).unwrap_or_default(),
-                uri: format!("{method} {}", without_secrets(target)),
-                user_agent: user_agent.map(str::to_owned),
+                id: id.to_str().unwrap_or_default(),
+                bucket: asked.map(Address::bucket).unwrap_or_default(),
+                key: asked.map(Address::key).unwrap_or_default(),
+                method,
+                target: &without_secrets(target),
+                user_agent,
                 address,
             };
-            Arc::new(Entry::new(log, request))
+            Arc::new(Entry::new(log, &request))
         });
         Self { address, entry }
     }
@@ -82,8 +84,8 @@ pub(crate) fn signer<T>(client: &Client, request: &S3Request<T>) -> Caller {
 }
 
 /// Path and query without the values that would let somebody else in.
-fn without_secrets(target: &str) -> String {
-    let Some((path, query)) = target.split_once('?') else { return target.to_owned() };
+fn without_secrets(target: &str) -> Cow<'_, str> {
+    let Some((path, query)) = target.split_once('?') else { return target.into() };
     let pairs = query.split('&').map(|pair| {
         let name = pair.split('=').next().unwrap_or_default();
         let small = name.to_ascii_lowercase();
@@ -92,7 +94,7 @@ fn without_secrets(target: &str) -> String {
             false => pair.to_owned(),
         }
     });
-    format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
+    format!("{path}?{}", pairs.collect::<Vec<_>>().join("&")).into()
 }
 
 /// The body of a reply. When all of it is out, or nobody takes more, the access log has its line.

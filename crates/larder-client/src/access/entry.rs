@@ -11,21 +11,26 @@ use larder_core::ErrorKind;
 
 use super::{AccessLog, Action, FoundVersion, Noted, Principal, line::Line};
 
+/// Bytes of a request's fields that need no second allocation.
+const FIELDS_USUAL: usize = 512;
+
 /// A request, as its head tells.
 #[derive(Debug)]
-pub struct Request {
+pub struct Request<'a> {
     /// The operation as S3's access logs name it, such as `REST.GET.OBJECT`.
     pub operation: &'static str,
     /// The reply has the same.
-    pub id: String,
+    pub id: &'a str,
     /// The bucket that was asked for, whether there is one or not.
-    pub bucket: String,
+    pub bucket: &'a str,
     /// The key that was asked for.
-    pub key: String,
-    /// Method, path and query, as they were sent but for signatures and tokens.
-    pub uri: String,
+    pub key: &'a str,
+    /// The method.
+    pub method: &'a str,
+    /// Path and query, as they were sent but for signatures and tokens.
+    pub target: &'a str,
     /// What the client calls itself.
-    pub user_agent: Option<String>,
+    pub user_agent: Option<&'a str>,
     /// Where the client is.
     pub address: Option<IpAddr>,
 }
@@ -45,7 +50,10 @@ pub struct SentReply {
 #[derive(Debug)]
 pub struct Entry {
     log: Arc<AccessLog>,
-    request: Request,
+    /// What the line says of the request.
+    fields: Vec<u8>,
+    /// Whether it names one file.
+    has_key: bool,
     /// Whose signature was good.
     principal: OnceLock<Principal>,
     begun: Duration,
@@ -62,11 +70,23 @@ struct Seen {
 impl Entry {
     /// Begins one.
     #[must_use]
-    pub fn new(log: &Arc<AccessLog>, request: Request) -> Self {
+    pub fn new(log: &Arc<AccessLog>, request: &Request<'_>) -> Self {
+        let mut fields = Vec::with_capacity(FIELDS_USUAL);
+        let mut line = Line(&mut fields);
+        line.address(request.address);
+        line.text("operation", request.operation);
+        line.text("bucket", request.bucket);
+        line.text("key", request.key);
+        line.text("request_id", request.id);
+        line.joined("request_uri", &[request.method, " ", request.target]);
+        if let Some(agent) = request.user_agent {
+            line.text("user_agent", agent);
+        }
         let begun = log.clock().elapsed();
         Self {
             log: Arc::clone(log),
-            request,
+            fields,
+            has_key: !request.key.is_empty(),
             principal: OnceLock::new(),
             begun,
             seen: Mutex::default(),
@@ -81,25 +101,32 @@ impl Entry {
 
     /// Writes the line.
     pub fn end(&self, reply: &SentReply) {
-        let Request { operation, id, bucket, key, uri, user_agent, address } = &self.request;
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let principal = self.principal.get().unwrap_or(&Principal::Anonymous);
         let took = self.log.clock().elapsed().saturating_sub(self.begun);
-        let mut line = Line::new((principal, *address), operation, took);
-        (line.bucket, line.key) = (bucket, key);
-        (line.request_id, line.request_uri) = (Some(id.as_str()), Some(uri.as_str()));
-        (line.user_agent, line.bytes_sent) = (user_agent.as_deref(), reply.sent);
-        (line.http_status, line.error_code) = (reply.status, reply.code.as_deref());
-        line.tell(seen.found.as_ref());
-        line.error = seen.error.as_ref().map(|(_, error)| error.as_str());
-        self.log.write(&line);
+        self.log.write(|line| {
+            line.requester(principal);
+            line.0.extend_from_slice(&self.fields);
+            if let Some(status) = reply.status {
+                line.number("http_status", status.into());
+            }
+            if let Some(code) = &reply.code {
+                line.text("error_code", code);
+            }
+            line.number("bytes_sent", reply.sent);
+            line.took(took);
+            line.found(seen.found.as_ref());
+            if let Some((_, error)) = &seen.error {
+                line.text("error", error);
+            }
+        });
     }
 
     /// Takes what a call for it found. A file that is removed with others has a line of its own, as
     /// at S3.
     pub(super) fn take(&self, noted: &mut Noted) {
-        if noted.action == Action::Remove && noted.key != self.request.key {
-            self.log.write(&Line::of_access(noted, "BATCH"));
+        if noted.action == Action::Remove && !self.has_key {
+            self.log.write(|line| line.access(noted, "BATCH"));
             return;
         }
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);

@@ -51,8 +51,9 @@ impl Output {
         self.rest.is_empty()
     }
 
-    pub(super) fn take(&mut self, lines: Vec<u8>) {
-        (self.rest, self.written) = (lines, 0);
+    /// Takes lines and leaves its empty buffer for the next: fresh memory costs more than they do.
+    pub(super) fn take(&mut self, lines: &mut Vec<u8>) {
+        std::mem::swap(&mut self.rest, lines);
     }
 
     /// Writes what is left, as far as that can be done now.
@@ -63,7 +64,8 @@ impl Output {
         let outcome = self.follow().and_then(|()| self.write_rest());
         match outcome {
             Ok(()) => {
-                (self.rest, self.written) = (Vec::new(), 0);
+                self.rest.clear();
+                self.written = 0;
                 if std::mem::take(&mut self.is_failing) {
                     tracing::info!("the access log is written again");
                 }

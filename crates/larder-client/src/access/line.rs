@@ -1,111 +1,111 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A line of the access log: the fields of S3's server access logs by their names, and what Larder
 //! knows beside them.
+//!
+//! Each warm read makes one, so fields are appended as bytes. Only text that needs escaping goes
+//! through the JSON library.
 
-use std::{net::IpAddr, time::Duration};
-
-use larder_core::ErrorKind;
-use serde::{Serialize, Serializer};
+use std::{io::Write, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
 use super::{FoundVersion, Noted, Principal};
 
-#[derive(Debug, Serialize)]
-pub(super) struct Line<'a> {
-    #[serde(serialize_with = "as_text")]
-    requester: &'a Principal,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    remote_ip: Option<IpAddr>,
-    operation: Operation,
-    pub(super) bucket: &'a str,
-    pub(super) key: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) request_id: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) request_uri: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) http_status: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error_code: Option<&'a str>,
-    pub(super) bytes_sent: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    object_size: Option<u64>,
-    /// In milliseconds.
-    total_time: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) user_agent: Option<&'a str>,
-    /// Whether the store was asked.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cache: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<&'a str>,
-    /// What went wrong, in a sentence.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error: Option<&'a str>,
-}
+/// Fields of a JSON object, each behind a comma.
+pub(super) struct Line<'a>(pub(super) &'a mut Vec<u8>);
 
-/// `REST.GET.OBJECT`: who serves it, and what it is.
-#[derive(Debug)]
-struct Operation(&'static str, &'static str);
-
-impl Serialize for Operation {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self(face, action) = self;
-        match action.is_empty() {
-            true => serializer.serialize_str(face),
-            false => serializer.collect_str(&format_args!("{face}.{action}")),
-        }
-    }
-}
-
-fn as_text<S: Serializer>(principal: &Principal, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(principal)
-}
-
-impl<'a> Line<'a> {
-    /// A line of which only who asked, the operation and the time it took are known.
-    pub(super) fn new(
-        (requester, remote_ip): (&'a Principal, Option<IpAddr>),
-        operation: &'static str,
-        took: Duration,
-    ) -> Self {
-        Self {
-            requester,
-            remote_ip,
-            operation: Operation(operation, ""),
-            bucket: "",
-            key: "",
-            request_id: None,
-            request_uri: None,
-            http_status: None,
-            error_code: None,
-            bytes_sent: 0,
-            object_size: None,
-            total_time: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-            user_agent: None,
-            cache: None,
-            version: None,
-            error: None,
-        }
-    }
-
-    /// The line of one call; `face` says who served it.
-    pub(super) fn of_access(noted: &'a Noted, face: &'static str) -> Self {
-        let took = noted.log.clock().elapsed().saturating_sub(noted.begun);
-        let mut line = Self::new((&noted.caller.principal, noted.caller.address), "", took);
-        line.operation = Operation(face, noted.action.words());
-        (line.bucket, line.key) = (noted.mount.as_str(), &noted.key);
-        line.bytes_sent = noted.given.load(std::sync::atomic::Ordering::Relaxed);
-        line.tell(noted.found.as_ref());
+impl Line<'_> {
+    /// All fields of one call; `face` says who served it.
+    pub(super) fn access(&mut self, noted: &Noted, face: &str) {
+        self.requester(&noted.caller.principal);
+        self.address(noted.caller.address);
+        self.joined("operation", &[face, ".", noted.action.words()]);
+        self.text("bucket", noted.mount.as_str());
+        self.text("key", &noted.key);
+        self.number("bytes_sent", noted.given.load(Ordering::Relaxed));
+        self.took(noted.log.clock().elapsed().saturating_sub(noted.begun));
+        self.found(noted.found.as_ref());
         if let Some((kind, error)) = &noted.error {
-            (line.error_code, line.error) = (Some(ErrorKind::as_str(*kind)), Some(error.as_str()));
+            self.text("error_code", kind.as_str());
+            self.text("error", error);
         }
-        line
     }
 
-    /// Says which version was found.
-    pub(super) fn tell(&mut self, found: Option<&'a FoundVersion>) {
+    pub(super) fn requester(&mut self, principal: &Principal) {
+        match principal {
+            Principal::Key(key) => self.text("requester", key),
+            other => self.text("requester", &other.to_string()),
+        }
+    }
+
+    pub(super) fn address(&mut self, address: Option<IpAddr>) {
+        let Some(address) = address else { return };
+        self.name("remote_ip");
+        // Writing to memory does not fail.
+        let _ = write!(self.0, "\"{address}\"");
+    }
+
+    /// In milliseconds.
+    pub(super) fn took(&mut self, time: Duration) {
+        self.number("total_time", u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    }
+
+    /// Which version was found, and whether the store was asked.
+    pub(super) fn found(&mut self, found: Option<&FoundVersion>) {
         let Some(FoundVersion { length, version, outcome }) = found else { return };
-        self.object_size = Some(*length);
-        (self.version, self.cache) = (Some(version.as_str()), Some(outcome.as_str()));
+        self.number("object_size", *length);
+        self.text("cache", outcome.as_str());
+        self.text("version", version.as_str());
+    }
+
+    #[inline]
+    pub(super) fn text(&mut self, name: &str, value: &str) {
+        self.joined(name, &[value]);
+    }
+
+    /// A text that is made of several.
+    #[inline]
+    pub(super) fn joined(&mut self, name: &str, parts: &[&str]) {
+        self.name(name);
+        if parts.iter().any(|part| needs_escaping(part)) {
+            let _ = serde_json::to_writer(&mut *self.0, &parts.concat());
+            return;
+        }
+        self.0.push(b'"');
+        parts.iter().for_each(|part| self.0.extend_from_slice(part.as_bytes()));
+        self.0.push(b'"');
+    }
+
+    #[inline]
+    pub(super) fn number(&mut self, name: &str, value: u64) {
+        self.name(name);
+        let _ = serde_json::to_writer(&mut *self.0, &value);
+    }
+
+    #[inline]
+    fn name(&mut self, name: &str) {
+        self.0.extend_from_slice(b",\"");
+        self.0.extend_from_slice(name.as_bytes());
+        self.0.extend_from_slice(b"\":");
+    }
+}
+
+/// RFC 8259 §7. Without an early end the compiler looks at many bytes at once.
+fn needs_escaping(text: &str) -> bool {
+    text.bytes().fold(false, |needs, c| needs | (c < b' ') | (c == b'"') | (c == b'\\'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_is_read_back_from_one_line() {
+        for letter in (0..0x300).filter_map(char::from_u32) {
+            let (text, mut bytes) = (format!("a{letter}b"), b"{\"n\":0".to_vec());
+            Line(&mut bytes).joined("key", &["x", &text]);
+            bytes.push(b'}');
+            let read: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");
+            assert_eq!(read["key"], format!("x{text}"));
+            assert!(!bytes.contains(&b'\n'));
+        }
     }
 }

@@ -13,7 +13,6 @@ use std::{
 };
 
 use larder_core::{Clock, Error, Metrics, Result, UnixMillis};
-use serde::Serialize;
 
 use super::{file::Output, line::Line};
 
@@ -53,34 +52,8 @@ struct Waiting {
     /// Lines that were left out since the last that was taken.
     missing: u64,
     is_over: bool,
-}
-
-/// A line with its time.
-#[derive(Serialize)]
-struct Dated<'a> {
-    time: Instant,
-    #[serde(flatten)]
-    line: &'a Line<'a>,
-}
-
-/// Says that lines are missing.
-#[derive(Serialize)]
-struct Missing {
-    time: Instant,
-    missing_lines: u64,
-}
-
-/// RFC 3339 in milliseconds.
-struct Instant(UnixMillis);
-
-impl Serialize for Instant {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let time = time::UtcDateTime::from(self.0.to_system_time());
-        let (date, hour, minute) = (time.date(), time.hour(), time.minute());
-        let (second, millis) = (time.second(), time.millisecond());
-        serializer
-            .collect_str(&format_args!("{date}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z"))
-    }
+    /// How lines of this millisecond begin.
+    beginning: (UnixMillis, String),
 }
 
 impl AccessLog {
@@ -105,9 +78,9 @@ impl AccessLog {
     }
 
     /// Adds a line, or counts that it is missing.
-    pub(super) fn write(&self, line: &Line<'_>) {
+    pub(super) fn write(&self, fields: impl FnOnce(&mut Line<'_>)) {
         let mut waiting = self.lines.lock();
-        let time = || Instant(self.clock.now());
+        let now = self.clock.now();
         if waiting.bytes.len() > WAITING_MAX {
             waiting.missing += 1;
             self.metrics.access_log_missing.inc();
@@ -115,9 +88,9 @@ impl AccessLog {
         }
         if waiting.missing > 0 {
             let missing_lines = std::mem::take(&mut waiting.missing);
-            waiting.push(&Missing { time: time(), missing_lines });
+            waiting.push(now, |line| line.number("missing_lines", missing_lines));
         }
-        waiting.push(&Dated { time: time(), line });
+        waiting.push(now, fields);
     }
 }
 
@@ -134,12 +107,21 @@ impl Drop for AccessLog {
 }
 
 impl Waiting {
-    fn push(&mut self, line: &impl Serialize) {
-        // Writing to memory does not fail, and these lines have only text for names.
-        if serde_json::to_writer(&mut self.bytes, line).is_ok() {
-            self.bytes.push(b'\n');
+    fn push(&mut self, now: UnixMillis, fields: impl FnOnce(&mut Line<'_>)) {
+        if self.beginning.0 != now || self.beginning.1.is_empty() {
+            self.beginning = (now, beginning(now));
         }
+        self.bytes.extend_from_slice(self.beginning.1.as_bytes());
+        fields(&mut Line(&mut self.bytes));
+        self.bytes.extend_from_slice(b"}\n");
     }
+}
+
+/// A line up to its first field, the time: RFC 3339 in milliseconds.
+fn beginning(now: UnixMillis) -> String {
+    let time = time::UtcDateTime::from(now.to_system_time());
+    let (date, (hour, minute, second, millis)) = (time.date(), time.as_hms_milli());
+    format!(r#"{{"time":"{date}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z""#)
 }
 
 impl Lines {
@@ -155,7 +137,7 @@ impl Lines {
         let is_over = waiting.is_over;
         // While the disk takes nothing the lines stay where they are counted.
         if output.is_ready() {
-            output.take(std::mem::take(&mut waiting.bytes));
+            output.take(&mut waiting.bytes);
         }
         drop(waiting);
         output.write();

@@ -150,7 +150,7 @@ impl Drop for Noted {
             Some(entry) => entry.take(self),
             // A program looks at hundreds of names before it opens one.
             None if self.action == Action::Look && !self.is_refused() => {}
-            None => self.log.write(&line::Line::of_access(self, self.caller.face.word())),
+            None => self.log.write(|line| line.access(self, self.caller.face.word())),
         }
     }
 }
