@@ -16,6 +16,9 @@ pub struct MountRecord {
     pub uri: String,
     /// Where the store answers, when not at its public address; part of a file's identity.
     pub endpoint: Option<String>,
+    /// Where it lies for requests that are handed on, if its store speaks S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bucket: Option<InBucket>,
     /// How old a status may be.
     pub freshness: Freshness,
     /// Whether somebody chose that: then it is the rule for listings by S3 too.
@@ -32,6 +35,15 @@ pub struct MountRecord {
     /// What the store charges, where somebody said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prices: Option<Prices>,
+}
+
+/// A place in a store that speaks S3.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InBucket {
+    /// The bucket.
+    pub name: String,
+    /// What stands before every key; empty or ends with a slash.
+    pub prefix: String,
 }
 
 /// What a store charges, in a currency that Larder need not know: costs are in the same.
@@ -86,7 +98,7 @@ impl MountRecord {
     /// Whether its store speaks S3.
     #[must_use]
     pub fn is_at_s3(&self) -> bool {
-        self.uri.starts_with("s3://")
+        self.bucket.is_some()
     }
 
     /// What the name stands for: two nodes with the same place under a name have the same files
@@ -115,6 +127,7 @@ mod tests {
             uri: uri.to_owned(),
             endpoint: endpoint.map(str::to_owned),
             freshness: Freshness::default(),
+            bucket: None,
             is_freshness_chosen: false,
             is_shared: false,
             is_writable: false,

@@ -26,6 +26,30 @@ pub fn canonical(uri: &str) -> Result<String> {
     Location::parse(uri).map(|location| location.to_string())
 }
 
+/// The URI that stands for each bucket of a store.
+pub const EACH_BUCKET: &str = "s3://";
+
+/// The URI of a whole bucket.
+#[must_use]
+pub fn of_bucket(name: &str) -> String {
+    Location::S3 { bucket: name.to_owned(), prefix: String::new() }.to_string()
+}
+
+/// Whether a URI is of a store that is asked at an endpoint, by S3.
+#[must_use]
+pub fn speaks_s3(uri: &str) -> bool {
+    uri.starts_with(EACH_BUCKET)
+}
+
+/// The bucket that a URI names, and what stands before every key there.
+#[must_use]
+pub fn bucket_and_prefix(uri: &str) -> Option<(String, String)> {
+    match Location::parse(uri).ok()? {
+        Location::S3 { bucket, prefix } => Some((bucket, prefix)),
+        Location::Local { .. } => None,
+    }
+}
+
 /// An address as it may be shown: without what stands before an `@`, where that may be a key or a
 /// password. A secret may hold slashes, so it need not end with the authority.
 #[must_use]

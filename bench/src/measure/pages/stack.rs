@@ -61,6 +61,7 @@ impl Stack {
             uri,
             endpoint: None,
             freshness,
+            bucket: None,
             is_freshness_chosen: false,
             is_shared: false,
             is_writable: false,

@@ -78,6 +78,7 @@ pub(crate) fn filesystem_at(pantry: &Arc<Pantry>, clock: Clock) -> Arc<Filesyste
         uri: "memory://pantry".into(),
         endpoint: None,
         freshness: Freshness::default(),
+        bucket: None,
         is_freshness_chosen: false,
         is_shared: false,
         is_writable: false,

@@ -80,9 +80,10 @@ impl Tree {
         query: Vec<(String, String)>,
     ) -> Result<ForwardReply> {
         let filesystem = self.namespace.filesystem();
+        let prefix = filesystem.mount(&file.mount)?.bucket.map(|bucket| bucket.prefix);
         let request = ForwardRequest {
             mount: file.mount.clone(),
-            name: Some(name_at_store(&filesystem.mount(&file.mount)?.uri, file.key.as_str())),
+            name: Some(prefix.unwrap_or_default() + file.key.as_str()),
             method,
             query,
             headers: HeaderMap::new(),
@@ -92,15 +93,6 @@ impl Tree {
             effect: Effect::None,
         };
         filesystem.forward(&asker(), request).await
-    }
-}
-
-/// The name of a key below a mount's `uri`, for example `s3://bucket/prefix`.
-fn name_at_store(uri: &str, key: &str) -> String {
-    let place = uri.strip_prefix("s3://").and_then(|place| place.split_once('/'));
-    match place.map_or("", |(_, prefix)| prefix.trim_end_matches('/')) {
-        "" => key.to_owned(),
-        prefix => format!("{prefix}/{key}"),
     }
 }
 
@@ -138,10 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_lie_below_the_prefix_of_the_mount() {
-        assert_eq!(name_at_store("s3://bucket", "a/b"), "a/b");
-        assert_eq!(name_at_store("s3://bucket/", "a"), "a");
-        assert_eq!(name_at_store("s3://bucket/in/it", "a"), "in/it/a");
+    fn a_file_lies_in_its_directory() {
         assert_eq!(above(&"/lake/a/b/c".parse().expect("legal")).key.as_str(), "a/b/");
     }
 }

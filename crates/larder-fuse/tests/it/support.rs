@@ -347,6 +347,7 @@ fn filesystem_within(memory: u64, store: &Arc<Store>, freshness: Freshness) -> A
         uri: format!("mem://{name}"),
         endpoint: None,
         freshness,
+        bucket: None,
         is_freshness_chosen: false,
         is_shared: false,
         is_writable: false,

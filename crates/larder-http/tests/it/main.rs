@@ -29,6 +29,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
         uri: "s3://lake".into(),
         endpoint: None,
         freshness: Default::default(),
+        bucket: None,
         is_freshness_chosen: false,
         is_shared: false,
         is_writable: false,

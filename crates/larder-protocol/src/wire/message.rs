@@ -440,6 +440,7 @@ mod tests {
             uri: "s3://lake".into(),
             endpoint: None,
             freshness: Freshness::default(),
+            bucket: None,
             is_freshness_chosen: false,
             is_shared: false,
             is_writable: false,

@@ -166,7 +166,7 @@ async fn copy(
     let told = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let replaces = ["x-amz-metadata-directive", "x-amz-tagging-directive"];
     // A directory keeps neither.
-    if record.uri.starts_with("s3://") && replaces.iter().any(|it| told(*it) == Some("REPLACE")) {
+    if record.is_at_s3() && replaces.iter().any(|it| told(*it) == Some("REPLACE")) {
         let message = "A copy from another store keeps the metadata of its source; change it later";
         return Err(Refusal::not_implemented(message));
     }

@@ -31,13 +31,11 @@ pub(super) struct Names {
 impl Names {
     /// `None` where the mount's store has no S3 interface.
     pub(super) fn of(record: &MountRecord, host: &str) -> Option<Self> {
-        let place = record.uri.strip_prefix("s3://")?;
-        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-        let slash = if prefix.is_empty() || prefix.ends_with('/') { "" } else { "/" };
+        let bucket = record.bucket.clone()?;
         Some(Self {
             mount: record.name.to_string(),
-            bucket: bucket.to_owned(),
-            prefix: format!("{prefix}{slash}"),
+            bucket: bucket.name,
+            prefix: bucket.prefix,
             endpoint: record.endpoint.clone(),
             base: format!("http://{host}"),
         })

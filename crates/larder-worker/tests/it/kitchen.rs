@@ -61,6 +61,7 @@ impl Default for Recipe {
     fn default() -> Self {
         Self {
             freshness: Freshness::default(),
+            bucket: None,
             is_freshness_chosen: false,
             stale_if_error: None,
             prices: None,

@@ -122,6 +122,7 @@ async fn a_change_of_which_another_node_told_counts_after_a_crash() {
         uri: "memory://kitchen".into(),
         endpoint: None,
         freshness: HOUR,
+        bucket: None,
         is_freshness_chosen: false,
         is_shared: true,
         is_writable: false,

@@ -56,6 +56,7 @@ fn open(room: &Path, clock: &Clock, faults: Faults) -> Arc<Worker> {
         uri: config.uri,
         endpoint: None,
         freshness: Freshness::Always,
+        bucket: None,
         is_freshness_chosen: false,
         is_shared: false,
         is_writable: false,

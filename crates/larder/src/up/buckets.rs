@@ -226,7 +226,7 @@ impl Buckets {
             s3_config(&self.mount).completed_from(&Environment::of_process());
         // Amazon's buckets lie in many regions; another store has one word for all.
         let region = if endpoint.is_none() { region.or(known) } else { known };
-        let uri = format!("s3://{name}");
+        let uri = larder_ufs::location::of_bucket(name.as_str());
         let mount = Mount { name: Named::One(name.clone()), uri, region, ..self.mount.clone() };
         open_store(name, &mount, &self.via, &Environment::of_process(), &self.seams)
     }

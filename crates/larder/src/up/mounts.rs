@@ -11,10 +11,10 @@ use http::Uri;
 use larder_cluster::ClusterKey;
 use larder_core::{Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Result};
 use larder_pages::DIRECTORIES_MAX;
-use larder_protocol::mounts::{MountRecord, Prices};
+use larder_protocol::mounts::{InBucket, MountRecord, Prices};
 use larder_ufs::{
     environment::Environment,
-    location::{canonical, without_secret},
+    location::{EACH_BUCKET, bucket_and_prefix, canonical, speaks_s3, without_secret},
     mount::{S3Config, Seams, StoreConfig, open},
 };
 use larder_worker::Store;
@@ -35,7 +35,7 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         if !names.insert(&mount.name) {
             return Err(Error::invalid(format!("two mounts are named '{}'", mount.name)));
         }
-        if mount.name == Named::Each && mount.uri != "s3://" {
+        if mount.name == Named::Each && mount.uri != EACH_BUCKET {
             return Err(Error::invalid(format!(
                 "mount *: '{}' is one place; write *=s3:// for all buckets, or give it a name",
                 without_secret(&mount.uri)
@@ -93,7 +93,7 @@ fn is_reached_by_all(uri: &str, endpoint: Option<&str>) -> bool {
     let host = host.unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    uri.starts_with("s3://") && !is_here
+    speaks_s3(uri) && !is_here
 }
 
 /// Whether requests to this endpoint come to who listens there.
@@ -187,7 +187,7 @@ pub(super) fn told(effective: &Effective, stores: &[Store]) -> Vec<toml::Table> 
     };
     let shared = tables.zip(&effective.config.mount).filter(|(_, mount)| is_shared(mount));
     let told = shared.map(|(mut table, mount)| {
-        if mount.uri.starts_with("s3://") {
+        if speaks_s3(&mount.uri) {
             let S3Config { endpoint, region, .. } = s3_config(mount).completed_from(&environment);
             for (name, value) in [("endpoint", endpoint), ("region", region)] {
                 table.extend(value.map(|value| (name.to_owned(), value.into())));
@@ -206,13 +206,14 @@ pub(super) fn open_store(
     seams: &Seams,
 ) -> Result<Store> {
     let s3 = S3Config { via: via.clone(), ..s3_config(mount) };
-    let at_s3 = mount.uri.starts_with("s3://");
+    let at_s3 = speaks_s3(&mount.uri);
     let wrong = |error: Error| error.context(format!("mount {name}"));
     let endpoint = s3.completed_from(environment).endpoint.filter(|_| at_s3);
     let record = MountRecord {
         name: name.clone(),
         uri: canonical(&mount.uri).map_err(wrong)?,
         endpoint: endpoint.clone(),
+        bucket: bucket_and_prefix(&mount.uri).map(|(name, prefix)| InBucket { name, prefix }),
         freshness: mount.freshness.map_or_else(Freshness::default, |rule| rule.0),
         is_freshness_chosen: mount.freshness.is_some(),
         is_shared: mount.shared || is_reached_by_all(&mount.uri, endpoint.as_deref()),

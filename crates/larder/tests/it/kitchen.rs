@@ -66,6 +66,7 @@ impl Kitchen {
             uri: "memory://kitchen".into(),
             endpoint: None,
             freshness,
+            bucket: None,
             is_freshness_chosen: false,
             is_shared: false,
             is_writable: false,
