@@ -56,3 +56,14 @@ have_hadoop() {
         && cp "$pom" "$place/pom.xml" \
         || complain "the jars of $pom could not be fetched"
 }
+
+# have_release COMMIT: .tools/larder-COMMIT, where the checkout has that much history.
+have_release() {
+    local binary=.tools/larder-$1 source=.tools/source-$1
+    [ ! -x "$binary" ] && git cat-file -e "$1" 2>/dev/null || return 0
+    echo "building Larder of $1 (once)"
+    mkdir -p "$source" && git archive "$1" | tar -x -C "$source" \
+        && (cd "$source" && CARGO_TARGET_DIR=target timeout 1500 cargo build -q --locked -p larder) \
+        && mv "$source/target/debug/larder" "$binary" && rm -rf "$source" \
+        || complain "Larder of $1 could not be built"
+}
