@@ -10,7 +10,8 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::Keys,
     measure::{
-        access_log, amplification, cluster, fuse_read, memory, miss, mount, noise, pages, parquet,
+        access_log, amplification, cluster, fuse_read, jobs, memory, miss, mount, noise, pages,
+        parquet,
         plan::{Effort, Plan, RealOrigin},
         s3_get, small_files, stat, steps, store_proxy, streams, walk, write,
     },
@@ -81,6 +82,8 @@ enum What {
     Memory,
     /// Several Larders as one cache: bytes between nodes, a death, growth.
     Cluster,
+    /// A sync between two stores against rclone and s5cmd, which must be on the PATH.
+    Jobs,
     /// Statuses from the metadata store.
     Stat,
     /// Reads of resident pages against `pread`, puts into a full cache against the disk.
@@ -107,7 +110,7 @@ enum What {
         #[arg(long)]
         segments: Option<usize>,
     },
-    /// All of them but `policy` and `advise`.
+    /// All of them but `jobs`, `policy` and `advise`.
     All,
 }
 
@@ -123,7 +126,7 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 18] = [
+const BENCHES: [(What, Measure); 19] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
@@ -142,6 +145,7 @@ const BENCHES: [(What, Measure); 18] = [
     (What::Amplification, amplification::measure),
     (What::Memory, memory::measure),
     (What::Cluster, cluster::measure),
+    (What::Jobs, jobs::measure),
 ];
 
 /// Runs what was asked for; whether every floor holds.
@@ -155,7 +159,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
     let plan = plan(arguments)?;
     let (mut rows, mut missing) = (Vec::new(), Vec::new());
     for (what, measure) in BENCHES {
-        if arguments.what == what || arguments.what == What::All {
+        if arguments.what == what || (arguments.what == What::All && what != What::Jobs) {
             eprintln!("measuring {what:?}");
             // What the others measure is worth its minutes.
             match measure(&plan) {

@@ -80,21 +80,22 @@ class Origin:
     """radosgw: keeps every key apart and checks signatures."""
 
     access, secret = "larder", "larder-secret"
+    script, note = "radosgw.sh", ORIGIN_NOTE
 
     def __init__(self, directory):
         self.directory, self.port = directory, free_port(3)
         self.url = f"http://127.0.0.1:{self.port}"
-        if ORIGIN_NOTE:
-            pathlib.Path(ORIGIN_NOTE).write_text(f"{directory} {self.port}\n")
+        if self.note:
+            pathlib.Path(self.note).write_text(f"{directory} {self.port}\n")
         self._script("start")
         self.s3 = s3_client(self.url, self.access, self.secret)
         self.buckets = 0
         self.tokens = None
 
     def _script(self, what):
-        script = ROOT / "tests" / "testbed" / "radosgw.sh"
+        script = ROOT / "tests" / "testbed" / self.script
         command = ["bash", script, self.directory, str(self.port), what]
-        subprocess.run(command, check=True, timeout=300, stdout=subprocess.DEVNULL)
+        subprocess.run(command, check=True, timeout=900, stdout=subprocess.DEVNULL)
 
     def bucket(self):
         self.buckets += 1
@@ -136,8 +137,14 @@ class Origin:
     def stop(self):
         self._script("stop")
         shutil.rmtree(self.directory, ignore_errors=True)
-        if ORIGIN_NOTE:
-            pathlib.Path(ORIGIN_NOTE).unlink(missing_ok=True)
+        if self.note:
+            pathlib.Path(self.note).unlink(missing_ok=True)
+
+
+class Gateway(Origin):
+    """versitygw: objects are files, and it judges all conditions and checksums."""
+
+    script, note = "versitygw.sh", None
 
 
 class Proxy:
@@ -327,6 +334,14 @@ def clean_environment():
 @pytest.fixture(scope="session")
 def origin(tmp_path_factory):
     server = Origin(tmp_path_factory.mktemp("origin"))
+    yield server
+    server.stop()
+
+
+@pytest.fixture(scope="session")
+def gateway(tmp_path_factory):
+    """Takes minutes to build, so it is for `./check --full`."""
+    server = Gateway(tmp_path_factory.mktemp("gateway"))
     yield server
     server.stop()
 

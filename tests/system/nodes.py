@@ -17,6 +17,8 @@ class Cluster:
         # Whether each node shows its mounts below a mount point of its own.
         self.mounted = options.pop("mounted", False)
         self.options, self.nodes, self.first = options, [], None
+        # What else each configuration has.
+        self.more = ""
 
     def add(self, mounts=None, key=None, disk=None, cache=None):
         """Starts one more node; `mounts`: other ones than the cluster's, `disk`: where its cache
@@ -31,7 +33,7 @@ class Cluster:
             f'[[mount]]\nname = "{name}"\nuri = "{uri}"\nshared = true'
             for name, uri in (self.mounts if mounts is None else mounts).items()
         ]
-        node = self.make_larder({}, config="\n".join(lines) + "\n", **self.options)
+        node = self.make_larder({}, config="\n".join([*lines, self.more]), **self.options)
         if self.mounted:
             node.fuse = node.directory / "mnt"
         if disk is not None:

@@ -67,7 +67,7 @@ def test_a_dry_run_tells_files_requests_and_cost(origin, bucket, make_larder):
         f'[[mount]]\nname = "{name}"\nuri = "s3://{place}"\nwritable = true\n{PRICES}'
         for name, place in [("lake", bucket), ("pond", other)]
     )
-    larder = make_larder({}, config=mounts)
+    larder = make_larder({}, config=f'{mounts}endpoint = "{origin.url}"')
     larder.start()
     would = larder.cli("mv", "-r", "-n", "--include", "*.png", "/lake/d", "/pond/d")
     assert sorted(would.stdout.splitlines()) == [

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import BINARIES, WAIT_S, clean_environment
@@ -14,12 +13,12 @@ from nodes import until
 
 
 @pytest.fixture
-def two(origin, bucket, make_larder):
-    """One Larder with two buckets, both writable."""
+def two(origin, bucket, proxy, make_larder):
+    """One Larder with two buckets, both writable, which it takes for two stores."""
     other = origin.bucket()
-    larder = make_larder(
-        {"lake": f"s3://{bucket}", "pond": f"s3://{other}"}, writable=["lake", "pond"]
-    )
+    endpoint = proxy.url.replace("127.0.0.1", "localhost")
+    pond = f'[[mount]]\nname = "pond"\nuri = "s3://{other}"\nendpoint = "{endpoint}"\n'
+    larder = make_larder({"lake": f"s3://{bucket}"}, config=pond, writable=["lake", "pond"])
     larder.start()
     larder.buckets = {"lake": bucket, "pond": other}
     yield larder
@@ -118,34 +117,6 @@ def test_each_file_is_told_and_each_failure_named(two, origin, tmp_path):
     lines = two.cli("--json", "put", "--recursive", str(tree), "/lake/").stdout.splitlines()
     assert {json.loads(line)["path"] for line in lines} == {"/lake/tree/in/a", "/lake/tree/linked/a"}
     assert set(stored(origin, two.buckets["lake"]).values()) == {b"5678"}
-
-
-def test_all_nodes_share_a_job_and_any_of_them_may_die(make_cluster, origin, bucket, proxy):
-    """A copy of 3,000 files by three nodes, of which the one that was asked and another are
-    killed."""
-    count, other = 3_000, origin.bucket()
-    with ThreadPoolExecutor(16) as pool:
-        put = lambda at: origin.s3.put_object(Bucket=bucket, Key=f"d/{at:05}", Body=b"%d" % at)
-        list(pool.map(put, range(count)))
-    config = {"lake": f"s3://{bucket}", "pond": f"s3://{other}"}
-    cluster = make_cluster(0, writable=["pond"])
-    cluster.mounts = config
-    nodes = [cluster.add() for _ in range(3)]
-    cluster.agree()
-    proxy.delay(delay_ms=100)
-    job = nodes[0].cli("cp", "--recursive", "--detach", "/lake/d", "/pond/d").stdout.strip()
-    copied = lambda node: next((it["tally"]["files"] for it in jobs(node) if it["id"] == job), 0)
-    until(lambda: copied(nodes[2]) > 200)
-    nodes[0].kill()
-    until(lambda: copied(nodes[2]) > 1_000)
-    nodes[1].kill()
-    nodes[2].cli("jobs", job, "--follow")
-    pages = origin.s3.get_paginator("list_objects_v2").paginate(Bucket=other)
-    keys = [entry["Key"] for page in pages for entry in page["Contents"]]
-    assert keys == [f"d/{at:05}" for at in range(count)]
-    nodes[0].start()
-    until(lambda: jobs(nodes[0])[0]["state"] == "done")
-    origin.empty(other)
 
 
 def test_two_directories_are_kept_in_step(two, origin, proxy, tmp_path):

@@ -169,6 +169,14 @@ impl Larder {
         Ok(())
     }
 
+    /// A command that talks to it.
+    #[must_use]
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg("--state").arg(&self.state);
+        command
+    }
+
     /// How many other nodes it has met.
     pub fn neighbours(&self) -> Result<usize> {
         let mut command = Command::new(&self.program);
@@ -220,7 +228,7 @@ fn command_in(group: Option<&Path>, program: &Path) -> Command {
 }
 
 /// Only the store of the bench: no keys, endpoints or profiles of whoever runs it.
-fn isolate(command: &mut Command, store: Option<&Store>) {
+pub fn isolate(command: &mut Command, store: Option<&Store>) {
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("AWS_")) {
             command.env_remove(name);

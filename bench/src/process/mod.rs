@@ -6,6 +6,7 @@
 
 pub mod child;
 pub mod cpu;
+pub mod gateway;
 pub mod larder;
 pub mod memory_group;
 pub mod network;

@@ -65,7 +65,7 @@ impl Filesystem {
     ) -> Result<Status> {
         if from.mount == to.mount {
             let (from, to, only_if) = (from.clone(), to.key.clone(), only_if.clone());
-            let request = CopyRequest { from, to, attributes: None, only_if, is_bulk: false };
+            let request = CopyRequest { from, to, attributes: None, only_if };
             match self.copy(caller, request).await {
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 copied => return copied,

@@ -13,14 +13,10 @@ use larder_protocol::{
     wire::{
         message::{
             CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, ListReply,
-            ListRequest, LoadPart, LoadReply, LoadRequest, PartReply, PartRequest, StatReply,
-            StatRequest, WorkerReport,
+            ListRequest, PartReply, PartRequest, StatReply, StatRequest, WorkerReport,
         },
         service::Service,
-        write::{
-            CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest, UploadRequest,
-            WriteRequest,
-        },
+        write::{CopyRequest, ForwardReply, ForwardRequest, WriteRequest},
     },
 };
 
@@ -195,59 +191,6 @@ impl Filesystem {
     pub async fn write(&self, caller: &Caller, request: WriteRequest) -> Result<Status> {
         let mut access = self.admit(caller, Action::Write, &request.path)?;
         access.ended(self.worker.write(request).await)
-    }
-
-    /// Writes a large file in parts, of which those that its store has need not be sent again.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`], and what `read` answered; `Unsupported` where the store takes no
-    /// parts.
-    pub async fn upload(&self, caller: &Caller, request: UploadRequest) -> Result<Status> {
-        let mut access = self.admit(caller, Action::Write, &request.path)?;
-        access.ended(self.worker.upload(request).await)
-    }
-
-    /// Gives back what the store holds of an upload that nobody will complete.
-    ///
-    /// # Errors
-    /// As [`Filesystem::upload`].
-    pub async fn give_up(&self, caller: &Caller, path: Path, upload: String) -> Result<()> {
-        self.admit(caller, Action::Look, &path)?;
-        self.worker.give_up(path, upload).await
-    }
-
-    /// Bytes of a file as its store has it now, past the cache.
-    ///
-    /// # Errors
-    /// `Stale` where it is another version; else what the store answered.
-    pub async fn fetch(&self, caller: &Caller, request: FetchRequest) -> Result<Fetched> {
-        let mut access = self.admit(caller, Action::Read, &request.path)?;
-        access.ended(self.bounded(self.worker.fetch(request)).await)
-    }
-
-    /// Makes one file resident, each part of it at the node that owns it.
-    ///
-    /// # Errors
-    /// What the store answered.
-    pub async fn load_file(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
-        let mut access = self.admit(caller, Action::Read, &path)?;
-        let request = LoadRequest { at_owners: true, ..LoadRequest::whole(path) };
-        access.ended(self.worker.load(request).await)
-    }
-
-    /// The same for a part of one version.
-    ///
-    /// # Errors
-    /// `Stale` when the file has another version; else what the store answered.
-    pub async fn load_part(
-        &self,
-        caller: &Caller,
-        path: Path,
-        part: LoadPart,
-    ) -> Result<LoadReply> {
-        let mut access = self.admit(caller, Action::Read, &path)?;
-        let request = LoadRequest { path, part: Some(part), at_owners: true };
-        access.ended(self.worker.load(request).await)
     }
 
     /// Removes a file; one that is not there is no error.

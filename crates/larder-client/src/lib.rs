@@ -11,6 +11,7 @@ mod ahead;
 mod at_hand;
 mod buckets;
 mod buffer;
+mod bulk;
 mod copy;
 pub mod directory;
 mod extent;

@@ -32,6 +32,25 @@ pub struct JobBody {
     /// Which files it is about, and how fast it may go.
     #[serde(default)]
     pub choice: Choice,
+    /// Only the files of these keys below its directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<String>>,
+}
+
+impl JobBody {
+    /// Its bytes at most, nearly all of them for the names of files.
+    pub const BYTES_MAX: usize = 1 << 30;
+}
+
+/// Asks for a job that does what failed in another.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RetryBody {
+    /// That job's name, or the beginning of it.
+    pub id: String,
+    /// As for any job.
+    #[serde(default)]
+    pub names_files: bool,
 }
 
 /// A directory, told apart from all others of the machine.

@@ -11,7 +11,8 @@ mod problem;
 mod status;
 
 pub use bodies::{
-    CopyBody, FreeBody, JobBody, LoadBody, LoadLine, OrderBody, RemoveBody, Seen, StatAnswer,
+    CopyBody, FreeBody, JobBody, LoadBody, LoadLine, OrderBody, RemoveBody, RetryBody, Seen,
+    StatAnswer,
 };
 pub use client::{Control, Lines, Refusal, Reply, socket_of};
 pub use larder_protocol::wire::job;

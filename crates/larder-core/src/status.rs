@@ -52,6 +52,24 @@ pub struct Attributes {
     pub passed_on: Vec<(String, String)>,
     /// Which of those are not known.
     pub untold: Untold,
+    /// Tags for a file that is written, as `x-amz-tagging` has them. A status has none: they cost a
+    /// request of their own.
+    #[serde(skip)]
+    pub tags: Option<String>,
+}
+
+impl Attributes {
+    /// Those that a writer sets and HTTP has a header for, by its name.
+    pub fn headers_mut(&mut self) -> [(&'static str, &mut Option<String>); 6] {
+        [
+            ("content-type", &mut self.content_type),
+            ("content-encoding", &mut self.content_encoding),
+            ("content-language", &mut self.content_language),
+            ("content-disposition", &mut self.content_disposition),
+            ("cache-control", &mut self.cache_control),
+            ("expires", &mut self.expires),
+        ]
+    }
 }
 
 /// What of the headers that are passed on was not asked for.

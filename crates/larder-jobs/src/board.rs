@@ -7,17 +7,22 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Error, ErrorKind, Result, UnixMillis};
+use larder_core::{Error, ErrorKind, MountName, Result, UnixMillis};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Copy, Course, Fault, Job, JobReport, KeyRange, News, Order, Tally, Work},
 };
 use tokio::sync::watch;
 
-use crate::table::{Place, Reach, Table, place};
+use crate::{
+    speed::Speed,
+    table::{Place, Reach, Table, place},
+};
 
 /// Jobs that have ended are remembered, as many as this.
 const ENDED_MAX: usize = 200;
+/// Of one schedule, so that it pushes out no others.
+const SCHEDULED_MAX: usize = 10;
 /// Other nodes are reminded of those that ended so lately.
 const ENDED_LATELY: Duration = Duration::from_secs(3_600);
 
@@ -33,6 +38,7 @@ pub(crate) struct Known {
     is_order_untold: bool,
     /// What the disk has not.
     pub(crate) is_unwritten: bool,
+    speed: Speed,
 }
 
 /// All jobs by their names.
@@ -63,13 +69,14 @@ impl Known {
             untold,
             is_order_untold: true,
             is_unwritten: true,
+            speed: Speed::default(),
         }
     }
 
     /// All that is known.
     pub(crate) fn news(&self) -> News {
         let ranges = self.table.all().cloned().collect();
-        News { job: self.job.clone(), order: self.order.clone(), ranges }
+        News { job: self.job.clone(), order: self.order.clone(), ranges, asked_by: None }
     }
 
     fn has_news(&self) -> bool {
@@ -80,7 +87,7 @@ impl Known {
         self.is_order_untold = false;
         let untold = std::mem::take(&mut self.untold);
         let ranges = untold.iter().filter_map(|at| self.table.get(at).cloned()).collect();
-        News { job: self.job.clone(), order: self.order.clone(), ranges }
+        News { job: self.job.clone(), order: self.order.clone(), ranges, asked_by: None }
     }
 
     /// Takes what another node, or a part of this one, knows; whether it is news.
@@ -107,6 +114,32 @@ impl Known {
             self.untold.insert(at);
             self.is_unwritten = true;
         }
+    }
+
+    /// Whether a range that is under way here is done, or another node has had the last word on it.
+    /// Of two that begin one at the same time, one goes on.
+    pub(crate) fn is_taken(&self, mine: &KeyRange) -> bool {
+        self.table.get(&place(mine)).is_none_or(|known| {
+            let is_later = (known.turn, known.by) > (mine.turn, mine.by);
+            known.is_done || known.end != mine.end || (known.by != mine.by && is_later)
+        })
+    }
+
+    /// Takes the next word about a range that is under way here; `false`: it is another node's.
+    pub(crate) fn advance(&mut self, mine: &mut KeyRange) -> bool {
+        mine.turn += 1;
+        if !mine.is_done && self.is_taken(mine) {
+            return false;
+        }
+        // Uploads are noted there.
+        if let Some(known) = self.table.get(&place(mine)) {
+            (mine.turn, mine.uploads) = (mine.turn.max(known.turn + 1), known.uploads.clone());
+        }
+        if mine.is_done {
+            mine.uploads.clear();
+        }
+        self.say(mine.clone());
+        true
     }
 
     /// What this node has begun is left to others.
@@ -185,7 +218,8 @@ impl Known {
             Work::Load { .. } => {}
             _ => tally.add(&last),
         }
-        JobReport {
+        let mut report = JobReport {
+            rate: None,
             job: self.job.clone(),
             state: self.order.course,
             since: self.order.at,
@@ -194,7 +228,9 @@ impl Known {
             bytes_found,
             is_listed: self.table.reach(0, false) == Reach::End,
             tally,
-        }
+        };
+        report.rate = self.speed.rate(&report);
+        report
     }
 }
 
@@ -295,6 +331,35 @@ impl Board {
         reports
     }
 
+    /// Notes how far each job is, for its rate.
+    pub(crate) fn measure(&self, now: Duration) {
+        for known in self.lock().values_mut() {
+            match known.order.course {
+                Course::Running => known.speed.note(now, &known.table.sum(0).2),
+                _ => known.speed = Speed::default(),
+            }
+        }
+    }
+
+    /// The nodes that work at each mount.
+    pub(crate) fn at_work(&self) -> BTreeMap<MountName, BTreeSet<WorkerId>> {
+        let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
+        for known in self.lock().values().filter(|it| it.order.course == Course::Running) {
+            for mount in known.job.places.keys() {
+                let open = known.table.all().filter(|range| !range.is_done);
+                nodes.entry(mount.clone()).or_default().extend(open.filter_map(|it| it.by));
+            }
+        }
+        nodes
+    }
+
+    /// When a schedule began its last job, and whether all of its jobs have ended.
+    pub(crate) fn last_of(&self, schedule: &str) -> (Option<UnixMillis>, bool) {
+        let jobs = self.lock();
+        let mut own = jobs.values().filter(|it| it.job.schedule.as_deref() == Some(schedule));
+        (own.clone().map(|it| it.job.began).max(), own.all(|it| it.order.course.has_ended()))
+    }
+
     /// What the disk has not yet.
     pub(crate) fn unwritten(&self) -> Vec<News> {
         let mut jobs = self.lock();
@@ -311,10 +376,16 @@ impl Board {
     pub(crate) fn forget_old(&self) -> Vec<String> {
         let mut jobs = self.lock();
         let ended = jobs.iter().filter(|(_, known)| known.order.course.has_ended());
-        let mut ended: Vec<_> = ended.map(|(id, known)| (known.order.at, id.clone())).collect();
-        ended.sort();
-        let old = ended.len().saturating_sub(ENDED_MAX);
-        let old: Vec<String> = ended.into_iter().take(old).map(|(_, id)| id).collect();
+        let mut ended: Vec<&Known> = ended.map(|(_, known)| known).collect();
+        ended.sort_by_key(|known| std::cmp::Reverse(known.order.at));
+        let (mut counts, mut old) = (BTreeMap::new(), Vec::new());
+        for Known { job, .. } in ended {
+            let count = counts.entry(&job.schedule).or_insert(0);
+            *count += 1;
+            if *count > job.schedule.as_ref().map_or(ENDED_MAX, |_| SCHEDULED_MAX) {
+                old.push(job.id.clone());
+            }
+        }
         jobs.retain(|id, _| !old.contains(id));
         old
     }

@@ -11,6 +11,8 @@ use std::{
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::News;
 
+use crate::named::Named;
+
 const ENDING: &str = "json";
 /// Bytes of lines that are read at once.
 const LINES_MAX: u64 = 1 << 20;
@@ -48,15 +50,28 @@ impl Book {
 
     /// Returns when the disk has it.
     pub(crate) fn write(&self, news: &News) -> Result<()> {
-        let path = self.path(&news.job.id);
-        let text = serde_json::to_vec(news).expect("plain values");
+        self.replace(self.path(&news.job.id), &serde_json::to_vec(news).expect("plain values"))
+    }
+
+    /// The same for the names of a job's files.
+    pub(crate) fn write_named(&self, id: &str, named: &Named) -> Result<()> {
+        self.replace(self.named_path(id), &serde_json::to_vec(&*named.0).expect("plain values"))
+    }
+
+    pub(crate) fn named(&self, id: &str) -> Result<Named> {
+        let path = self.named_path(id);
+        let keys = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        Named::new(keys.map_err(|error| failed(&path, error))?)
+    }
+
+    fn replace(&self, path: PathBuf, text: &[u8]) -> Result<()> {
         let next = path.with_extension("next");
         let written = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(0o600);
             let mut file = options.open(&next)?;
-            file.write_all(&text)?;
+            file.write_all(text)?;
             file.sync_all()?;
             fs::rename(&next, &path)?;
             File::open(&self.0)?.sync_all()
@@ -66,6 +81,7 @@ impl Book {
 
     pub(crate) fn remove(&self, id: &str) {
         let _ = fs::remove_file(self.lines_path(id));
+        let _ = fs::remove_file(self.named_path(id));
         if let Err(error) = fs::remove_file(self.path(id)) {
             tracing::debug!(id, %error, "an old job stays on disk");
         }
@@ -97,6 +113,10 @@ impl Book {
         let end = lines.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         lines.truncate(end);
         Ok(lines)
+    }
+
+    fn named_path(&self, id: &str) -> PathBuf {
+        self.0.join(id).with_extension("named")
     }
 
     fn lines_path(&self, id: &str) -> PathBuf {

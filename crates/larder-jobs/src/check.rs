@@ -4,14 +4,44 @@
 use std::sync::Arc;
 
 use larder_client::{Caller, Filesystem, MountRecord, message::ListStart};
-use larder_core::{Error, Path, Result};
-use larder_protocol::wire::job::{Compare, Copy, Work};
+use larder_core::{Clock, Error, Path, Result, UnixMillis};
+use larder_protocol::wire::job::{Compare, Copy, Sameness, Work};
 use larder_ufs::mount::Seams;
 
-use crate::place::{Place, is_local};
+use crate::{
+    filter::Filter,
+    pace::Pace,
+    place::{Place, is_local},
+    start::Wish,
+    window::Window,
+};
+
+/// Options that are wrong by themselves, or for the work.
+pub(crate) fn check_choice(Wish { work, choice, files, .. }: &Wish) -> Result<()> {
+    Filter::new(choice, UnixMillis(0))?;
+    Pace::of(choice, &Clock::system())?;
+    choice.window.as_deref().map(str::parse::<Window>).transpose()?;
+    let guesses = matches!(choice.same_by, Some(Sameness::Name | Sameness::Length));
+    let sentence = match work {
+        Work::Copy(Copy { moves: true, .. }) if guesses => {
+            "a move removes only what surely has a copy; leave out --size-only and --no-overwrite"
+        }
+        Work::Copy(Copy { removes_extra: Some(_), .. }) if files.is_some() => {
+            "--delete compares whole directories; leave it out where files are named"
+        }
+        Work::Copy(_) => return Ok(()),
+        _ if choice.same_by.is_some() || choice.with_tags || choice.with_storage_class => {
+            "--checksum, --size-only, --no-overwrite and --metadata are for copies; leave them out"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::invalid(sentence))
+}
 
 /// Where a directory truly lies: the endpoint, if it has one, and the beginning of its URIs.
 fn place(name: &str, filesystem: &Filesystem) -> Result<(Option<String>, String)> {
+    // A file is a place like the directory of its name.
+    let name = &format!("{}/", name.strip_suffix('/').unwrap_or(name));
     if is_local(name) {
         return Ok((None, name.to_owned()));
     }
@@ -36,6 +66,7 @@ pub(crate) async fn check(
             let path: Path = path.parse()?;
             filesystem.mount(&path.mount).map(drop)
         }
+        Work::Scan { path } => place(path, filesystem).map(drop),
         Work::Remove { path } => writable(path),
         Work::Leave => filesystem.leave(false).await.map(drop),
         Work::Verify(Compare { from, to, .. }) => {

@@ -1,120 +1,83 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whether two files have the same bytes, by their checksums or by reading both. Dates, and what
-//! was copied before, say nothing here.
+//! Whether a file has the right bytes: those of another file, or those that its store tells a
+//! checksum of. Dates, and what was copied before, say nothing here.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
-use futures::StreamExt;
+use futures::TryStreamExt;
 use larder_core::{Error, Result};
-use larder_protocol::wire::write::ByteStream;
+use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     place::{Entry, Place},
-    same::{Proof, is_same},
+    step::{Errand, What},
+    sums::{self, Summer},
 };
+
+/// Up to here reading a file costs no more than asking for its checksums.
+const READ_AT_ONCE_MAX: u64 = 1 << 20;
 
 /// # Errors
 /// `Corrupt`, with a sentence, where they differ; else why one can't be read.
 pub(crate) async fn compare(
-    from: &Place,
+    errand: &Errand,
     file: &Entry,
     to: &Place,
     copy: Option<&Entry>,
-    reads: bool,
 ) -> Result<()> {
     let at = to.name("");
-    let Some(copy) = copy else {
-        return Err(Error::new(larder_core::ErrorKind::Corrupt, format!("it is missing in {at}")));
-    };
+    let Some(copy) = copy else { return Err(Error::corrupt(format!("it is missing in {at}"))) };
     let (length, other) = (file.status.length, copy.status.length);
     if length != other {
-        return Err(differs(&format!("it has {length} bytes, and {other} in {at}")));
+        return Err(Error::corrupt(format!("it has {length} bytes, and {other} in {at}")));
     }
-    if !reads && is_same(&file.status, &copy.status, Proof::Checksums) {
+    let reads = matches!(errand.what, What::Verify { reads: true, .. });
+    if !reads && sums::have_one_tag(&file.status, &copy.status) {
         return Ok(());
     }
-    let (one, other) = (from.read(file).await?, to.read(copy).await?);
-    match first_difference(one.body, other.body).await? {
-        None => Ok(()),
-        Some(byte) => Err(differs(&format!("it is another file in {at}, from byte {byte} on"))),
+    if !reads && length > READ_AT_ONCE_MAX {
+        let (one, other) = tokio::try_join!(errand.from.described(file), to.described(copy))?;
+        if sums::agree(&one, &other) == Some(true) {
+            return Ok(());
+        }
+    }
+    match same_bytes(errand, file, to, copy).await? {
+        true => Ok(()),
+        false => Err(Error::corrupt(format!("it is another file in {at}"))),
     }
 }
 
-fn differs(sentence: &str) -> Error {
-    Error::new(larder_core::ErrorKind::Corrupt, sentence)
+/// Reads both. Each is summed up by itself: two reads that waited for each other could take all
+/// places at their store and none would end.
+pub(crate) async fn same_bytes(
+    errand: &Errand,
+    file: &Entry,
+    to: &Place,
+    copy: &Entry,
+) -> Result<bool> {
+    let _turn = errand.turn().await;
+    let (one, other) = tokio::try_join!(hash(errand, &errand.from, file), hash(errand, to, copy))?;
+    Ok(one == other)
 }
 
-/// Two streams, of which each comes in pieces of its own.
-async fn first_difference(one: ByteStream, other: ByteStream) -> Result<Option<u64>> {
-    let (mut one, mut other) = (Pieces::new(one), Pieces::new(other));
-    let mut reached = 0;
-    loop {
-        let (left, right) = (one.next().await?, other.next().await?);
-        let length = left.len().min(right.len());
-        if length == 0 {
-            return Ok((left.len() != right.len()).then_some(reached));
-        }
-        let pairs = left[..length].iter().zip(&right[..length]);
-        if left[..length] != right[..length] {
-            let same = pairs.take_while(|(one, other)| one == other).count();
-            return Ok(Some(reached + same as u64));
-        }
-        reached += length as u64;
-        one.put_back(left.slice(length..));
-        other.put_back(right.slice(length..));
+async fn hash(errand: &Errand, place: &Place, file: &Entry) -> Result<u128> {
+    let (mut body, mut hash) = (errand.paced(place.read(file).await?).body, Box::new(Xxh3::new()));
+    while let Some(bytes) = body.try_next().await? {
+        hash.update(&bytes);
     }
+    Ok(hash.digest128())
 }
 
-struct Pieces {
-    stream: ByteStream,
-    held: VecDeque<Bytes>,
-}
-
-impl Pieces {
-    fn new(stream: ByteStream) -> Self {
-        Self { stream, held: VecDeque::new() }
+/// Reads a file to its end; answers whether its store tells a checksum.
+///
+/// # Errors
+/// `Corrupt` where that is not the checksum of the bytes.
+pub(crate) async fn scan(errand: &Errand, file: &Entry) -> Result<bool> {
+    let _turn = errand.turn().await;
+    let mut file = errand.paced(errand.from.read(file).await?);
+    let mut summer = Summer::of(&file.status);
+    while let Some(bytes) = file.body.try_next().await? {
+        summer.iter_mut().for_each(|summer| summer.add(&bytes));
     }
-
-    /// The next bytes; none at the end.
-    async fn next(&mut self) -> Result<Bytes> {
-        if let Some(held) = self.held.pop_front() {
-            return Ok(held);
-        }
-        while let Some(piece) = self.stream.next().await.transpose()? {
-            if !piece.is_empty() {
-                return Ok(piece);
-            }
-        }
-        Ok(Bytes::new())
-    }
-
-    fn put_back(&mut self, rest: Bytes) {
-        if !rest.is_empty() {
-            self.held.push_front(rest);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::stream;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn files_are_compared_however_they_come() {
-        let of = |pieces: &[&'static str]| {
-            let pieces: Vec<_> =
-                pieces.iter().map(|it| Ok(Bytes::from_static(it.as_bytes()))).collect();
-            stream::iter(pieces).boxed()
-        };
-        let first = async |one: &[&'static str], other: &[&'static str]| {
-            first_difference(of(one), of(other)).await.expect("both can be read")
-        };
-        assert_eq!(first(&["ab", "", "cde"], &["a", "bcd", "e"]).await, None);
-        assert_eq!(first(&["ab", "cxe"], &["abcde"]).await, Some(3));
-        assert_eq!(first(&["ab"], &["a", "b", "c"]).await, Some(2));
-        assert_eq!(first(&[], &[""]).await, None);
-    }
+    let Some(summer) = summer else { return Ok(false) };
+    let sentence = format!("its bytes do not have the {} that its store tells", summer.kind);
+    if summer.ends_as_told() { Ok(true) } else { Err(Error::corrupt(sentence)) }
 }

@@ -2,13 +2,18 @@
 //! How a file gets from one place to another: as one version, whole, and over nothing that others
 //! wrote there meanwhile.
 
-use larder_core::{Error, ErrorKind, Result, Status, UnixMillis};
+use std::sync::atomic::Ordering;
+
+use larder_client::write::BulkCopy;
+use larder_core::{Error, ErrorKind, Result, Status};
 
 use crate::{
     compare::compare,
     large::Notes,
     ledger::{Print, print},
-    place::{Entry, Place},
+    metadata::dated,
+    place::{Entry, Place, seen},
+    same::kept,
     step::Errand,
 };
 
@@ -34,69 +39,85 @@ impl Errand {
         moves: bool,
     ) -> Result<(u64, Option<Print>)> {
         let mut from = from.clone();
-        for change in 0.. {
-            match self.copy_version(to, &from).await {
-                Ok(copied) => {
-                    if moves {
-                        self.remove_copied(&from).await?;
+        for _ in 0..=CHANGES_MAX {
+            let copied = match Box::pin(self.send(to, &from)).await {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Stale) =>
+                {
+                    let gone = || Error::not_found("it was removed while it was copied");
+                    let now = self.from.look(&from.key).await?.ok_or_else(gone)?;
+                    if now.status.version != from.status.version {
+                        from = now;
+                        continue;
                     }
-                    return Ok((copied.length, print(&from.status.version, &copied.version)));
+                    self.found_copy(to.place, &from, error).await?
                 }
-                Err(error) if error.kind() == ErrorKind::Stale && change < CHANGES_MAX => {
-                    match self.from.look(&from.key).await? {
-                        Some(now) if now.status.version != from.status.version => from = now,
-                        // It is the other place that has changed, which stays as it is.
-                        _ => return Err(error),
-                    }
-                }
-                Err(error) => return Err(error),
+                copied => copied?,
+            };
+            if moves {
+                self.from.remove_unchanged(&from).await?;
             }
+            return Ok((copied.length, print(&from.status.version, &copied.version)));
         }
-        unreachable!("the loop returns")
+        Err(Error::stale("it changed each time it was copied; try again when it is at rest"))
     }
 
-    async fn copy_version(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
-        match self.send(to, from).await {
-            // Another node, or a try before a crash, may have copied it since it was listed.
-            Err(error) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Stale) => {
-                let now = to.place.look(&from.key).await?;
-                let same = compare(&self.from, from, to.place, now.as_ref(), false).await;
-                now.filter(|_| same.is_ok()).map(|now| now.status).ok_or(error)
+    /// What came to a file's place since that was listed, if it is a copy: by another node, or by a
+    /// try whose answer was lost.
+    async fn found_copy(&self, to: &Place, from: &Entry, refusal: Error) -> Result<Status> {
+        let Some(now) = to.look(&from.key).await? else {
+            // A directory with files in it shows no marker.
+            return if from.is_marker() { Ok(from.status.clone()) } else { Err(refusal) };
+        };
+        match compare(self, from, to, Some(&now)).await {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Err(kept(to, &from.key)),
+            compared => compared.map(|()| now.status),
+        }
+    }
+
+    async fn send(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
+        if !self.store_copies.load(Ordering::Relaxed) {
+            return self.pass(to, from).await;
+        }
+        match self.copy_at_store(to, from).await {
+            // The keys of one mount need not open the other.
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound) => {
+                let copied = self.pass(to, from).await?;
+                self.store_copies.store(false, Ordering::Relaxed);
+                Ok(copied)
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported) => {
+                self.pass(to, from).await
             }
             copied => copied,
         }
     }
 
-    async fn send(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
-        let Target { place, there, .. } = to;
-        if let Some(copied) = place.copy(&self.from, from, there).await {
-            return copied;
-        }
-        let _turn = match &self.pace {
-            Some(pace) => Some(pace.turn(0).await),
-            None => None,
+    async fn copy_at_store(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
+        let Place::Mount { filesystem, caller, .. } = to.place else {
+            return Err(Error::unsupported("a local directory is no store"));
         };
-        if place.takes_parts(from.status.length) && from.status.version.is_told() {
+        let status = self.from.described(from).await?;
+        let request = BulkCopy {
+            from: self.from.path(&from.key)?,
+            to: to.place.path(&from.key)?,
+            attributes: dated(&status),
+            status,
+            only_if: seen(to.there),
+        };
+        filesystem.bulk_copy(caller, request).await
+    }
+
+    /// Copies through this node.
+    async fn pass(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
+        let _turn = self.turn().await;
+        if to.place.takes_parts(from.status.length) && from.status.version.is_told() {
             return self.send_parts(to, from).await;
         }
-        let file = self.paced(self.from.read(from).await?);
-        place.write(&from.key, file, there).await
+        let tags = self.tags(&from.key).await?;
+        let mut file = self.paced(self.from.read(from).await?);
+        file.status.modified = from.status.modified;
+        file.status.attributes = Some(Box::new(self.carried(&file.status, tags, to.place)));
+        to.place.write(&from.key, file, to.there).await
     }
-
-    /// Removes what was copied, unless somebody wrote it since; that is also what a copy onto
-    /// itself looks like.
-    async fn remove_copied(&self, from: &Entry) -> Result<()> {
-        let Some(now) = self.from.look(&from.key).await? else { return Ok(()) };
-        let (now, before) = (now.status, &from.status);
-        let is_same = now.version == before.version || !before.version.is_told();
-        if is_same && to_seconds(now.modified) == to_seconds(before.modified) {
-            return self.from.remove(&from.key).await;
-        }
-        Err(Error::stale("it was written while it was copied; it was not removed"))
-    }
-}
-
-/// Some answers of a store have no more.
-fn to_seconds(time: UnixMillis) -> i64 {
-    time.0.div_euclid(1_000)
 }

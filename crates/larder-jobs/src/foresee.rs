@@ -43,13 +43,15 @@ impl Errand {
                 tally.fetched_bytes = here.read_bytes;
             }
             What::Remove => here.cheap = 1,
+            What::Scan => (here.cheap, here.read_bytes) = (1, length),
             What::Verify { to, .. } => {
                 here.cheap = 1;
                 to.charge(&Requests { cheap: 1, ..Requests::default() }, tally);
             }
             What::Copy { to, moves, .. } => {
                 if !is_there && self.from.is_in_store_of(to) {
-                    there.dear = 1;
+                    // Both places are looked at first.
+                    (here.cheap, there.cheap, there.dear) = (1, 1, 1);
                 } else if !is_there {
                     there.dear = requests_to_write(length);
                     // What goes in parts is looked at, then each is read by itself.
@@ -58,7 +60,7 @@ impl Errand {
                     here.read_bytes = length;
                 }
                 // What was copied is looked at before it is removed.
-                here.cheap += if *moves { 1 + u64::from(!is_there) } else { 0 };
+                here.cheap += if *moves { 2 } else { 0 };
                 to.charge(&there, tally);
             }
         }
@@ -68,18 +70,9 @@ impl Errand {
 }
 
 impl Place {
-    fn is_in_store_of(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Mount { directory: one, .. }, Self::Mount { directory: other, .. }) => {
-                one.mount == other.mount
-            }
-            _ => false,
-        }
-    }
-
-    /// Counts what `remove` would ask.
+    /// Counts what `remove_unchanged` would ask.
     pub(crate) fn foresee_removal(&self, tally: &mut Tally) {
-        self.charge(&Requests { cheap: 1, ..Requests::default() }, tally);
+        self.charge(&Requests { cheap: 2, ..Requests::default() }, tally);
     }
 
     fn charge(&self, requests: &Requests, tally: &mut Tally) {

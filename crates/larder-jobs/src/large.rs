@@ -6,10 +6,16 @@
 //! parts of the same version, and one of them completes the file. Where nobody will, the store is
 //! told to give back what it holds.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-use futures::{FutureExt, future::BoxFuture};
-use larder_client::write::{Fetched, NoteUpload, ReadPart, UploadRequest};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
+use larder_client::write::{NoteUpload, ReadPart, UploadRequest};
 use larder_core::{Error, Result, Status};
 use larder_protocol::wire::job::Upload;
 use larder_ufs::mount::goes_in_parts;
@@ -38,6 +44,27 @@ pub(crate) struct Notes {
     /// The job.
     pub(crate) id: String,
     pub(crate) range: table::Place,
+    /// Bytes that were read of the files that are under way.
+    pub(crate) moving: Arc<AtomicU64>,
+}
+
+/// Counts one file among them, until it is dropped.
+struct Moved {
+    of_file: AtomicU64,
+    notes: Notes,
+}
+
+impl Moved {
+    fn add(&self, bytes: u64) {
+        self.of_file.fetch_add(bytes, Ordering::Relaxed);
+        self.notes.moving.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Moved {
+    fn drop(&mut self) {
+        self.notes.moving.fetch_sub(*self.of_file.get_mut(), Ordering::Relaxed);
+    }
 }
 
 impl Notes {
@@ -92,11 +119,9 @@ impl Errand {
             return Err(Error::internal("a directory takes whole files"));
         };
         let key = from.key.as_str();
-        let stale = || Error::stale("it was written while it was copied");
-        let now =
-            self.from.look(key).await?.filter(|now| now.status.version == from.status.version);
-        let status = now.ok_or_else(stale)?.status;
-        let attributes = status.attributes.map(|attributes| *attributes).unwrap_or_default();
+        let status = self.from.described(from).await?;
+        let attributes = self.carried(&status, self.tags(key).await?, to);
+        let moved = Arc::new(Moved { of_file: AtomicU64::new(0), notes: notes.clone() });
         let (version, length) = (&status.version, status.length);
         if let Some(old) = notes.of(key).filter(|upload| upload.version != *version) {
             to.give_up(old).await;
@@ -110,7 +135,7 @@ impl Errand {
                 attributes: attributes.clone(),
                 only_if: Some(seen(there)),
                 begun: notes.of(key).map(|upload| upload.name),
-                read: self.read_part(from),
+                read: self.read_part(from, Arc::clone(&moved)),
                 note: note(notes, from),
             };
             let sent = filesystem.upload(caller, request).await;
@@ -137,24 +162,17 @@ impl Errand {
         }
     }
 
-    fn read_part(&self, from: &Entry) -> ReadPart {
+    fn read_part(&self, from: &Entry, moved: Arc<Moved>) -> ReadPart {
         let (errand, from) = (self.clone(), from.clone());
         Arc::new(move |range| {
-            let (errand, from) = (errand.clone(), from.clone());
+            let (errand, from, moved) = (errand.clone(), from.clone(), Arc::clone(&moved));
             let read = async move {
+                moved.notes.room.goes_on(&moved.notes.id, errand.window).await;
                 let part = errand.from.read_part(&from, range).await?;
-                Ok(errand.paced(part).body)
+                Ok(errand.paced(part).body.inspect_ok(move |it| moved.add(it.len() as u64)).boxed())
             };
             read.boxed()
         })
-    }
-
-    /// A file, or a part of one, as fast as the job may go.
-    pub(crate) fn paced(&self, file: Fetched) -> Fetched {
-        match &self.pace {
-            Some(pace) => pace.slowed(file),
-            None => file,
-        }
     }
 }
 

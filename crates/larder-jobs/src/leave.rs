@@ -36,6 +36,7 @@ pub(crate) async fn leave(room: &Arc<Room>, job: &Job) {
                     turn,
                     is_done: report.done,
                     uploads: Vec::new(),
+                    removes_max: None,
                     tally: Tally {
                         files: report.files_seen,
                         bytes: report.bytes_handed,

@@ -3,11 +3,17 @@
 //!
 //! Who asks gets the name of a job and may go away; after a restart it goes on. [`Jobs`] is the
 //! room. A job is a record that never changes (`larder_protocol::wire::job`) and a `table` of
-//! ranges of its keys. One part of the node lists the keys and cuts them (`plan`), the other
-//! takes range after range (`run`) and does what the job wants with each file (`step`; `copy` says how one is copied), which may
-//! happen twice; `large` has what is sent in parts go on after a break. `filter` says which files it is about, `pace` how fast it goes, and `foresee`
-//! stands for `step` in a dry run. `board` holds what is known of all jobs, `book` keeps it on
-//! disk, and `share` tells the other nodes, which take a part of the work.
+//! ranges of its keys.
+//!
+//! | | |
+//! |---|---|
+//! | beginning | `start`, `schedule`; `check` refuses what can't be done |
+//! | which files | `plan` lists a `place` and cuts ranges; `filter`, `named`, `merge` |
+//! | when | `run` takes one `range` after another; `pace`, `window` |
+//! | each file | `step`, which may happen twice; `foresee` in a dry run |
+//! | is it there? | `same`, by the `ledger`, `sums` and `compare` |
+//! | copying it | `copy`, `metadata`; `large` goes on after a break |
+//! | what is known | `board` and `speed`; `book` on disk; `share` tells the other nodes |
 //!
 //! To add a kind of job: a variant of [`Work`], its line in `step`, and a command that asks for it.
 //!
@@ -25,15 +31,27 @@ mod leave;
 mod ledger;
 mod left_out;
 mod merge;
+mod metadata;
+mod named;
 mod pace;
 mod place;
 mod plan;
+mod range;
 mod room;
 mod run;
 mod same;
+mod schedule;
 mod share;
+#[cfg(test)]
+mod simulation;
+mod speed;
+mod start;
 mod step;
+mod sums;
 mod table;
+mod window;
 
 pub use larder_ufs::mount::Seams;
 pub use room::{Jobs, Parts};
+pub use schedule::Schedule;
+pub use start::Wish;

@@ -11,9 +11,11 @@ use futures::{StreamExt, stream::BoxStream};
 use larder_client::{
     Caller, Filesystem,
     message::{ListEntry, ListRequest, ListStart, StatRequest},
-    write::{CopyRequest, FetchRequest, Fetched, Precondition, WriteRequest},
+    write::{FetchRequest, Fetched, Precondition, WriteRequest},
 };
-use larder_core::{ByteRange, Error, ErrorKind, Key, MountName, Path, Result, Span, Status};
+use larder_core::{
+    ByteRange, Error, ErrorKind, Key, MountName, Path, Result, Span, Status, Version,
+};
 use larder_ufs::{
     Condition, NewFile, Over, ReadOutcome,
     mount::{MountedStore, Seams, StoreConfig, open},
@@ -39,7 +41,7 @@ pub(crate) enum Place {
         now: bool,
     },
     /// The store is the whole machine, so that links may lead anywhere.
-    Local { store: MountedStore, prefix: String },
+    Local { store: MountedStore, prefix: String, with_file: bool },
 }
 
 /// A file in it.
@@ -48,6 +50,13 @@ pub(crate) struct Entry {
     /// Relative to the directory.
     pub(crate) key: String,
     pub(crate) status: Status,
+}
+
+impl Entry {
+    /// Whether it only stands for a directory.
+    pub(crate) fn is_marker(&self) -> bool {
+        self.status.length == 0 && (self.key.is_empty() || self.key.ends_with('/'))
+    }
 }
 
 /// What a page of a listing has.
@@ -74,7 +83,7 @@ impl Place {
             let store = open(&config, &MountName::new("local")?, seams.clone())?;
             let directory = place[FILE.len()..].trim_matches('/');
             let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
-            return Ok(Self::Local { store, prefix });
+            return Ok(Self::Local { store, prefix, with_file: !place.ends_with('/') });
         }
         let mut directory: Path = place.parse()?;
         filesystem.mount(&directory.mount)?;
@@ -102,6 +111,9 @@ impl Place {
                 directory.to_string().trim_end_matches('/').to_owned()
             }
             Self::Mount { directory, .. } => format!("{directory}{key}"),
+            Self::Local { prefix, with_file: true, .. } if key.is_empty() => {
+                format!("{FILE}/{}", prefix.trim_end_matches('/'))
+            }
             Self::Local { prefix, .. } => format!("{FILE}/{prefix}{key}"),
         }
     }
@@ -143,7 +155,7 @@ impl Place {
                 entries.extend(page.entries.iter().map(entry));
                 Ok(Page { entries, next: page.next.clone().map(ListStart::Token) })
             }
-            Self::Local { store, prefix } => {
+            Self::Local { store, prefix, .. } => {
                 let start = match start.clone() {
                     ListStart::Beginning => larder_ufs::ListStart::Beginning,
                     ListStart::After(key) => larder_ufs::ListStart::After(format!("{prefix}{key}")),
@@ -183,12 +195,11 @@ impl Place {
             async move {
                 let Some(start) = start else { return Ok(None) };
                 let Page { mut entries, mut next } = place.list(&start).await?;
-                let count = entries.len();
                 if let Some(end) = end {
+                    if entries.last().is_some_and(|last| last.key >= end) {
+                        next = None;
+                    }
                     entries.retain(|entry| entry.key <= end);
-                }
-                if entries.len() < count {
-                    next = None;
                 }
                 Ok::<_, Error>(Some((entries, next)))
             }
@@ -254,60 +265,84 @@ impl Place {
                 filesystem.write(caller, request).await
             }
             Self::Local { store, .. } => {
-                let over = if over.is_none() { Over::Nothing } else { Over::Anything };
+                let over = over.map_or(Over::Nothing, |it| Over::Version(&it.status.version));
                 let file = NewFile { length: status.length, body, attributes: &attributes, over };
                 bulk(store).write(&self.local_key(key)?, file).await
             }
         }
     }
 
-    /// Has the store copy a file, where both lie in one mount; `None`: it can't.
-    pub(crate) async fn copy(
-        &self,
-        from: &Self,
-        entry: &Entry,
-        over: Option<&Entry>,
-    ) -> Option<Result<Status>> {
-        let (
-            Self::Mount { directory, .. },
-            Self::Mount { filesystem, caller, directory: source, .. },
-        ) = (self, from)
-        else {
-            return None;
-        };
-        if directory.mount != source.mount {
-            return None;
+    /// Whether this is a marker, and files here lie in the directory that it stands for.
+    pub(crate) async fn has_directory(&self, marker: &Entry) -> Result<bool> {
+        if !marker.is_marker() {
+            return Ok(false);
         }
-        let request = async {
-            let (from, to) = (from.path(&entry.key)?, self.path(&entry.key)?.key);
-            let request = CopyRequest {
-                from,
-                to,
-                attributes: None,
-                only_if: Some(seen(over)),
-                is_bulk: true,
-            };
-            filesystem.copy(caller, request).await
+        let next = self.entries(&marker.key, None).next().await.transpose()?;
+        // An empty directory of this machine shows itself, and is what the job is about.
+        let is_top = self.name(&marker.key).ends_with('/') && marker.key.is_empty();
+        Ok(is_top || next.is_some_and(|next| next.key.starts_with(&marker.key)))
+    }
+
+    /// Whether both lie in one store, which then copies by itself.
+    pub(crate) fn is_in_store_of(&self, other: &Self) -> bool {
+        let record = |place: &Self| match place {
+            Self::Mount { filesystem, directory, .. } => filesystem.mount(&directory.mount).ok(),
+            Self::Local { .. } => None,
         };
-        match request.await {
-            Err(error) if error.kind() == ErrorKind::Invalid => None,
-            copied => Some(copied),
+        record(self).zip(record(other)).is_some_and(|(one, other)| {
+            one.name == other.name
+                || (one.is_at_s3() && other.is_at_s3() && one.endpoint == other.endpoint)
+        })
+    }
+
+    /// Removes a file; where a version is named and the store can judge, only that.
+    pub(crate) async fn remove(&self, key: &str, version: Option<Version>) -> Result<()> {
+        match self {
+            Self::Mount { filesystem, caller, .. } => {
+                filesystem.bulk_remove(caller, self.path(key)?, version).await
+            }
+            Self::Local { store, prefix, .. } => {
+                // Links are followed, and what lies behind one has another name too.
+                for (at, _) in key.trim_end_matches('/').match_indices('/') {
+                    let above = format!("/{prefix}{}", &key[..at]);
+                    if tokio::fs::read_link(&above).await.is_ok() {
+                        return Err(Error::denied(format!(
+                            "nothing is removed behind the link {above}"
+                        )));
+                    }
+                }
+                bulk(store).delete(&self.local_key(key)?).await
+            }
         }
     }
 
-    /// Removes a file.
-    pub(crate) async fn remove(&self, key: &str) -> Result<()> {
-        match self {
-            Self::Mount { filesystem, caller, .. } => {
-                filesystem.remove(caller, self.path(key)?).await
-            }
-            Self::Local { store, .. } => bulk(store).delete(&self.local_key(key)?).await,
+    /// Removes a file as it was listed; `Stale` where somebody wrote it since. That is also what a
+    /// copy onto itself looks like.
+    pub(crate) async fn remove_unchanged(&self, listed: &Entry) -> Result<()> {
+        let Some(Entry { status: now, .. }) = self.look(&listed.key).await? else { return Ok(()) };
+        let before = &listed.status;
+        // Some answers of a store have whole seconds only.
+        let [one, other] = [&now, before].map(|status| status.modified.0.div_euclid(1_000));
+        if one != other || (before.version.is_told() && now.version != before.version) {
+            return Err(Error::stale("it was written meanwhile; it was not removed"));
         }
+        self.remove(&listed.key, Some(now.version)).await
+    }
+
+    /// The same file with its attributes, or `Stale`.
+    pub(crate) async fn described(&self, listed: &Entry) -> Result<Status> {
+        if listed.status.attributes.is_some() {
+            return Ok(listed.status.clone());
+        }
+        let (now, version) = (self.look(&listed.key).await?, &listed.status.version);
+        let now = now.filter(|now| now.status.version == *version || !version.is_told());
+        let stale = || Error::stale(format!("{} was changed meanwhile", self.name(&listed.key)));
+        // A listing's date is the more exact one.
+        Ok(Status { modified: listed.status.modified, ..now.ok_or_else(stale)?.status })
     }
 
     fn local_key(&self, key: &str) -> Result<Key> {
-        let Self::Local { prefix, .. } = self else { return Key::new(key) };
-        Key::new(&format!("{prefix}{key}"))
+        Key::new(&self.name(key)[FILE.len() + 1..])
     }
 
     /// A file of a mount.
@@ -335,6 +370,10 @@ impl Place {
     /// A file as its store has it now.
     pub(crate) async fn look(&self, key: &str) -> Result<Option<Entry>> {
         let found = match self {
+            Self::Mount { filesystem, caller, now: true, .. } => {
+                filesystem.bulk_stat(caller, self.path(key)?).await
+            }
+            // Who reads wants it kept.
             Self::Mount { filesystem, caller, .. } => {
                 let request = StatRequest { now: true, ..StatRequest::of(self.path(key)?) };
                 filesystem.stat(caller, request).await.map(|found| found.status)

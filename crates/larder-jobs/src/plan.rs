@@ -8,12 +8,13 @@ use std::{
 
 use larder_client::message::ListStart;
 use larder_core::Result;
-use larder_protocol::wire::job::{Course, KeyRange, Tally};
+use larder_protocol::wire::job::{Course, KeyRange};
 
 use crate::{
-    board::Board,
+    board::{Board, Known},
+    named::Named,
     place::Entry,
-    step::Errand,
+    step::{Errand, What},
     table::{self, Reach, place},
 };
 
@@ -54,9 +55,16 @@ pub(crate) async fn plan(
     errand: &Errand,
     listed: &Listed,
 ) -> Result<()> {
+    if round > 0 && matches!(errand.what, What::Copy { .. }) {
+        board.change(id, plan_removals);
+        return Ok(());
+    }
+    // Looking files up again costs a request each.
+    let ahead = if errand.named.is_some() { REMEMBERED / 2 } else { AHEAD };
     let before = errand.from.left_out().await;
     let mut changes = board.changes();
-    let mut token = None;
+    // Where the next page begins, and how far the keys were known then.
+    let mut token: Option<(ListStart, String)> = None;
     loop {
         let known = board.look(id, |known| {
             let (open, table) = (known.table.open(round).count(), &known.table);
@@ -65,23 +73,29 @@ pub(crate) async fn plan(
         let Some((Course::Running, open, Reach::Key(after), number)) = known else {
             return Ok(());
         };
-        if open >= AHEAD {
+        if open >= ahead {
             let _ = changes.changed().await;
             continue;
         }
-        let start = token.take().unwrap_or_else(|| match after.as_str() {
-            "" => ListStart::Beginning,
-            after => ListStart::After(after.to_owned()),
-        });
-        let page = errand.from.list(&start).await?;
-        token = page.next;
-        let takes = |entry: &Entry| errand.takes(entry);
-        let mut ranges = cut(page.entries, after, token.is_none(), takes);
-        if token.is_none()
-            && let Some((last, _)) = ranges.last_mut()
-        {
-            last.left_out = errand.from.left_out_since(&before).await;
-        }
+        let ranges = if let Some(named) = &errand.named {
+            look_up(errand, named, after).await?
+        } else {
+            let start = token.take().filter(|(_, known)| *known == after).map(|(start, _)| start);
+            let start = start.unwrap_or_else(|| match after.as_str() {
+                "" => ListStart::Beginning,
+                after => ListStart::After(after.to_owned()),
+            });
+            let page = errand.from.list(&start).await?;
+            token = page.next.zip(Some(page.entries.last().map_or(&after, |it| &it.key).clone()));
+            let takes = |entry: &Entry| errand.takes(entry);
+            let mut ranges = cut(page.entries, after, token.is_none(), takes);
+            if token.is_none()
+                && let Some((last, _)) = ranges.last_mut()
+            {
+                last.left_out = errand.from.left_out_since(&before).await;
+            }
+            ranges
+        };
         let numbers = number..;
         let numbered = ranges.into_iter().zip(numbers).map(|((range, entries), number)| {
             let range = KeyRange { round, number, ..range };
@@ -91,6 +105,32 @@ pub(crate) async fn plan(
         let numbered: Vec<KeyRange> = numbered.collect();
         board.change(id, |known| numbered.into_iter().for_each(|it| known.say(it)));
     }
+}
+
+/// Files are removed only in ranges where extra ones were counted, and no more than were: a source
+/// that vanishes now can't empty the other place.
+fn plan_removals(known: &mut Known) {
+    let counted: Vec<KeyRange> = known.table.all().filter(|it| it.round == 0).cloned().collect();
+    for KeyRange { level, number, after, end, tally, .. } in counted {
+        let (removes_max, is_done) = (Some(tally.extra_files), tally.extra_files == 0);
+        let range = KeyRange { level, number, after, end, ..KeyRange::default() };
+        known.say(KeyRange { round: 1, removes_max, is_done, ..range });
+    }
+}
+
+/// The next range of files that are named.
+async fn look_up(
+    errand: &Errand,
+    named: &Named,
+    after: String,
+) -> Result<Vec<(KeyRange, Vec<Entry>)>> {
+    let rest = named.between(&after, None);
+    let keys = &rest[..rest.len().min(FILES)];
+    let end = keys.last().filter(|_| rest.len() > FILES).cloned();
+    let (entries, left_out) = errand.from.look_up(keys.to_vec()).await?;
+    let taken = entries.iter().filter(|entry| errand.takes(entry));
+    let (files, bytes) = (taken.clone().count() as u64, taken.map(|it| it.status.length).sum());
+    Ok(vec![(KeyRange { after, end, files, bytes, left_out, ..KeyRange::default() }, entries)])
 }
 
 /// The ranges of a page that begins behind `after`; the last page reaches to the end. Only files
@@ -108,19 +148,11 @@ fn cut(
         let next = end.clone().unwrap_or_default();
         let taken = entries.iter().filter(|entry| takes(entry));
         let range = KeyRange {
-            round: 0,
-            level: 0,
-            number: 0,
             after: std::mem::replace(&mut after, next),
             end,
             files: taken.clone().count() as u64,
             bytes: taken.map(|entry| entry.status.length).sum(),
-            left_out: Vec::new(),
-            by: None,
-            turn: 0,
-            is_done: false,
-            uploads: Vec::new(),
-            tally: Tally::default(),
+            ..KeyRange::default()
         };
         ranges.push((range, entries));
     };

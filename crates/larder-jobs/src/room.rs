@@ -14,25 +14,23 @@ use futures::{
     stream::{BoxStream, unfold},
 };
 use larder_client::{Caller, FaceKind, Filesystem, Principal};
-use larder_core::{Clock, Error, Random, Result};
+use larder_core::{Clock, Error, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Choice, Course, Fault, Job, JobReport, News, Order, Others, Work},
+    wire::job::{Course, Fault, Job, JobReport, Others, Work},
 };
 use larder_ufs::mount::Seams;
 use tokio::{sync::Mutex, task::JoinSet};
 
 use crate::{
-    board::Board, book::Book, check::check, leave::leave, ledger::Ledger, run::Run, step::Errand,
+    board::Board, book::Book, leave::leave, ledger::Ledger, named::Named, run::Run, start::Wish,
+    step::Errand, window::Window,
 };
 
 /// How often what is new goes to the disk.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 /// How often somebody who watches a job is told how far it is.
 const TELL_EVERY: Duration = Duration::from_millis(200);
-/// Letters and digits of names, without those that look alike.
-const LETTERS: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
-const NAME_LENGTH: usize = 6;
 
 /// What the room is made of.
 pub struct Parts {
@@ -60,8 +58,7 @@ pub(crate) struct Room {
     book: Book,
     /// Held while what is new goes to the disk.
     writing: Mutex<()>,
-    seams: Seams,
-    random: Random,
+    pub(crate) seams: Seams,
 }
 
 impl std::fmt::Debug for Jobs {
@@ -82,7 +79,6 @@ impl Jobs {
         for news in book.read()? {
             board.learn(news);
         }
-        let random = Random::new();
         Ok(Self(Arc::new(Room {
             id,
             board,
@@ -92,7 +88,6 @@ impl Jobs {
             book,
             writing: Mutex::default(),
             seams,
-            random,
         })))
     }
 
@@ -108,6 +103,7 @@ impl Jobs {
 
     async fn run(self) {
         let room = &self.0;
+        room.catch_up().await;
         let (mut running, mut at_work) = (BTreeSet::new(), JoinSet::new());
         let mut changes = room.board.changes();
         loop {
@@ -134,6 +130,7 @@ impl Jobs {
     async fn keep(self) {
         loop {
             self.0.clock().sleep(WRITE_EVERY).await;
+            self.0.board.measure(self.0.clock().elapsed());
             self.0.write().await;
         }
     }
@@ -150,50 +147,6 @@ impl Jobs {
         self.0.write().await;
     }
 
-    /// Takes a job on. When this returns, the disk has it.
-    ///
-    /// # Errors
-    /// One sentence when it can't be done at all.
-    pub async fn start(
-        &self,
-        uid: u32,
-        work: Work,
-        choice: Choice,
-        names_files: bool,
-    ) -> Result<JobReport> {
-        let room = &self.0;
-        let (places, is_alone) = room.places(&work)?;
-        let job = Job {
-            id: room.new_name(),
-            // What is written down of each file lies at one node.
-            is_local: is_alone || names_files,
-            places,
-            work,
-            uid,
-            began: room.clock().now(),
-            node: room.id,
-            names_files,
-            choice,
-        };
-        Errand::of(&job, &room.filesystem, &caller(&job), &room.seams)?;
-        check(&job.work, &room.filesystem, &caller(&job), &room.seams).await?;
-        let order = Order { number: 0, at: job.began, course: Course::Running, why: None };
-        let news = News { job, order, ranges: Vec::new() };
-        let (book, kept) = (Arc::clone(room), news.clone());
-        let writing = tokio::task::spawn_blocking(move || book.book.write(&kept));
-        let abandoned = |error| Error::internal("no job is kept").with_source(error);
-        match writing.await.map_err(abandoned)? {
-            // It changes nothing that would have to be finished after a restart.
-            Err(error) if matches!(news.job.work, Work::Load { .. }) => {
-                tracing::warn!(%error, "a load ends with this process");
-            }
-            kept => kept?,
-        }
-        let id = news.job.id.clone();
-        room.board.learn(news);
-        self.report(&id)
-    }
-
     /// The job with which this node leaves its cluster; begun if there is none.
     ///
     /// # Errors
@@ -205,7 +158,7 @@ impl Jobs {
         };
         match self.reports().into_iter().find(is_leaving) {
             Some(report) => Ok(report),
-            None => self.start(uid, Work::Leave, Choice::default(), false).await,
+            None => self.start(uid, Wish::of(Work::Leave)).await,
         }
     }
 
@@ -231,11 +184,11 @@ impl Jobs {
     /// As [`Jobs::report`].
     pub fn follow(&self, id: &str) -> Result<BoxStream<'static, JobReport>> {
         let id = self.report(id)?.job.id;
-        let (jobs, changes) = (self.clone(), self.0.board.changes());
-        let reports = unfold(Some((jobs, changes, None)), move |state| {
+
+        let reports = unfold(Some((self.clone(), None)), move |state| {
             let id = id.clone();
             async move {
-                let (jobs, mut changes, mut last) = state?;
+                let (jobs, mut last) = state?;
                 let mut silence = 0;
                 loop {
                     let report = jobs.report(&id).ok()?;
@@ -243,11 +196,13 @@ impl Jobs {
                     if last.as_ref() != Some(&report) || silence > SILENT_MAX {
                         let has_ended = report.state.has_ended();
                         last = Some(report.clone());
-                        return Some((report, (!has_ended).then_some((jobs, changes, last))));
+                        return Some((report, (!has_ended).then_some((jobs, last))));
                     }
                     silence += 1;
-                    jobs.0.clock().sleep(TELL_EVERY).await;
-                    changes.borrow_and_update();
+                    tokio::select! {
+                        () = jobs.0.clock().sleep(TELL_EVERY) => {}
+                        () = jobs.0.ended(&id) => {}
+                    }
                 }
             }
         });
@@ -326,14 +281,11 @@ impl Room {
         if !self.can_do(&job) {
             return self.ended(id).await;
         }
-        match Errand::of(&job, &self.filesystem, &caller(&job), &self.seams) {
+        let errand = |named| Errand::of(&job, named, &self.filesystem, &caller(&job), &self.seams);
+        match self.named(&job).await.and_then(errand) {
             Ok(Some(errand)) => Run { room: self, job, errand }.work().await,
             Ok(None) => {}
-            Err(error) => {
-                let (kind, why) = (error.kind(), error.to_string());
-                let why = Fault { path: String::new(), kind, why };
-                self.give(id, Course::Stopped, Some(why));
-            }
+            Err(error) => self.give(id, Course::Stopped, Some(Fault::of("", &error))),
         }
     }
 
@@ -356,11 +308,8 @@ impl Room {
         futures::stream::try_unfold((self, id, 0), |(room, id, at)| async move {
             loop {
                 let has_ended = room.board.look(&id, |known| known.order.course.has_ended());
-                let (reading, name) = (Arc::clone(&room), id.clone());
-                let read = tokio::task::spawn_blocking(move || reading.book.lines(&name, at));
-                let read =
-                    read.await.map_err(|error| Error::internal("none").with_source(error))?;
-                let lines = read?;
+                let name = id.clone();
+                let lines = room.at_book(move |book| book.lines(&name, at)).await?;
                 if !lines.is_empty() {
                     let at = at + lines.len() as u64;
                     return Ok(Some((lines.into(), (room, id, at))));
@@ -381,21 +330,40 @@ impl Room {
         }
     }
 
-    fn new_name(&self) -> String {
-        loop {
-            let letter = |_| {
-                let at = self.random.below(LETTERS.len() as u64);
-                char::from(LETTERS[usize::try_from(at).unwrap_or(0)])
-            };
-            let name: String = (0..NAME_LENGTH).map(letter).collect();
-            if self.board.look(&name, |_| ()).is_none() {
-                return name;
-            }
+    /// Whether it is a job's time of day.
+    pub(crate) fn is_open(&self, window: Option<Window>) -> bool {
+        window.is_none_or(|window| window.is_open(self.clock().now()))
+    }
+
+    /// Waits while a job stands still. What waits when it ends is dropped.
+    pub(crate) async fn goes_on(&self, id: &str, window: Option<Window>) {
+        let runs = || self.board.look(id, |known| known.order.course) == Some(Course::Running);
+        while !(runs() && self.is_open(window)) {
+            self.clock().sleep(TELL_EVERY).await;
         }
+    }
+
+    /// The files of a job that names them.
+    pub(crate) async fn named(self: &Arc<Self>, job: &Job) -> Result<Option<Named>> {
+        if job.choice.named_files.is_none() {
+            return Ok(None);
+        }
+        let id = job.id.clone();
+        self.at_book(move |book| book.named(&id)).await.map(Some)
+    }
+
+    /// Does something with the book, where it may wait for the disk.
+    pub(crate) async fn at_book<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Book) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let room = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(move || work(&room.book)).await;
+        done.map_err(|error| Error::internal("jobs can't be kept").with_source(error))?
     }
 }
 
 /// As whom a job does its work, at whatever node.
-fn caller(job: &Job) -> Caller {
+pub(crate) fn caller(job: &Job) -> Caller {
     Caller::new(FaceKind::Control, Principal::User(job.uid))
 }

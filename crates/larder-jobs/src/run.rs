@@ -1,41 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Doing a job: a task for each that is under way, which takes range after range.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::StreamExt;
 use larder_core::{Error, ErrorKind, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Course, Fault, Job, KeyRange, Tally, Upload},
+    wire::job::{Course, Fault, Job, KeyRange, Upload},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::{
     board::Known,
-    large::Notes,
-    ledger::{Print, print},
     plan::{Listed, plan},
+    range::PLACES,
     room::Room,
-    step::{Done, Errand, What},
-    table::{Place, Reach, place},
+    step::{Errand, What},
+    table::{Place, Reach, falls_to, place},
 };
 
 /// Ranges that a node does at once, so that the end of one does not hold up the next.
 const RANGES: usize = 4;
-/// Files under way at once while they are small, …
-const PLACES: u32 = 128;
-/// … and how many places one takes for each so many bytes, up to so many places.
-const PLACE_BYTES: u64 = 1 << 20;
-const PLACES_MAX: u64 = 16;
-/// How often a range that is under way says how far it is.
-const SAY_EVERY: Duration = Duration::from_millis(500);
 /// How often it is looked whether nodes have come or gone.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long a range is left to the node that it falls to, and to each of the first few others.
+const LEFT_FOR: Duration = Duration::from_millis(400);
+const TURNS_MAX: usize = 5;
 /// After errors of a store a job waits so long, twice as long each time, so often.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_TIMES: u32 = 8;
@@ -54,6 +44,8 @@ struct Next {
     /// Whether all keys of the round are known.
     is_listed: bool,
     range: Option<KeyRange>,
+    /// It is one of the last ones, and falls to another node.
+    is_of_another: bool,
     /// Why it must not go on.
     objection: Option<Fault>,
 }
@@ -61,14 +53,31 @@ struct Next {
 impl Next {
     fn of(known: &Known, me: WorkerId, here: &[WorkerId], mine: &BTreeSet<Place>) -> Self {
         let round = known.round();
-        let range = known.table.next(round, me, here, |at| mine.contains(at)).cloned();
+        let range = known.table.next(round, me, here, |at| mine.contains(at));
+        let is_plenty = known.table.open(round).count() > 2 * RANGES * here.len();
         Self {
             course: known.order.course,
             round: (!known.is_over()).then_some(round),
             is_listed: known.table.reach(round, false) == Reach::End,
-            range,
+            is_of_another: !is_plenty && range.is_some_and(|it| !falls_to(it, me, here)),
+            range: range.cloned(),
             objection: known.objection(),
         }
+    }
+}
+
+/// Keeps idle nodes from beginning the same range at once: which one is waited with, since when.
+#[derive(Default)]
+struct Courtesy(Option<(Place, Duration)>);
+
+impl Courtesy {
+    fn is_over(&mut self, next: &Next, is_idle: bool, turn: usize, now: Duration) -> bool {
+        let before = self.0.take();
+        let Some(range) = next.range.as_ref().filter(|_| next.is_of_another) else { return true };
+        let since = before.filter(|(at, _)| *at == place(range)).map_or(now, |(_, since)| since);
+        self.0 = Some((place(range), since));
+        let turns = u32::try_from(turn.min(TURNS_MAX)).unwrap_or(0) + 1;
+        is_idle && now >= since + LEFT_FOR * turns
     }
 }
 
@@ -87,13 +96,16 @@ impl Run {
         let (listed, places) =
             (Arc::<Listed>::default(), Arc::new(Semaphore::new(PLACES as usize)));
         let (mut mine, mut plans, mut errors) = (BTreeSet::new(), false, 0);
-        let mut tasks = JoinSet::new();
+        let (mut tasks, mut courtesy) = (JoinSet::new(), Courtesy::default());
         let mut changes = room.board.changes();
         loop {
             changes.borrow_and_update();
             let here = room.here(&run.job);
             let next = room.board.look(id, |known| Next::of(known, room.id, &here, &mine));
-            let Some(Next { course, round, is_listed, range, objection }) = next else { return };
+            let Some(next) = next else { return };
+            let turn = here.iter().position(|node| *node == room.id).unwrap_or(0);
+            let may_take = courtesy.is_over(&next, mine.is_empty(), turn, room.clock().elapsed());
+            let Next { course, round, is_listed, range, objection, .. } = next;
             match course {
                 Course::Stopped | Course::Done => {
                     tasks.shutdown().await;
@@ -105,32 +117,26 @@ impl Run {
                 Course::Running if round.is_none() && tasks.is_empty() => {
                     return room.give(id, Course::Done, None);
                 }
-                Course::Running => {
+                Course::Running if room.is_open(run.errand.window) => {
                     if let Some(round) = round
                         && !plans
                         && !is_listed
                         && room.plans(&run.job, &here)
                     {
                         plans = true;
-                        let (run, listed) = (Arc::clone(&run), Arc::clone(&listed));
-                        tasks.spawn(async move {
-                            let (board, id) = (&run.room.board, run.job.id.as_str());
-                            Ended::Planning(plan(board, id, round, &run.errand, &listed).await)
-                        });
+                        tasks.spawn(Arc::clone(&run).plan(round, Arc::clone(&listed)));
                     }
-                    if let Some(next) = range.filter(|_| mine.len() < RANGES) {
+                    if let Some(next) = range.filter(|_| may_take && mine.len() < RANGES) {
                         let at = place(&next);
                         mine.insert(at.clone());
                         let (run, places) = (Arc::clone(&run), Arc::clone(&places));
                         let files = listed.take(&at);
-                        tasks.spawn(async move {
-                            let done = run.range(next, files, &places).await;
-                            Ended::KeyRange(at, done)
-                        });
+                        let work = async move { run.range(next, files, &places).await };
+                        tasks.spawn(async move { Ended::KeyRange(at, work.await) });
                         continue;
                     }
                 }
-                Course::Paused => {}
+                Course::Running | Course::Paused => {}
             }
             let ended = tokio::select! {
                 _ = changes.changed() => continue,
@@ -155,6 +161,10 @@ impl Run {
         }
     }
 
+    async fn plan(self: Arc<Self>, round: u8, listed: Arc<Listed>) -> Ended {
+        Ended::Planning(plan(&self.room.board, &self.job.id, round, &self.errand, &listed).await)
+    }
+
     /// Gives a store time to come back, more each time; answers how often that was in a row. Where
     /// it is in vain the job is stopped.
     async fn wait_or_stop(&self, error: Error, errors: u32) -> u32 {
@@ -167,8 +177,7 @@ impl Run {
             room.board.change(id, |known| known.let_go(room.id));
             room.ended(id).await;
         } else {
-            let (kind, why) = (error.kind(), error.to_string());
-            room.give(id, Course::Stopped, Some(Fault { path: String::new(), kind, why }));
+            room.give(id, Course::Stopped, Some(Fault::of("", &error)));
         }
         errors + 1
     }
@@ -177,82 +186,6 @@ impl Run {
     /// know it at once.
     fn has_begun(&self) -> bool {
         self.room.board.look(&self.job.id, |known| known.table.all().next().is_some()) == Some(true)
-    }
-
-    /// Does all files of a range. An error is about its listing.
-    async fn range(
-        self: &Arc<Self>,
-        mut range: KeyRange,
-        files: Option<Vec<crate::place::Entry>>,
-        places: &Arc<Semaphore>,
-    ) -> Result<()> {
-        let evicted = self.room.evicted_pages();
-        (range.by, range.tally) = (Some(self.room.id), Tally::default());
-        self.say(&mut range);
-        let mut items = self.errand.items(&range.after, range.end.clone(), files);
-        let notes =
-            Notes { room: Arc::clone(&self.room), id: self.job.id.clone(), range: place(&range) };
-        let mut known = self.ledger(&range, Vec::new()).await;
-        let copied = range.uploads.iter().filter_map(|it| Some((it, it.copy.as_ref()?)));
-        known.extend(
-            copied.filter_map(|(it, copy)| Some((it.key.clone(), print(&it.version, copy)?))),
-        );
-        let mut steps: JoinSet<Done> = JoinSet::new();
-        let mut said = self.room.clock().elapsed();
-        let (mut is_listed, mut lines, mut same) = (false, Vec::new(), Vec::new());
-        while !is_listed || !steps.is_empty() {
-            tokio::select! {
-                biased;
-                Some(done) = steps.join_next() => match done {
-                    Ok(Done { tally, line, known }) => {
-                        range.tally.add(&tally);
-                        same.extend(known);
-                        if let Some(line) = line.filter(|_| self.job.names_files) {
-                            serde_json::to_writer(&mut lines, &line).expect("plain values");
-                            lines.push(b'\n');
-                        }
-                    }
-                    Err(error) => {
-                        return Err(Error::internal("a file was abandoned").with_source(error));
-                    }
-                },
-                item = items.next(), if !is_listed => match item.transpose()? {
-                    None => is_listed = true,
-                    Some(mut item) => {
-                        item.known = item.from.as_ref().and_then(|it| known.remove(&it.key));
-                        let length = item.from.as_ref().map_or(0, |from| from.status.length);
-                        let wanted = (length / PLACE_BYTES).clamp(1, PLACES_MAX);
-                        let wanted = u32::try_from(wanted).unwrap_or(1);
-                        let place = Arc::clone(places).acquire_many_owned(wanted).await;
-                        let place = place.expect("the semaphore is never closed");
-                        if !self.goes_on().await {
-                            return Ok(());
-                        }
-                        let (run, round, notes) = (Arc::clone(self), range.round, notes.clone());
-                        steps.spawn(async move {
-                            let done = run.errand.step(item, round, &notes).await;
-                            drop(place);
-                            done
-                        });
-                    }
-                },
-            }
-            let now = self.room.clock().elapsed();
-            if now >= said + SAY_EVERY {
-                said = now;
-                self.say(&mut range);
-                self.room.note_files(&self.job.id, std::mem::take(&mut lines)).await;
-            }
-        }
-        self.room.note_files(&self.job.id, lines).await;
-        if !same.is_empty() {
-            self.ledger(&range, same).await;
-        }
-        range.tally.evicted_pages = self.room.evicted_pages().saturating_sub(evicted);
-        self.give_up_of(notes.all()).await;
-        range.is_done = true;
-        self.say(&mut range);
-        Ok(())
     }
 
     /// Gives up the uploads of a job that has ended, but for those that other nodes have.
@@ -266,51 +199,10 @@ impl Run {
         self.give_up_of(self.room.board.look(&self.job.id, uploads).unwrap_or_default()).await;
     }
 
-    async fn give_up_of(&self, uploads: Vec<Upload>) {
+    pub(crate) async fn give_up_of(&self, uploads: Vec<Upload>) {
         let What::Copy { to, .. } = &self.errand.what else { return };
         let open = uploads.into_iter().filter(|upload| upload.copy.is_none());
         futures::future::join_all(open.map(|upload| to.give_up(upload))).await;
-    }
-
-    /// Notes files that are the same now; or else answers those that were the last time.
-    async fn ledger(&self, range: &KeyRange, same: Vec<(String, Print)>) -> HashMap<String, Print> {
-        let Some(pair) = self.errand.pair() else { return HashMap::new() };
-        let (room, after, end) = (Arc::clone(&self.room), range.after.clone(), range.end.clone());
-        let asking = tokio::task::spawn_blocking(move || match same.as_slice() {
-            [] => room.ledger.known(pair, &after, end.as_deref()),
-            same => {
-                room.ledger.note(pair, same);
-                HashMap::new()
-            }
-        });
-        // A defect there has been reported, and more is copied.
-        asking.await.unwrap_or_default()
-    }
-
-    fn say(&self, range: &mut KeyRange) {
-        self.room.board.change(&self.job.id, |known| {
-            // Uploads are noted there.
-            if let Some(known) = known.table.get(&place(range)).filter(|it| it.by == range.by) {
-                (range.turn, range.uploads) = (known.turn.max(range.turn), known.uploads.clone());
-            }
-            if range.is_done {
-                range.uploads.clear();
-            }
-            range.turn += 1;
-            known.say(range.clone());
-        });
-    }
-
-    /// Waits while the job is paused; whether it goes on.
-    async fn goes_on(&self) -> bool {
-        let mut changes = self.room.board.changes();
-        loop {
-            match self.room.board.look(&self.job.id, |known| known.order.course) {
-                Some(Course::Running) => return true,
-                Some(Course::Paused) => drop(changes.changed().await),
-                _ => return false,
-            }
-        }
     }
 }
 

@@ -10,26 +10,37 @@ use larder_client::MountRecord;
 use larder_core::{MountName, Path, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Compare, Copy, Hears, Job, News, Others, Work},
+    wire::job::{Compare, Copy, Hears, Job, KeyRange, News, Others, Work},
 };
 
 use crate::{
+    board::Known,
     place::is_local,
     room::{Jobs, Room},
 };
 
-/// How often others are told what is new.
-const TELL_EVERY: Duration = Duration::from_millis(200);
-/// After so many times one of them is told all.
-const ALL_AFTER: u32 = 25;
-/// Ranges told at once, so that a word fits into one request.
-const RANGES_TOLD: usize = 500;
+/// Between two words to the others lies so much time for each of them, and at most so much.
+const TELL_GAP: Duration = Duration::from_millis(10);
+const TELL_GAP_MAX: Duration = Duration::from_millis(200);
+/// So often one of them is told all.
+const ALL_EVERY: Duration = Duration::from_secs(5);
+/// Bytes of ranges told at once, so that a word fits into one request.
+const TOLD_BYTES_MAX: usize = 512 << 10;
+/// A node that starts looks so long for others, and then waits so long for what they know.
+const MEET_WAIT_MAX: Duration = Duration::from_secs(2);
+const ANSWER_WAIT: Duration = Duration::from_millis(500);
 /// How long another node may take to hear.
 const TELL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Hears for Jobs {
     fn hear(&self, news: News) {
-        self.0.board.hear(news);
+        let (room, id, asker) = (Arc::clone(&self.0), news.job.id.clone(), news.asked_by);
+        room.board.hear(news);
+        if let Some((asker, all)) =
+            asker.and_then(|it| Some((it, room.board.look(&id, Known::news)?)))
+        {
+            tokio::spawn(async move { room.tell_one(asker, &[all]).await });
+        }
     }
 }
 
@@ -42,36 +53,77 @@ impl Jobs {
 
     pub(crate) async fn tell(self) {
         let room = &self.0;
-        for round in 0_u32.. {
-            room.clock().sleep(TELL_EVERY).await;
-            let Some(others) = room.others.get() else { continue };
-            let present = others.present();
-            let news = room.board.untold();
-            join_all(present.iter().map(|node| room.tell_one(others, *node, &news))).await;
-            if round.is_multiple_of(ALL_AFTER) && !present.is_empty() {
-                let turn = (round / ALL_AFTER) as usize % present.len();
-                room.tell_one(others, present[turn], &room.board.recent(room.clock().now())).await;
+        let (mut changes, mut turn, mut all_at) = (room.board.changes(), 0, Duration::ZERO);
+        loop {
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = room.clock().sleep(TELL_GAP_MAX) => {}
             }
+            let present = room.present();
+            room.share_budgets(&present);
+            if present.is_empty() {
+                room.clock().sleep(TELL_GAP_MAX).await;
+                continue;
+            }
+            let news = room.board.untold();
+            join_all(present.iter().map(|node| room.tell_one(*node, &news))).await;
+            if room.clock().elapsed() >= all_at {
+                (turn, all_at) = ((turn + 1) % present.len(), room.clock().elapsed() + ALL_EVERY);
+                room.tell_one(present[turn], &room.board.recent(room.clock().now())).await;
+            }
+            let gap = TELL_GAP.saturating_mul(present.len().try_into().unwrap_or(u32::MAX));
+            room.clock().sleep(gap.min(TELL_GAP_MAX)).await;
         }
     }
 }
 
 impl Room {
-    async fn tell_one(&self, others: &Arc<dyn Others>, node: WorkerId, news: &[News]) {
-        for news in news {
-            // At least one, for the order.
-            let parts = news.ranges.chunks(RANGES_TOLD).map(<[_]>::to_vec);
-            let parts = parts.chain(news.ranges.is_empty().then(Vec::new));
-            for ranges in parts {
-                let part = News { job: news.job.clone(), order: news.order.clone(), ranges };
+    /// The other nodes that can be reached.
+    pub(crate) fn present(&self) -> Vec<WorkerId> {
+        self.others.get().map(|others| others.present()).unwrap_or_default()
+    }
+
+    /// Asks what became of the jobs that were under way when this node ended: others may have done
+    /// its part, or somebody has stopped them.
+    pub(crate) async fn catch_up(&self) {
+        let ask =
+            |known: &Known| News { ranges: Vec::new(), asked_by: Some(self.id), ..known.news() };
+        let open = self.board.under_way().into_iter();
+        let questions: Vec<News> = open.filter_map(|id| self.board.look(&id, ask)).collect();
+        if questions.is_empty() || self.others.get().is_none() {
+            return;
+        }
+        let end = self.clock().elapsed() + MEET_WAIT_MAX;
+        while self.present().is_empty() && self.clock().elapsed() < end {
+            self.clock().sleep(TELL_GAP).await;
+        }
+        join_all(self.present().into_iter().map(|node| self.tell_one(node, &questions))).await;
+        self.clock().sleep(ANSWER_WAIT).await;
+    }
+
+    /// Has jobs here leave the others their part of each mount's rates.
+    fn share_budgets(&self, present: &[WorkerId]) {
+        let at_work = self.board.at_work();
+        self.seams.budgets.set_others_at_work(|mount| {
+            let nodes = at_work.get(mount).into_iter().flatten();
+            nodes.map(|node| u32::from(*node != self.id && present.contains(node))).sum()
+        });
+    }
+
+    async fn tell_one(&self, node: WorkerId, news: &[News]) {
+        let Some(others) = self.others.get() else { return };
+        for News { job, order, ranges, asked_by } in news {
+            for ranges in parts(ranges) {
+                let part =
+                    News { job: job.clone(), order: order.clone(), ranges, asked_by: *asked_by };
                 let told = tokio::select! {
-                    told = others.tell(node, &part) => told.is_ok(),
-                    () = self.clock().sleep(TELL_WAIT_MAX) => false,
+                    told = others.tell(node, &part) => told,
+                    () = self.clock().sleep(TELL_WAIT_MAX) => return,
                 };
-                if !told {
-                    // It hears all later.
-                    tracing::debug!(%node, id = news.job.id, "another node did not hear of a job");
-                    return;
+                if let Err(error) = told {
+                    // It hears all later, unless it is too old for this job.
+                    tracing::debug!(%node, id = job.id, %error, "a node did not hear of a job");
+                    break;
                 }
             }
         }
@@ -84,6 +136,9 @@ impl Room {
         here.push(self.id);
         here.sort();
         here.dedup();
+        // A small job is done where it was asked for.
+        let first = here.iter().position(|node| *node == job.node).unwrap_or(0);
+        here.rotate_left(first);
         here
     }
 
@@ -110,7 +165,7 @@ impl Room {
     /// What the mounts of some work stand for, and whether only this node can do it.
     pub(crate) fn places(&self, work: &Work) -> Result<(BTreeMap<MountName, String>, bool)> {
         let names: Vec<&String> = match work {
-            Work::Load { path } | Work::Remove { path } => vec![path],
+            Work::Load { path } | Work::Remove { path } | Work::Scan { path } => vec![path],
             Work::Copy(Copy { from, to, .. }) | Work::Verify(Compare { from, to, .. }) => {
                 vec![from, to]
             }
@@ -128,5 +183,44 @@ impl Room {
             places.insert(path.mount, mount.place());
         }
         Ok((places, is_alone))
+    }
+}
+
+/// Ranges in portions that fit into a request; at least one, for the order. Failures that do not
+/// fit are still counted.
+fn parts(ranges: &[KeyRange]) -> Vec<Vec<KeyRange>> {
+    let length = |range: &KeyRange| serde_json::to_vec(range).map_or(0, |text| text.len());
+    let (mut parts, mut part, mut taken) = (Vec::new(), Vec::new(), 0);
+    for mut range in ranges.iter().cloned() {
+        let mut bytes = length(&range);
+        while bytes > TOLD_BYTES_MAX && !range.tally.faults.is_empty() {
+            range.tally.faults.truncate(range.tally.faults.len() / 2);
+            bytes = length(&range);
+        }
+        if taken + bytes > TOLD_BYTES_MAX {
+            parts.push(std::mem::take(&mut part));
+            taken = 0;
+        }
+        taken += bytes;
+        part.push(range);
+    }
+    parts.push(part);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_protocol::wire::job::Fault;
+
+    use super::*;
+
+    #[test]
+    fn thousands_of_failures_are_told_in_words_that_fit() {
+        let mut range = KeyRange::default();
+        let fault = Fault::of("k".repeat(1_000), &larder_core::Error::denied("no"));
+        (0..1_000).for_each(|_| range.tally.fail(fault.clone()));
+        let parts = parts(&vec![range; 5]);
+        assert!(parts.iter().all(|part| serde_json::to_vec(part).unwrap().len() < 600_000));
+        assert_eq!(parts.concat().iter().map(|it| it.tally.failed_files).sum::<u64>(), 5_000);
     }
 }

@@ -1,25 +1,48 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a job does with each file. A step may happen twice: the second time finds it done.
 
-use std::sync::Arc;
+use std::{
+    error::Error as _,
+    io,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
-use futures::{StreamExt, stream::BoxStream};
-use larder_client::{Caller, Filesystem, message::Explanation};
-use larder_core::{ErrorKind, Result};
-use larder_protocol::wire::job::{Compare, Copy, Fault, Job, Line, Mark, Tally, Work};
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use larder_client::{Caller, Filesystem, message::Explanation, write::Fetched};
+use larder_core::{Clock, Error, ErrorKind, Result, UnixMillis};
+use larder_protocol::wire::job::{Choice, Compare, Copy, Fault, Job, Line, Mark, Tally, Work};
 use larder_ufs::mount::Seams;
+use tokio::sync::SemaphorePermit;
 
 use crate::{
-    compare::compare,
+    compare::{compare, scan},
     copy::Target,
     filter::Filter,
     large::Notes,
     ledger::{Pair, Print, print},
     merge::{Item, merge},
+    named::Named,
     pace::Pace,
     place::{Entry, Place},
-    same::{Proof, is_same},
+    run::may_pass,
+    same::{Proof, Verdict, kept},
+    window::Window,
 };
+
+/// The waits between tries to change a file whose store fails. Reads are tried again below.
+const WAITS: [Duration; 4] = [
+    Duration::from_millis(100),
+    Duration::from_millis(500),
+    Duration::from_secs(2),
+    Duration::from_secs(5),
+];
+
+/// No try begins later: a large file has had tries of its own by then.
+const TRYING_MAX: Duration = Duration::from_secs(50);
 
 /// What is done with the files of a place.
 #[derive(Debug, Clone)]
@@ -28,14 +51,22 @@ pub(crate) struct Errand {
     pub(crate) what: What,
     filter: Filter,
     pub(crate) pace: Option<Arc<Pace>>,
-    is_dry_run: bool,
+    pub(crate) window: Option<Window>,
+    pub(crate) named: Option<Named>,
+    pub(crate) proof: Proof,
+    pub(crate) choice: Choice,
+    pub(crate) began: UnixMillis,
+    /// Both places lie in one store, which has not refused to copy between them.
+    pub(crate) store_copies: Arc<AtomicBool>,
+    clock: Clock,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum What {
     Load { filesystem: Arc<Filesystem>, caller: Caller },
     Remove,
-    Copy { to: Place, moves: bool, proof: Proof },
+    Scan,
+    Copy { to: Place, moves: bool },
     Verify { to: Place, reads: bool },
 }
 
@@ -49,10 +80,20 @@ pub(crate) struct Done {
     pub(crate) known: Option<(String, Print)>,
 }
 
+impl Done {
+    pub(crate) fn failed(fault: Fault) -> Self {
+        let (path, why, mut tally) =
+            (fault.path.clone(), Some(fault.why.clone()), Tally::default());
+        tally.fail(fault);
+        Self { tally, line: Some(Line { mark: Mark::Failed, path, length: 0, why }), known: None }
+    }
+}
+
 impl Errand {
     /// `None` for a job that is not about files of a place.
     pub(crate) fn of(
         job: &Job,
+        named: Option<Named>,
         filesystem: &Arc<Filesystem>,
         caller: &Caller,
         seams: &Seams,
@@ -64,18 +105,44 @@ impl Errand {
                 (open(path)?.by_freshness(), What::Load { filesystem, caller })
             }
             Work::Remove { path } => (open(path)?, What::Remove),
-            Work::Copy(Copy { from, to, moves, by_date, .. }) => {
-                let proof = if *by_date { Proof::Dates } else { Proof::Checksums };
-                (open(from)?, What::Copy { to: open(to)?, moves: *moves, proof })
+            Work::Copy(Copy { from, to, moves, .. }) => {
+                (open(from)?, What::Copy { to: open(to)?, moves: *moves })
             }
             Work::Verify(Compare { from, to, reads }) => {
                 (open(from)?, What::Verify { to: open(to)?, reads: *reads })
             }
+            Work::Scan { path } => (open(path)?, What::Scan),
             Work::Leave => return Ok(None),
         };
-        let filter = Filter::new(&job.choice, job.began)?;
-        let pace = Pace::of(&job.choice, filesystem.clock())?;
-        Ok(Some(Self { from, what, filter, pace, is_dry_run: job.choice.is_dry_run }))
+        let (choice, clock) = (job.choice.clone(), filesystem.clock().clone());
+        let by_date = matches!(job.work, Work::Copy(Copy { by_date: true, .. }));
+        let store_copies = matches!(&what, What::Copy { to, .. } if from.is_in_store_of(to));
+        Ok(Some(Self {
+            from,
+            what,
+            filter: Filter::new(&choice, job.began)?,
+            pace: Pace::of(&choice, &clock)?,
+            window: choice.window.as_deref().map(str::parse).transpose()?,
+            named,
+            proof: Proof { by_date, chosen: choice.same_by },
+            choice,
+            began: job.began,
+            store_copies: Arc::new(store_copies.into()),
+            clock,
+        }))
+    }
+
+    /// To be held while the bytes of a file move.
+    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+        Some(self.pace.as_ref()?.turn(0).await)
+    }
+
+    /// A file, or a part of one, as fast as the job may go.
+    pub(crate) fn paced(&self, file: Fetched) -> Fetched {
+        match &self.pace {
+            Some(pace) => pace.slowed(file),
+            None => file,
+        }
     }
 
     /// Whether the job is about a file.
@@ -103,15 +170,19 @@ impl Errand {
         end: Option<String>,
         listed: Option<Vec<Entry>>,
     ) -> BoxStream<'static, Result<Item>> {
+        let entries = |place: &Place| {
+            let Some(named) = &self.named else { return place.entries(after, end.clone()) };
+            let (place, keys) = (place.clone(), named.between(after, end.as_deref()).to_vec());
+            let found = stream::once(async move { place.look_up(keys).await });
+            found.map_ok(|(entries, _)| stream::iter(entries).map(Ok)).try_flatten().boxed()
+        };
         let from = match listed {
-            Some(listed) => futures::stream::iter(listed).map(Ok).boxed(),
-            None => self.from.entries(after, end.clone()),
+            Some(listed) => stream::iter(listed).map(Ok).boxed(),
+            None => entries(&self.from),
         };
         match &self.what {
-            What::Copy { to, .. } | What::Verify { to, .. } => merge(from, to.entries(after, end)),
-            What::Load { .. } | What::Remove => from
-                .map(|entry| entry.map(|from| Item { from: Some(from), to: None, known: None }))
-                .boxed(),
+            What::Copy { to, .. } | What::Verify { to, .. } => merge(from, entries(to)),
+            What::Load { .. } | What::Remove | What::Scan => merge(from, stream::empty().boxed()),
         }
     }
 
@@ -123,76 +194,98 @@ impl Errand {
             let tally = Tally { excluded_files, ..Tally::default() };
             return Done { tally, ..Done::default() };
         }
-        let Some(from) = item.from else {
-            return match item.to {
-                Some(extra) => self.extra(&extra, round).await,
-                None => Done::default(),
-            };
+        let from = match (&item.from, &item.to) {
+            (None, Some(extra)) => return self.extra(extra, round).await,
+            (Some(from), _) if round == 0 || matches!(self.what, What::Load { .. }) => from,
+            _ => return Done::default(),
         };
-        let (mut tally, mut known) = (Tally::default(), None);
-        if round > 0 && !matches!(self.what, What::Load { .. }) {
-            return Done::default();
-        }
+        let outcome = match &self.what {
+            What::Copy { .. } => self.patiently(|| self.bring(from, &item, notes)).await,
+            _ => self.deal(from, item.to.as_ref(), round).await.map(|tally| (tally, None)),
+        };
+        let fault = outcome.as_ref().err().map(|it| Fault::of(self.from.name(&from.key), it));
+        let (mut tally, known) = outcome.unwrap_or_default();
         tally.there_files = u64::from(item.to.is_some());
-        let length = from.status.length;
-        let is_there = self.is_there(&from, item.to.as_ref(), item.known);
-        let done = match &self.what {
-            _ if self.is_dry_run => self.foresee(&from, is_there, &mut tally).await,
-            What::Load { filesystem, caller } if round == 0 => {
-                self.load(filesystem, caller, &from, &mut tally).await
-            }
-            What::Load { filesystem, caller } => {
-                self.count_missing(filesystem, caller, &from, &mut tally).await
-            }
-            What::Remove => {
-                let removed = self.from.remove(&from.key).await;
-                removed.map(|()| (tally.files, tally.bytes) = (1, length))
-            }
-            What::Verify { to, reads } => {
-                let same = compare(&self.from, &from, to, item.to.as_ref(), *reads).await;
-                same.map(|()| (tally.same_files, tally.same_bytes) = (1, length))
-            }
-            What::Copy { moves, .. } if is_there => {
-                (tally.same_files, tally.same_bytes) = (1, length);
-                if *moves { self.from.remove(&from.key).await } else { Ok(()) }
-            }
-            What::Copy { to, moves, .. } => {
-                let target = Target { place: to, there: item.to.as_ref(), notes };
-                let copied = self.copy(target, &from, *moves).await;
-                copied.map(|(length, print)| {
-                    (tally.files, tally.bytes) = (1, length);
-                    known = print;
-                })
-            }
+        let differs = |fault: &Fault| {
+            fault.kind == ErrorKind::Corrupt && matches!(self.what, What::Verify { .. })
         };
-        if let Err(error) = done {
-            let (path, kind, why) = (self.from.name(&from.key), error.kind(), error.to_string());
-            tally.fail(Fault { path, kind, why });
-        }
         let mark = match &item.to {
-            _ if tally.failed_files > 0 => Mark::Failed,
+            _ if fault.as_ref().is_some_and(|fault| !differs(fault)) => Mark::Failed,
             _ if tally.same_files > 0 => Mark::Same,
             Some(_) => Mark::Changed,
             None => Mark::New,
         };
-        let place = match &self.what {
-            What::Copy { to, .. } => to,
-            What::Load { .. } | What::Remove | What::Verify { .. } => &self.from,
-        };
-        let line = Line { mark, path: place.name(&from.key), length };
-        let line = (round == 0).then_some(line);
-        Done { tally, line, known: known.map(|print| (from.key, print)) }
+        let place = if let What::Copy { to, .. } = &self.what { to } else { &self.from };
+        let why = fault.as_ref().map(|fault| fault.why.clone());
+        let line = Line { mark, path: place.name(&from.key), length: from.status.length, why };
+        fault.into_iter().for_each(|fault| tally.fail(fault));
+        let known = known.map(|print| (from.key.clone(), print));
+        Done { tally, line: (round == 0).then_some(line), known }
     }
 
-    /// Whether a file is where it is to be copied to.
-    fn is_there(&self, from: &Entry, there: Option<&Entry>, known: Option<Print>) -> bool {
-        let (What::Copy { moves, proof, .. }, Some(to)) = (&self.what, there) else {
-            return false;
+    /// What a job that does not copy does with a file.
+    async fn deal(&self, from: &Entry, there: Option<&Entry>, round: u8) -> Result<Tally> {
+        let mut tally = Tally::default();
+        match &self.what {
+            _ if self.choice.is_dry_run => self.foresee(from, false, &mut tally).await?,
+            What::Load { filesystem, caller } if round == 0 => {
+                self.load(filesystem, caller, from, &mut tally).await?
+            }
+            // Later files may have pushed out earlier ones.
+            What::Load { filesystem, caller } => {
+                tally.not_kept_bytes = self.missing(filesystem, caller, from).await?
+            }
+            What::Remove => {
+                self.from.remove(&from.key, None).await?;
+                tally = dealt_with(from.status.length);
+            }
+            What::Scan => {
+                let count = if scan(self, from).await? { right } else { dealt_with };
+                tally = count(from.status.length);
+            }
+            What::Verify { to, .. } if there.is_none() && to.has_directory(from).await? => {
+                tally = right(0)
+            }
+            What::Verify { to, .. } => {
+                compare(self, from, to, there).await?;
+                tally = right(from.status.length);
+            }
+            What::Copy { .. } => {}
+        }
+        Ok(tally)
+    }
+
+    /// Has a file be at the other place; answers also what the ledger is to note.
+    async fn bring(
+        &self,
+        from: &Entry,
+        item: &Item,
+        notes: &Notes,
+    ) -> Result<(Tally, Option<Print>)> {
+        let What::Copy { to, moves } = &self.what else { return Ok(Default::default()) };
+        let there = item.to.as_ref();
+        let verdict = match there {
+            // Two names of one store may lead to one file, which must not be removed.
+            Some(there) if *moves && there.status == from.status => Verdict::Differs,
+            Some(there) => self.judge(from, to, there, item.known).await?,
+            None => Verdict::Differs,
         };
-        let is_known = known.is_some() && known == print(&from.status.version, &to.status.version);
-        // Two names of one store may lead to one file, which has one date.
-        let is_other = !moves || to.status.modified != from.status.modified;
-        is_other && (is_known || is_same(&from.status, &to.status, *proof))
+        if self.choice.is_dry_run {
+            let mut tally = Tally::default();
+            self.foresee(from, verdict != Verdict::Differs, &mut tally).await?;
+            return Ok((tally, None));
+        }
+        if verdict == Verdict::Differs {
+            let (length, known) =
+                self.copy(Target { place: to, there, notes }, from, *moves).await?;
+            return Ok((dealt_with(length), known));
+        }
+        if *moves {
+            self.from.remove_unchanged(from).await?;
+        }
+        let found = there.filter(|_| verdict == Verdict::FoundSame);
+        let known = found.and_then(|to| print(&from.status.version, &to.status.version));
+        Ok((right(from.status.length), known))
     }
 
     /// Deals with a file that only the other place has: counts it, and removes it in the last
@@ -201,6 +294,9 @@ impl Errand {
         let (What::Copy { to, .. } | What::Verify { to, .. }) = &self.what else {
             return Done::default();
         };
+        if self.from.has_directory(extra).await.unwrap_or(false) {
+            return Done::default();
+        }
         let (path, length) = (to.name(&extra.key), extra.status.length);
         let mut tally = Tally::default();
         if round == 0 {
@@ -209,20 +305,46 @@ impl Errand {
                 let why = format!("it is not in {}", self.from.name(""));
                 tally.fail(Fault { path: path.clone(), kind: ErrorKind::Corrupt, why });
             }
-            let line = Line { mark: Mark::Extra, path, length };
+            let line = Line { mark: Mark::Extra, path, length, why: None };
             return Done { tally, line: Some(line), known: None };
         }
-        let removed = if self.is_dry_run {
+        let mut tally = Tally { removed_files: 1, removed_bytes: length, ..dealt_with(length) };
+        let removed = if self.is_recent(&extra.status) {
+            Err(kept(to, &extra.key))
+        } else if self.choice.is_dry_run {
             to.foresee_removal(&mut tally);
             Ok(())
         } else {
-            to.remove(&extra.key).await
+            self.patiently(|| to.remove_unchanged(extra)).await
         };
         match removed {
-            Ok(()) => (tally.files, tally.bytes) = (1, length),
-            Err(error) => tally.fail(Fault { path, kind: error.kind(), why: error.to_string() }),
+            Ok(()) => Done { tally, ..Done::default() },
+            Err(error) => Done::failed(Fault::of(path, &error)),
         }
-        Done { tally, line: None, known: None }
+    }
+
+    /// Makes a change, again where its store may be there later. A full disk stays full.
+    async fn patiently<T, F: Future<Output = Result<T>>>(
+        &self,
+        change: impl Fn() -> F,
+    ) -> Result<T> {
+        let is_full = |error: &Error| {
+            let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+            cause.is_some_and(|cause| cause.kind() == io::ErrorKind::StorageFull)
+        };
+        let (mut waits, began) = (WAITS.into_iter(), self.clock.elapsed());
+        loop {
+            match (change().await, waits.next()) {
+                (Err(error), Some(wait))
+                    if may_pass(&error)
+                        && !is_full(&error)
+                        && self.clock.elapsed() < began + TRYING_MAX =>
+                {
+                    self.clock.sleep(wait).await
+                }
+                (outcome, _) => return outcome,
+            }
+        }
     }
 
     async fn load(
@@ -241,18 +363,6 @@ impl Errand {
         Ok(())
     }
 
-    /// How much of a file is resident nowhere: later ones may have pushed out earlier ones.
-    async fn count_missing(
-        &self,
-        filesystem: &Filesystem,
-        caller: &Caller,
-        from: &Entry,
-        tally: &mut Tally,
-    ) -> Result<()> {
-        tally.not_kept_bytes = self.missing(filesystem, caller, from).await?;
-        Ok(())
-    }
-
     /// Bytes of a file that are resident nowhere.
     pub(crate) async fn missing(
         &self,
@@ -265,4 +375,12 @@ impl Errand {
         let held = holders.iter().fold(resident_bytes, |sum, holder| sum + holder.bytes);
         Ok(from.status.length.saturating_sub(held))
     }
+}
+
+fn dealt_with(bytes: u64) -> Tally {
+    Tally { files: 1, bytes, ..Tally::default() }
+}
+
+fn right(same_bytes: u64) -> Tally {
+    Tally { same_files: 1, same_bytes, ..Tally::default() }
 }

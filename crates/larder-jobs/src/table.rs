@@ -65,7 +65,7 @@ impl Table {
         {
             return false;
         }
-        if told.level > 0 {
+        if told.level > 0 && told.is_done {
             self.0.retain(|_, known| known.level >= told.level || !has(&told, known));
         }
         let is_done = told.is_done;
@@ -115,12 +115,9 @@ impl Table {
         let is_free = |range: &&KeyRange| {
             !is_mine(&place(range)) && range.by.is_none_or(|by| by == me || !here.contains(&by))
         };
-        let falls_to_me = |range: &&KeyRange| {
-            let turn = range.number % here.len().max(1) as u64;
-            usize::try_from(turn).ok().and_then(|turn| here.get(turn)) == Some(&me)
-        };
+
         let free = || self.open(round).filter(is_free);
-        free().find(falls_to_me).or_else(|| free().next_back())
+        free().find(|range| falls_to(range, me, here)).or_else(|| free().next_back())
     }
 
     /// The nodes that have done something.
@@ -172,13 +169,14 @@ impl Table {
             if run.len() as u64 == JOINED {
                 let mut tally = Tally::default();
                 run.iter().for_each(|part| tally.add(&part.tally));
+                run.iter().flat_map(|part| &part.left_out).for_each(|it| tally.fail(it.clone()));
                 return Some(KeyRange {
                     level: range.level + 1,
                     number: range.number / JOINED,
                     after: run[0].after.clone(),
                     files: run.iter().map(|part| part.files).sum(),
                     bytes: run.iter().map(|part| part.bytes).sum(),
-                    left_out: run.iter().flat_map(|part| part.left_out.clone()).collect(),
+                    left_out: Vec::new(),
                     by: None,
                     turn: 0,
                     uploads: Vec::new(),
@@ -189,6 +187,12 @@ impl Table {
         }
         None
     }
+}
+
+/// Whether a range is that node's by its number, or because it has begun it.
+pub(crate) fn falls_to(range: &KeyRange, node: WorkerId, here: &[WorkerId]) -> bool {
+    let turn = usize::try_from(range.number % here.len().max(1) as u64).ok();
+    range.by == Some(node) || turn.and_then(|turn| here.get(turn)) == Some(&node)
 }
 
 /// Whether all keys of `inner` lie in `outer`.
@@ -202,9 +206,10 @@ fn has(outer: &KeyRange, inner: &KeyRange) -> bool {
         }
 }
 
-/// What counts of two words about one range: that it is done, then the longer, then the later.
-fn rank(range: &KeyRange) -> (bool, bool, &Option<String>, u64, Option<WorkerId>) {
-    (range.is_done, range.end.is_none(), &range.end, range.turn, range.by)
+/// What counts of two words about one range: the longer, or keys would be left to no range; then
+/// that it is done, then the later.
+fn rank(range: &KeyRange) -> (bool, &Option<String>, bool, u64, Option<WorkerId>) {
+    (range.end.is_none(), &range.end, range.is_done, range.turn, range.by)
 }
 
 #[cfg(test)]
@@ -227,6 +232,7 @@ mod tests {
             by: None,
             turn: 0,
             is_done,
+            removes_max: None,
             uploads: Vec::new(),
             tally: Tally { files: u64::from(is_done), ..Tally::default() },
         }

@@ -103,6 +103,7 @@ pub(crate) fn is_damaged(record: &[u8]) -> bool {
 fn put_attributes(out: &mut Vec<u8>, attributes: &Attributes) {
     // Taken apart field by field, so that a new attribute cannot be forgotten here.
     let Attributes {
+        tags: _,
         content_type,
         content_encoding,
         content_language,
@@ -209,6 +210,7 @@ impl<'a> Reader<'a> {
             if set { self.str().map(|text| Some(text.to_owned())) } else { Some(None) }
         };
         let mut attributes = Attributes {
+            tags: None,
             content_type: header()?,
             content_encoding: header()?,
             content_language: header()?,
@@ -254,6 +256,7 @@ mod tests {
         let attributes = attributes.prop_map(|(headers, [user, passed_on], untold)| {
             let [a, b, c, d, e, f, g, h, i] = headers;
             Box::new(Attributes {
+                tags: None,
                 content_type: a,
                 content_encoding: b,
                 content_language: c,

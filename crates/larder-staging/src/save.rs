@@ -184,7 +184,6 @@ impl Draft {
                 from: path,
                 attributes: Some(attributes),
                 only_if: None,
-                is_bulk: false,
             }),
         };
         state.lack.sent = Some(if state.bytes.are_saved() { 0 } else { state.look.length });

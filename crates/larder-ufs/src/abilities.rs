@@ -27,6 +27,11 @@ pub enum Lack {
     Trailers,
     /// It refuses to judge what is at the place of a new object (`If-None-Match: *`).
     WriteConditions,
+    /// It refuses to judge which version is replaced (`If-Match`), or finds fault with the right
+    /// one, as radosgw 16 does.
+    VersionConditions,
+    /// It refuses to judge which version is removed.
+    RemovalConditions,
     /// It confirms a version without telling its date, as radosgw does.
     ConfirmedDates,
 }
@@ -40,6 +45,8 @@ impl Lack {
             Self::UploadChecksums => "takes no checksum with an upload but Content-MD5",
             Self::Trailers => "takes no checksums behind the bytes of an upload",
             Self::WriteConditions => "does not judge whether an object is there when it makes one",
+            Self::VersionConditions => "does not judge which version of an object it replaces",
+            Self::RemovalConditions => "does not judge which version of an object it removes",
             Self::ConfirmedDates => "confirms a version without its date, so each costs a HEAD",
         }
     }

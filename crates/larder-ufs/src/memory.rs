@@ -59,7 +59,7 @@ impl MemoryStore {
 
     fn insert_over(
         &self,
-        over: Over,
+        over: Over<'_>,
         key: &Key,
         bytes: Bytes,
         attributes: &Attributes,
@@ -67,6 +67,11 @@ impl MemoryStore {
         let mut objects = self.objects();
         if over == Over::Nothing && objects.contains_key(key.as_str()) {
             return Err(Error::already_exists(format!("{} is there", self.uri(key))));
+        }
+        if let Over::Version(version) = over
+            && objects.get(key.as_str()).is_none_or(|there| there.status.version != *version)
+        {
+            return Err(Error::stale(format!("{} has a new version", self.uri(key))));
         }
         Ok(self.insert(&mut objects, key, bytes, attributes))
     }
@@ -230,7 +235,7 @@ impl UnderStorage for MemoryStore {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         refuse_root(to)?;
         let Object { bytes, status } = self.find(from)?;

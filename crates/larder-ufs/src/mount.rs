@@ -8,7 +8,10 @@
 
 use std::{fmt, path::Path, sync::Arc};
 
-use larder_core::{Clock, Error, Key, MemoryBudget, Metrics, MountName, Random, Result, Status};
+use larder_core::{
+    Attributes, Clock, Error, Key, MemoryBudget, Metrics, MountName, Random, Result, Status,
+    Version,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
@@ -24,7 +27,7 @@ use crate::{
     local::{LocalStore, OwnDirectories},
     location::Location,
     priority::{Priority, Urgency},
-    s3::S3Store,
+    s3::{Original, S3Store},
 };
 pub use crate::{
     s3::{
@@ -77,6 +80,19 @@ pub struct MountedStore {
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
     changes: Arc<Semaphore>,
+}
+
+/// A file that its store is to copy.
+#[derive(Debug, Clone, Copy)]
+pub struct Copied<'a> {
+    /// Of which mount.
+    pub store: &'a MountedStore,
+    /// Which file.
+    pub key: &'a Key,
+    /// As it was looked at.
+    pub status: &'a Status,
+    /// What the copy gets. In a directory it gets all that the file has.
+    pub attributes: &'a Attributes,
 }
 
 #[derive(Clone)]
@@ -140,7 +156,7 @@ impl MountedStore {
     ///
     /// # Errors
     /// As [`UnderStorage::write`].
-    pub async fn complete(&self, key: &Key, whole: Whole, over: Over) -> Result<Status> {
+    pub async fn complete(&self, key: &Key, whole: Whole, over: Over<'_>) -> Result<Status> {
         let (s3, share) = self.s3()?;
         let priority = Priority::new(Urgency::Bulk);
         share.admitted(&priority, s3.complete_whole(key, whole, over), |_| false).await
@@ -152,6 +168,48 @@ impl MountedStore {
     /// `Unsupported` where the store takes no parts.
     pub async fn give_up(&self, key: &Key, upload: &str) -> Result<()> {
         self.s3()?.0.give_up(key, upload).await
+    }
+
+    /// Has the store copy one version of a file for a job, from a mount at the same endpoint.
+    ///
+    /// # Errors
+    /// `Unsupported` between two directories, or one and a bucket;
+    /// else as [`UnderStorage::copy`].
+    pub async fn copy_from(&self, from: Copied<'_>, to: &Key, over: Over<'_>) -> Result<Status> {
+        let Copied { store, key, status, attributes } = from;
+        let priority = Priority::new(Urgency::Bulk);
+        if !(self.speaks_s3() && store.speaks_s3()) && store.address() != self.address() {
+            return Err(Error::unsupported("the two mounts are at different stores"));
+        }
+        let (Ok((s3, share)), Some(store)) = (self.s3(), &store.s3) else {
+            return self.with(&priority).copy(key, to, None, over).await;
+        };
+        let from = Original { store, key, status, is_exact: true };
+        let copy = Box::pin(s3.copy_known(from, to, attributes, over));
+        share.admitted(&priority, copy, |_| false).await
+    }
+
+    /// Removes a file for a job; where a version is named and the store can judge, only that.
+    ///
+    /// # Errors
+    /// `Stale` where it is another; else as [`UnderStorage::delete`].
+    pub async fn delete_version(&self, key: &Key, version: Option<&Version>) -> Result<()> {
+        let priority = Priority::new(Urgency::Bulk);
+        match self.s3().ok().zip(version) {
+            Some(((s3, share), version)) => {
+                share.admitted(&priority, s3.remove_version(key, version), |_| false).await
+            }
+            None => self.with(&priority).delete(key).await,
+        }
+    }
+
+    /// The tags of a file, as [`Attributes::tags`] has them.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn tags(&self, key: &Key) -> Result<Option<String>> {
+        let Ok((s3, share)) = self.s3() else { return Ok(None) };
+        share.admitted(&Priority::new(Urgency::Bulk), s3.tags(key), |_| false).await
     }
 
     fn s3(&self) -> Result<(&Arc<S3Store>, &Share)> {

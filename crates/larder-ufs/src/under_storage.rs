@@ -122,7 +122,7 @@ pub struct NewFile<'a> {
     /// What is kept beside them, where the store can.
     pub attributes: &'a Attributes,
     /// What it may replace.
-    pub over: Over,
+    pub over: Over<'a>,
 }
 
 impl<'a> NewFile<'a> {
@@ -135,13 +135,16 @@ impl<'a> NewFile<'a> {
 
 /// What a new file may replace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Over {
+pub enum Over<'a> {
     /// Whatever is there.
     #[default]
     Anything,
     /// Nothing: where there is a file, the call fails with `AlreadyExists` and changes nothing.
     /// Some stores can't tell, and replace it: who cares looks right before.
     Nothing,
+    /// This version: where there is another or none, the call fails with `Stale` and changes
+    /// nothing. Some stores can't tell that either.
+    Version(&'a Version),
 }
 
 /// A place where data truly lives.
@@ -178,7 +181,7 @@ pub trait UnderStorage: Send + Sync + Debug {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status>;
 
     /// Where a key lies, for people: `s3://bucket/key`, `file:///dir/key`. What identifies the file
@@ -218,7 +221,7 @@ impl<S: UnderStorage + ?Sized> UnderStorage for Arc<S> {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         (**self).copy(from, to, attributes, over).await
     }

@@ -8,7 +8,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use larder_core::{Clock, Extent, MemoryBudget, Metrics, MountName, Path, Random, Result, Status};
+use larder_core::{
+    Clock, Extent, MemoryBudget, Metrics, MountName, Path, Random, Result, Status, Version,
+};
 use larder_meta::MetaStore;
 use larder_pages::PageStore;
 use larder_protocol::{
@@ -23,8 +25,8 @@ use larder_protocol::{
         neighbour::Neighbours,
         service::{Service, Tell},
         write::{
-            CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest, UploadRequest,
-            WriteRequest,
+            BulkCopy, CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest,
+            UploadRequest, WriteRequest,
         },
     },
 };
@@ -261,6 +263,22 @@ impl Service for Worker {
 
     async fn copy(&self, request: CopyRequest) -> Result<Status> {
         self.answer_copy(request).await
+    }
+
+    async fn bulk_stat(&self, path: Path) -> Result<Status> {
+        self.answer_bulk_stat(path).await
+    }
+
+    async fn bulk_tags(&self, path: Path) -> Result<Option<String>> {
+        self.answer_bulk_tags(path).await
+    }
+
+    async fn bulk_copy(&self, request: BulkCopy) -> Result<Status> {
+        self.answer_bulk_copy(request).await
+    }
+
+    async fn bulk_remove(&self, path: Path, version: Option<Version>) -> Result<()> {
+        self.answer_bulk_remove(path, version).await
     }
 
     async fn forward(&self, request: ForwardRequest) -> Result<ForwardReply> {

@@ -165,7 +165,7 @@ pub(crate) struct Load {
 /// Arguments of `sync`.
 #[derive(Debug, Args)]
 pub(crate) struct Sync {
-    /// `/mount/directory`, or a directory of this machine: `./directory` or `file:///directory`.
+    /// A directory or a file: `/mount/path`, or of this machine `./path` or `file:///path`.
     pub(crate) from: String,
     /// The same.
     pub(crate) to: String,
@@ -174,7 +174,7 @@ pub(crate) struct Sync {
     pub(crate) delete: bool,
     /// Remove nothing if that were more than so many percent of its files.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, requires = "delete",
-          value_parser = clap::value_parser!(u8).range(..=100))]
+          value_parser = percent)]
     pub(crate) max_delete: u8,
     /// Only begin; `larder jobs` says how far it is.
     #[arg(long)]
@@ -188,8 +188,10 @@ pub(crate) struct Sync {
 pub(crate) struct Verify {
     /// As for `sync`.
     pub(crate) from: String,
-    /// The same.
-    pub(crate) to: String,
+    /// The same. Without it each file is read and compared with the checksum that its store tells.
+    pub(crate) to: Option<String>,
+    #[command(flatten)]
+    pub(crate) choose: Choose,
     /// Read all bytes, also where checksums agree.
     #[arg(long)]
     pub(crate) read: bool,
@@ -207,6 +209,12 @@ pub(crate) struct Jobs {
     /// Watch it until it has ended.
     #[arg(long, short, requires = "id")]
     pub(crate) follow: bool,
+    /// Begin a job for the files that failed in it, and watch that.
+    #[arg(long, requires = "id")]
+    pub(crate) retry_failed: bool,
+    /// Write a line for each file of the new job.
+    #[arg(long, value_name = "FILE", requires = "retry_failed")]
+    pub(crate) report: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) order: Option<JobOrder>,
 }
@@ -277,9 +285,9 @@ pub(crate) struct Put {
 /// Arguments of `cp` and `mv`.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// `/mount/key`.
+    /// `/mount/key`, or a path of this machine: `./path` or `file:///path`.
     pub(crate) from: String,
-    /// `/mount/key`, or `/mount/directory/` to keep the name.
+    /// The same; with a slash at its end the name is kept.
     pub(crate) to: String,
     /// All files below the directory.
     #[arg(long, short)]
@@ -349,6 +357,11 @@ pub(crate) enum ConfigCommand {
     Show(Overrides),
     /// Print the reference of all settings as Markdown, with `--json` as data.
     Docs,
+}
+
+fn percent(text: &str) -> Result<u8, &'static str> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    number.filter(|number| *number <= 100).ok_or("write a number from 0 to 100")
 }
 
 /// The command with its exit codes in the help.

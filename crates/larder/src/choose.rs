@@ -8,8 +8,8 @@ use std::{
     path::PathBuf,
 };
 
-use clap::Args;
-use larder_control::job::{Choice, Line};
+use clap::{Args, ValueEnum};
+use larder_control::job::{Choice, Line, Mark, Sameness};
 use larder_core::ByteSize;
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// What a job leaves alone, and how it goes.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Choose {
     /// Only files that match: `*.png` in any directory, `/top/**` from the directory on. May be
     /// repeated.
@@ -27,6 +27,13 @@ pub(crate) struct Choose {
     /// No files that match. May be repeated; beside an include `*` says nothing.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
+    /// Only the files that this file names, one a line, from the directory on; `-` is the standard
+    /// input. Nothing is listed.
+    #[arg(long, value_name = "FILE")]
+    files_from: Option<PathBuf>,
+    /// The place is one file and no directory.
+    #[arg(skip)]
+    pub(crate) is_one_file: bool,
     /// Only files of at least so many bytes, such as 10M.
     #[arg(long, value_name = "SIZE")]
     min_size: Option<ByteSize>,
@@ -42,6 +49,21 @@ pub(crate) struct Choose {
     /// Move at most so many bytes a second, such as 100M.
     #[arg(long, value_name = "SIZE")]
     bwlimit: Option<ByteSize>,
+    /// Work only at this time of day, by the clock of each node, such as 22:00-06:00.
+    #[arg(long, value_name = "FROM-TO")]
+    window: Option<String>,
+    /// For copies: believe no dates; read both files where checksums can't tell.
+    #[arg(long, short, group = "sameness")]
+    checksum: bool,
+    /// For copies: take a file of the same length for a copy.
+    #[arg(long, group = "sameness")]
+    size_only: bool,
+    /// For copies: replace nothing.
+    #[arg(long, group = "sameness")]
+    no_overwrite: bool,
+    /// For copies: what goes to another store beside types, encodings, user metadata and dates.
+    #[arg(long, value_name = "WHAT", value_delimiter = ',')]
+    metadata: Vec<Metadata>,
     /// Change nothing; say which files it would be, with how many requests and at what cost.
     #[arg(long, short = 'n')]
     pub(crate) dry_run: bool,
@@ -50,7 +72,27 @@ pub(crate) struct Choose {
     pub(crate) report: Option<PathBuf>,
 }
 
+/// What goes with a file on request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Metadata {
+    Tags,
+    StorageClass,
+}
+
 impl Choose {
+    /// Nothing but a report.
+    pub(crate) fn reporting(report: Option<PathBuf>) -> Self {
+        Self { report, ..Self::default() }
+    }
+
+    /// The keys of the files, where they are named.
+    pub(crate) fn files(&self) -> Result<Option<Vec<String>>, Failure> {
+        match &self.files_from {
+            Some(list) => crate::file_list::read(list).map(Some),
+            None => Ok(self.is_one_file.then(|| vec![String::new()])),
+        }
+    }
+
     /// What the job's record has of it.
     pub(crate) fn choice(&self) -> Choice {
         let bytes = |size: Option<ByteSize>| size.map(|size| size.0);
@@ -64,12 +106,20 @@ impl Choose {
             max_age_seconds: seconds(self.max_age),
             bytes_per_second: bytes(self.bwlimit),
             is_dry_run: self.dry_run,
+            window: self.window.clone(),
+            named_files: None,
+            same_by: (self.checksum.then_some(Sameness::Checksum))
+                .or(self.size_only.then_some(Sameness::Length))
+                .or(self.no_overwrite.then_some(Sameness::Name)),
+            with_tags: self.metadata.contains(&Metadata::Tags),
+            with_storage_class: self.metadata.contains(&Metadata::StorageClass),
         }
     }
 
     /// Refuses any of it where it would not be heeded.
     pub(crate) fn check_unused(&self, why: &str) -> Result<(), Failure> {
-        if self.choice() == Choice::default() && self.report.is_none() {
+        if self.choice() == Choice::default() && self.report.is_none() && self.files_from.is_none()
+        {
             return Ok(());
         }
         Err(Failure::new(Exit::Usage, format!("--include, --dry-run and the like {why}")))
@@ -95,6 +145,10 @@ pub(crate) fn typed(choice: &Choice) -> String {
         ("min-age", choice.min_age_seconds.map(|seconds| format!("{seconds}s"))),
         ("max-age", choice.max_age_seconds.map(|seconds| format!("{seconds}s"))),
         ("bwlimit", choice.bytes_per_second.as_ref().map(size)),
+        ("window", choice.window.clone()),
+        ("files-from", choice.named_files.map(|count| format!("({count})"))),
+        ("metadata", choice.with_tags.then(|| "tags".to_owned())),
+        ("metadata", choice.with_storage_class.then(|| "storage-class".to_owned())),
     ];
     let mut typed = String::new();
     let patterns = [("include", include), ("exclude", exclude)];
@@ -104,6 +158,12 @@ pub(crate) fn typed(choice: &Choice) -> String {
     for (name, value) in options {
         typed.extend(value.map(|value| format!(" --{name} {value}")));
     }
+    typed += match choice.same_by {
+        Some(Sameness::Checksum) => " --checksum",
+        Some(Sameness::Length) => " --size-only",
+        Some(Sameness::Name) => " --no-overwrite",
+        None => "",
+    };
     typed + if *is_dry_run { " --dry-run" } else { "" }
 }
 
@@ -115,8 +175,14 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn add(&mut self, Line { mark, path, .. }: &Line) -> Result<(), Failure> {
-        writeln!(self.file, "{mark} {path}").map_err(|error| unwritten(&self.path, &error))
+    pub(crate) fn add(&mut self, Line { mark, path, why, .. }: &Line) -> Result<(), Failure> {
+        let line = match why {
+            Some(why) if *mark == Mark::Failed => format!("{mark} {path}\t{why}"),
+            _ => format!("{mark} {path}"),
+        };
+        // A name must not become two lines.
+        writeln!(self.file, "{}", line.replace('\n', "␊").replace('\r', "␍"))
+            .map_err(|error| unwritten(&self.path, &error))
     }
 
     /// Whether all of it is written.

@@ -11,6 +11,7 @@ mod config;
 mod credentials;
 mod effective;
 mod exit;
+mod file_list;
 mod logging;
 mod machine;
 mod output;

@@ -102,7 +102,7 @@ impl Tree {
         Posix { permissions, modified }.put_into(&mut attributes);
         let (from, to) = (path.clone(), path.key.clone());
         let attributes = Some(attributes);
-        let request = CopyRequest { from, to, attributes, only_if: None, is_bulk: false };
+        let request = CopyRequest { from, to, attributes, only_if: None };
         match self.namespace.filesystem().copy(&asker(), request).await {
             Ok(status) => self.inodes.turn(number, Inode::File(path.clone(), status)),
             // A store that has no such copy, or not of a file so large, keeps what it has.

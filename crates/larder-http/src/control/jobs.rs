@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use axum::{
     Extension, Json, Router,
     body::Body,
-    extract::State,
+    extract::{DefaultBodyLimit, State},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -15,10 +15,11 @@ use futures::{Stream, StreamExt};
 use http::{HeaderValue, header::CONTENT_TYPE};
 use larder_client::{Caller, Principal, message::LeaveReport};
 use larder_control::{
-    JobBody, LoadBody, LoadLine, OrderBody, Seen,
-    job::{Choice, Course, JobReport, LoadProgress, Work},
+    JobBody, LoadBody, LoadLine, OrderBody, RetryBody, Seen,
+    job::{Course, JobReport, LoadProgress, Work},
 };
 use larder_core::Error;
+use larder_jobs::Wish;
 use serde::{Deserialize, Serialize};
 
 use super::routes::{Asked, Sent, parsed, received};
@@ -34,7 +35,8 @@ struct JobQuery {
 
 pub(super) fn router() -> Router<Facts> {
     Router::new()
-        .route("/v1/jobs", get(list).post(start))
+        .route("/v1/jobs", get(list).post(start).layer(DefaultBodyLimit::max(JobBody::BYTES_MAX)))
+        .route("/v1/jobs/retry", post(retry))
         .route("/v1/jobs/follow", get(follow))
         .route("/v1/jobs/files", get(files))
         .route("/v1/jobs/order", post(order))
@@ -51,14 +53,23 @@ async fn start(
     Extension(caller): Extension<Caller>,
     sent: Sent<JobBody>,
 ) -> Result<Json<JobReport>, Refused> {
-    let JobBody { work, seen, names_files, choice } = received(sent)?;
+    let JobBody { work, seen, names_files, choice, files } = received(sent)?;
     if let Some(seen) = seen
         && Seen::of(&seen.path).ok().as_ref() != Some(&seen)
     {
         let sentence = format!("the running larder does not see {}", seen.path.display());
         return Err(Error::unsupported(sentence).into());
     }
-    Ok(Json(facts.jobs.start(uid(&caller), work, choice, names_files).await?))
+    Ok(Json(facts.jobs.start(uid(&caller), Wish { work, choice, files, names_files }).await?))
+}
+
+async fn retry(
+    State(facts): State<Facts>,
+    Extension(caller): Extension<Caller>,
+    sent: Sent<RetryBody>,
+) -> Result<Json<JobReport>, Refused> {
+    let RetryBody { id, names_files } = received(sent)?;
+    Ok(Json(facts.jobs.retry(uid(&caller), &id, names_files).await?))
 }
 
 async fn follow(State(facts): State<Facts>, asked: Asked<JobQuery>) -> Result<Response, Refused> {
@@ -92,7 +103,7 @@ async fn load(
     sent: Sent<LoadBody>,
 ) -> Result<Response, Refused> {
     let work = Work::Load { path: received(sent)?.path };
-    let started = facts.jobs.start(uid(&caller), work, Choice::default(), false).await?;
+    let started = facts.jobs.start(uid(&caller), Wish::of(work)).await?;
     Ok(lines(facts.jobs.follow(&started.job.id)?.map(to_load_line)))
 }
 

@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use larder_core::{ErrorKind, MountName, Result, UnixMillis, Version};
 use serde::{Deserialize, Serialize};
 
+pub use super::choice::{Choice, Sameness};
 use crate::member::WorkerId;
 
 /// Failures that are told by name for each job at most; all are counted.
@@ -43,37 +44,9 @@ pub struct Job {
     /// What it leaves alone.
     #[serde(default)]
     pub choice: Choice,
-}
-
-/// Which files a job is about, how fast it may go, and whether it is in earnest. A field that is
-/// not known is refused: without it the job would do more than was asked for.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Choice {
-    /// Patterns, of which a file has to match one; none: all files.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub include: Vec<String>,
-    /// Patterns, of which a file may match none. Beside an `include`, `*` says nothing.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub exclude: Vec<String>,
-    /// Bytes of a file at least.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub min_size: Option<u64>,
-    /// Bytes of a file at most.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_size: Option<u64>,
-    /// So long before the job began a file was written at least.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub min_age_seconds: Option<u64>,
-    /// So long before the job began a file was written at most.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_age_seconds: Option<u64>,
-    /// Bytes that a node moves in a second at most.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bytes_per_second: Option<u64>,
-    /// Nothing is changed; what would be is counted.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_dry_run: bool,
+    /// Stands for the schedule that began it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
 }
 
 /// What became of one file.
@@ -85,6 +58,9 @@ pub struct Line {
     pub path: String,
     /// Its bytes.
     pub length: u64,
+    /// What is wrong with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
 }
 
 /// What became of a file, in the signs that rclone has for it.
@@ -120,6 +96,11 @@ pub enum Work {
     Copy(Copy),
     /// Say where two directories differ.
     Verify(Compare),
+    /// Read all files of a directory, and compare them with the checksums that their store tells.
+    Scan {
+        /// As the source of a copy.
+        path: String,
+    },
     /// Remove all files below a directory.
     Remove {
         /// `/mount/directory/`.
@@ -189,7 +170,7 @@ pub struct Order {
 }
 
 /// Keys that follow each other, relative to the directory the job is about.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct KeyRange {
     /// Which time all keys are gone through, from 0.
     #[serde(default)]
@@ -210,6 +191,9 @@ pub struct KeyRange {
     /// Names there that the store can't show.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<Fault>,
+    /// So many files may be removed there: as many as were counted before that was allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removes_max: Option<u64>,
     /// Who does it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<WorkerId>,
@@ -249,6 +233,12 @@ pub struct Tally {
     pub files: u64,
     /// Bytes of those files.
     pub bytes: u64,
+    /// Of these, files that were removed because only the other directory had them.
+    pub removed_files: u64,
+    /// Bytes of those files.
+    pub removed_bytes: u64,
+    /// Bytes that were read so far of large files under way.
+    pub moving_bytes: u64,
     /// Files that were right already.
     pub same_files: u64,
     /// Bytes of those files.
@@ -296,6 +286,9 @@ pub struct News {
     pub order: Order,
     /// What is known of its keys.
     pub ranges: Vec<KeyRange>,
+    /// A node that was away, and wants to hear all that is known of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_by: Option<WorkerId>,
 }
 
 /// Who is told of jobs by other nodes.
@@ -338,6 +331,20 @@ pub struct JobReport {
     pub is_listed: bool,
     /// What came of them.
     pub tally: Tally,
+    /// How fast it has gone lately, while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
+}
+
+/// How fast a job goes, over all nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Rate {
+    /// Files that are dealt with.
+    pub files_per_second: f64,
+    /// Their bytes.
+    pub bytes_per_second: f64,
+    /// How long the rest takes so, once all files are found.
+    pub seconds_left: Option<u64>,
 }
 
 impl std::fmt::Display for Mark {
@@ -351,6 +358,9 @@ impl Tally {
     pub fn add(&mut self, other: &Self) {
         self.files += other.files;
         self.bytes += other.bytes;
+        self.removed_files += other.removed_files;
+        self.removed_bytes += other.removed_bytes;
+        self.moving_bytes += other.moving_bytes;
         self.same_files += other.same_files;
         self.same_bytes += other.same_bytes;
         self.extra_files += other.extra_files;
@@ -366,12 +376,32 @@ impl Tally {
         self.faults.extend(other.faults.iter().take(room).cloned());
     }
 
+    /// Of the files that were found, those that are dealt with.
+    #[must_use]
+    pub fn files_done(&self) -> u64 {
+        (self.files + self.same_files + self.failed_files).saturating_sub(self.removed_files)
+    }
+
+    /// The same of their bytes.
+    #[must_use]
+    pub fn bytes_done(&self) -> u64 {
+        (self.bytes + self.same_bytes + self.moving_bytes).saturating_sub(self.removed_bytes)
+    }
+
     /// Adds a file that failed.
     pub fn fail(&mut self, fault: Fault) {
         self.failed_files += 1;
         if self.faults.len() < FAULTS_MAX {
             self.faults.push(fault);
         }
+    }
+}
+
+impl Fault {
+    /// An error about a file, or with an empty path about all.
+    #[must_use]
+    pub fn of(path: impl Into<String>, error: &larder_core::Error) -> Self {
+        Self { path: path.into(), kind: error.kind(), why: error.to_string() }
     }
 }
 

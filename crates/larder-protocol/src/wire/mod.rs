@@ -7,6 +7,7 @@
 
 pub mod advice;
 pub mod body;
+mod choice;
 pub mod job;
 mod listing;
 pub mod message;

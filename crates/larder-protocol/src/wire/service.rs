@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 
 use async_trait::async_trait;
-use larder_core::{Error, Extent, Path, Result, Status};
+use larder_core::{Error, Extent, Path, Result, Status, Version};
 
 use super::message::{
     CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
@@ -12,7 +12,8 @@ use super::message::{
     RepeatedReads, StatReply, StatRequest, WholeRequest, WorkerReport,
 };
 use super::write::{
-    CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest, UploadRequest, WriteRequest,
+    BulkCopy, CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest, UploadRequest,
+    WriteRequest,
 };
 
 /// Is told that a file is gone, or is no longer the version of this status; `None`: that there is
@@ -79,6 +80,22 @@ pub trait Service: Send + Sync + Debug {
     }
     /// Has the store copy a file.
     async fn copy(&self, _request: CopyRequest) -> Result<Status> {
+        Err(reads_only())
+    }
+    /// The status of a file for a job: from the store, behind readers, and not kept.
+    async fn bulk_stat(&self, _path: Path) -> Result<Status> {
+        Err(reads_only())
+    }
+    /// The same for its tags.
+    async fn bulk_tags(&self, _path: Path) -> Result<Option<String>> {
+        Err(reads_only())
+    }
+    /// Has a store copy a file for a job; `Unsupported` between two stores.
+    async fn bulk_copy(&self, _request: BulkCopy) -> Result<Status> {
+        Err(reads_only())
+    }
+    /// Removes a file for a job; `Stale` where the store finds another version than this.
+    async fn bulk_remove(&self, _path: Path, _version: Option<Version>) -> Result<()> {
         Err(reads_only())
     }
     /// Hands a request of S3's interface to a store that has the same one.

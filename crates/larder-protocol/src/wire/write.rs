@@ -23,8 +23,8 @@ pub struct WriteRequest {
     pub attributes: Attributes,
     /// What has to hold when the bytes have come, or nothing is written.
     pub only_if: Option<Precondition>,
-    /// One of many files that a job writes: readers go first, nothing is kept of it, and that
-    /// nothing may be there is judged by the store alone.
+    /// One of many files that a job writes: readers go first, nothing is kept of it, that nothing
+    /// may be there is judged by the store alone, and which version by the store too.
     pub is_bulk: bool,
 }
 
@@ -74,8 +74,21 @@ pub struct CopyRequest {
     pub attributes: Option<Attributes>,
     /// What has to be at its place, or nothing is copied.
     pub only_if: Option<Precondition>,
-    /// One of many files that a job copies, as for a write.
-    pub is_bulk: bool,
+}
+
+/// Has a store copy one version of a file for a job, within a mount or between two.
+#[derive(Debug, Clone)]
+pub struct BulkCopy {
+    /// What there is.
+    pub from: Path,
+    /// As it was looked at; another version is `Stale`.
+    pub status: Status,
+    /// Where the copy shall be.
+    pub to: Path,
+    /// What is kept beside its bytes.
+    pub attributes: Attributes,
+    /// What has to be at its place.
+    pub only_if: Precondition,
 }
 
 /// Asks for bytes of a file as the store has it now, past the cache: for who moves many files and

@@ -173,6 +173,7 @@ async fn the_stores_own_headers_arrive_verbatim() {
     let stage = Stage::new().await;
     let some = |text: &str| Some(text.to_owned());
     let attributes = Attributes {
+        tags: None,
         content_type: some("text/plain; charset=ISO-8859-1"),
         content_encoding: some("gzip"),
         content_language: some("de"),

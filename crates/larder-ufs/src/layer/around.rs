@@ -84,7 +84,7 @@ pub trait Layer: Send + Sync + Debug {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> impl Future<Output = Result<Status>> + Send {
         async move {
             let copy = || self.inner().copy(from, to, attributes, over);
@@ -125,7 +125,7 @@ impl<L: Layer> UnderStorage for L {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         Layer::copy(self, from, to, attributes, over).await
     }

@@ -318,7 +318,7 @@ impl<S: UnderStorage> Layer for Faulty<S> {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         self.told(Operation::Copy, self.inner.copy(from, to, attributes, over)).await
     }

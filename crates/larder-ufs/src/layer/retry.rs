@@ -208,7 +208,7 @@ impl<S: UnderStorage> Layer for Retried<S> {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         let tries = AtomicU32::new(0);
         let copy = || {

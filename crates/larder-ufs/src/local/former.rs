@@ -24,8 +24,9 @@ use rustix::{
 const SHOWN: u32 = 0o644;
 /// The access list of most file systems.
 const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
-/// These vouch for the bytes of a file, or lend them rights. They end with the bytes.
-const OF_BYTES: [&[u8]; 3] = [b"security.capability", b"security.ima", b"security.evm"];
+/// These describe the bytes of a file, vouch for them or lend them rights. They end with the bytes.
+const OF_BYTES: [&[u8]; 4] =
+    [super::beside::NAME, b"security.capability", b"security.ima", b"security.evm"];
 /// Names or a value of extended attributes are no longer in Linux.
 const ATTRIBUTE_MAX: usize = 64 << 10;
 

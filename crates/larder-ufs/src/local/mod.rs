@@ -14,7 +14,7 @@
 //! - Names that are not UTF-8 or too long, special files, links back to a directory that they lie
 //!   in and Larder's own directories are not listed; they are counted ([`crate::left_out`]).
 //!   Unfinished uploads (`.larder-tmp-…`) are not listed either.
-//! - Attributes (content type, user metadata) are not kept.
+//! - Attributes (content type, user metadata) are kept in an extended attribute (`beside`).
 //!
 //! Every call does its work on a blocking thread; the wait for it is bounded, so that a dead file
 //! server yields an error. `store` holds the trait; `root` is the directory and `top` finds what
@@ -22,6 +22,7 @@
 //! `write` are the calls, that with `place` and `former`; `thread_pool` has the threads for short
 //! ones.
 
+mod beside;
 mod directories;
 mod former;
 mod list;

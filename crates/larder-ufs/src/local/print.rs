@@ -20,6 +20,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use larder_core::{Status, UnixMillis, Version};
@@ -82,6 +83,24 @@ impl Print {
             Some(changed_ns) => format!("{mark}-{changed_ns:x}"),
             None => mark,
         })
+    }
+
+    /// Its date, as exact as the file system keeps it; `None` before 1970.
+    #[must_use]
+    pub fn modified(&self) -> Option<SystemTime> {
+        Some(UNIX_EPOCH + Duration::from_nanos(self.modified_ns.try_into().ok()?))
+    }
+
+    /// When it became what it is, whatever date it was given.
+    #[must_use]
+    pub fn changed(&self) -> UnixMillis {
+        let millis = self.changed_ns.unwrap_or(self.modified_ns) / 1_000_000;
+        UnixMillis(millis.try_into().unwrap_or(i64::MAX))
+    }
+
+    /// Date and length, which stay when only its names or rights change.
+    pub(super) fn of_bytes(&self) -> String {
+        format!("{:x}-{:x}", self.modified_ns, self.length)
     }
 
     /// The status, with (empty) attributes: there is nothing more to be asked.

@@ -157,7 +157,7 @@ pub(super) struct File {
 
 impl File {
     pub(super) fn status(&self) -> Status {
-        self.print.status()
+        super::beside::status(&self.file, &self.print)
     }
 }
 
@@ -182,6 +182,7 @@ pub(super) fn failed(errno: Errno, what: &str) -> Error {
         Errno::MFILE | Errno::NFILE | Errno::NOMEM => {
             Error::unavailable(format!("the system has no descriptor or memory left for {what}"))
         }
+        Errno::TOOBIG => Error::invalid(format!("the metadata of {what} is too long; shorten it")),
         Errno::NOSYS => {
             Error::unsupported("local mounts need the system call openat2; use Linux 5.6 or later")
         }

@@ -4,7 +4,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use larder_core::{Attributes, Clock, Error, Key, Posix, Random, Result, Span, Status};
+use larder_core::{Attributes, Clock, Error, Key, Random, Result, Span, Status};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::{
@@ -126,11 +126,12 @@ impl UnderStorage for LocalStore {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         let (from, to) = (from.clone(), to.clone());
-        let labels = attributes.map(Posix::of);
-        self.blocking(move |root| write::copy(root, &from, &to, labels, over)).await
+        let (attributes, over) = (attributes.cloned(), write::OwnedOver::of(over));
+        self.blocking(move |root| write::copy(root, &from, &to, attributes.as_ref(), over.get()))
+            .await
     }
 
     fn uri(&self, key: &Key) -> String {

@@ -70,12 +70,12 @@ impl Unfinished {
     }
 
     /// Puts the file in its place, over what lies there if it may.
-    pub(super) fn put(&mut self, place: &Place, random: &Random, over: Over) -> Result<()> {
+    pub(super) fn put(&mut self, place: &Place, random: &Random, over: Over<'_>) -> Result<()> {
         let name = match &self.name {
             Some(name) => name,
             None => match self.link(place, &place.name) {
                 // Only a name can be put over another.
-                Err(Errno::EXIST) if over == Over::Anything => {
+                Err(Errno::EXIST) if over != Over::Nothing => {
                     let name = hidden(random);
                     self.link(place, &name)?;
                     self.name.insert(name)
@@ -84,7 +84,9 @@ impl Unfinished {
             },
         };
         match over {
-            Over::Anything => renameat(&place.directory, name, &place.directory, &place.name)?,
+            Over::Anything | Over::Version(_) => {
+                renameat(&place.directory, name, &place.directory, &place.name)?
+            }
             Over::Nothing => rename_new(place, name)?,
         }
         self.name = None;

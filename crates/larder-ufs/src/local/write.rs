@@ -19,7 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
-use larder_core::{Error, Key, Posix, Result, Status};
+use larder_core::{Attributes, Error, Key, Posix, Result, Status, Version};
 use rustix::{
     fs::{
         AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat,
@@ -32,6 +32,7 @@ use tokio::sync::mpsc;
 use crate::{NewFile, Over};
 
 use super::{
+    beside,
     directories::{DIRECTORY, TRIES, make_new, make_to_stay, prune},
     former::{Former, wished},
     own::Id,
@@ -45,17 +46,42 @@ use super::{
 /// Chunks on their way to the disk at most.
 const QUEUE: usize = 4;
 
+/// An [`Over`] on its way to another thread.
+pub(super) enum OwnedOver {
+    Plain(Over<'static>),
+    Version(Version),
+}
+
+impl OwnedOver {
+    pub(super) fn of(over: Over<'_>) -> Self {
+        match over {
+            Over::Anything => Self::Plain(Over::Anything),
+            Over::Nothing => Self::Plain(Over::Nothing),
+            Over::Version(version) => Self::Version(version.clone()),
+        }
+    }
+
+    pub(super) fn get(&self) -> Over<'_> {
+        match self {
+            Self::Plain(over) => *over,
+            Self::Version(version) => Over::Version(version),
+        }
+    }
+}
+
 pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> Result<Status> {
     let NewFile { length, mut body, attributes, over } = file;
     let labels = Posix::of(attributes);
     let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE);
     let (root, key) = (Arc::clone(&store.root), key.clone());
+    let (over, attributes) = (OwnedOver::of(over), attributes.clone());
     let mut writer = tokio::task::spawn_blocking(move || {
+        let over = over.get();
         if key.as_str().ends_with('/') && length == 0 {
             drain(receiver, &mut std::io::sink(), length)?;
             return make_directory(&root, &key, over);
         }
-        let target = Target { root: &root, key: &key, source: None, over };
+        let target = Target { root: &root, key: &key, source: None, attributes: &attributes, over };
         target.replace(labels, |file| drain(receiver, file, length))
     });
     let feed = async {
@@ -169,19 +195,22 @@ pub(super) fn copy(
     root: &Root,
     from: &Key,
     to: &Key,
-    labels: Option<Posix>,
-    over: Over,
+    attributes: Option<&Attributes>,
+    over: Over<'_>,
 ) -> Result<Status> {
     let source = root.open_file(from)?;
+    let (labels, own) = (attributes.map(Posix::of), beside::read(&source.file, &source.print));
+    let attributes = attributes.unwrap_or(&own);
     let failed_on = |errno| failed(errno, &root.uri(from.as_str()));
     let stat = fstat(&source.file).map_err(failed_on)?;
     if from == to {
         let Some(labels) = labels else { return Ok(source.status()) };
         let permissions = wished(stat.st_mode & 0o777, labels.permissions);
-        let stat = set_permissions(&source.file, permissions)
-            .and_then(|()| set_time(&source.file, labels.modified))
+        let stat = set_time(&source.file, labels.modified)
+            .and_then(|()| beside::replace(&source.file, attributes))
+            .and_then(|()| set_permissions(&source.file, permissions))
             .and_then(|()| fstat(&source.file));
-        return Ok(Print::of(&stat.map_err(failed_on)?).status());
+        return Ok(beside::status(&source.file, &Print::of(&stat.map_err(failed_on)?)));
     }
     if from.as_str().ends_with('/') && to.as_str().ends_with('/') {
         return make_directory(root, to, over);
@@ -190,7 +219,7 @@ pub(super) fn copy(
     let nanos = Duration::from_nanos(stat.st_mtime_nsec);
     let modified = since.and_then(|since| UNIX_EPOCH.checked_add(since + nanos));
     let kept = Posix { permissions: u16::try_from(stat.st_mode & 0o777).ok(), modified };
-    let target = Target { root, key: to, source: Some((from, &stat)), over };
+    let target = Target { root, key: to, source: Some((from, &stat)), attributes, over };
     target.replace(labels.unwrap_or(kept), |file| {
         let mut reader = std::fs::File::from(source.file);
         // The library uses copy_file_range, which some file systems do without moving a byte.
@@ -205,7 +234,7 @@ pub(super) fn copy(
 }
 
 /// Makes the directory that a marker stands for.
-fn make_directory(root: &Root, marker: &Key, over: Over) -> Result<Status> {
+fn make_directory(root: &Root, marker: &Key, over: Over<'_>) -> Result<Status> {
     let uri = root.uri(marker.as_str());
     let path = marker.as_str().trim_end_matches('/');
     if !is_legal(path) || marker.as_str().len() > path.len() + 1 {
@@ -213,7 +242,7 @@ fn make_directory(root: &Root, marker: &Key, over: Over) -> Result<Status> {
     }
     let top = root.open()?;
     let new = match over {
-        Over::Anything => Ok(()),
+        Over::Anything | Over::Version(_) => Ok(()),
         Over::Nothing => make_new(&top, path),
     };
     let made = new.and_then(|()| make_to_stay(&top, path)).and_then(|directory| {
@@ -249,7 +278,8 @@ struct Target<'a> {
     key: &'a Key,
     /// What is copied to it, if anything.
     source: Option<(&'a Key, &'a Stat)>,
-    over: Over,
+    attributes: &'a Attributes,
+    over: Over<'a>,
 }
 
 impl Target<'_> {
@@ -280,7 +310,7 @@ impl Target<'_> {
             let place = self.place()?;
             let former = place.former()?;
             // Nobody may read it before it has the rights that it is to have.
-            let usual = labels.permissions.unwrap_or(0o666);
+            let usual = labels.permissions.unwrap_or(0o666) | 0o200;
             let permissions = if former.is_some() { 0o600 } else { usual };
             match Unfinished::create(&place, &self.root.random, permissions) {
                 // The directory was empty, and is gone.
@@ -299,13 +329,20 @@ impl Target<'_> {
         former: Option<Former>,
     ) -> Result<Status> {
         let failed_on = |errno| failed(errno, &self.root.uri(self.key.as_str()));
+        set_time(&new.file, labels.modified)
+            .and_then(|()| beside::write(&new.file, self.attributes))
+            .map_err(failed_on)?;
         // Somebody may have changed its rights meanwhile.
         let labelled = match place.former()?.or(former) {
             Some(former) => former.hand_over(&new.file, labels.permissions),
             None => set_permissions(&new.file, labels.permissions),
         };
-        let labelled = labelled.and_then(|()| set_time(&new.file, labels.modified));
         labelled.and_then(|()| fsync(&new.file)).map_err(failed_on)?;
+        if let Over::Version(version) = self.over
+            && !place.former()?.is_some_and(|there| Print::of(&there.stat).is_of(version))
+        {
+            return Err(Error::stale(format!("{} has a new version", place.uri)));
+        }
         let mut tries = 1;
         while let Err(errno) = new.put(place, &self.root.random, self.over) {
             if errno != Errno::NOENT || tries == TRIES {
@@ -315,7 +352,7 @@ impl Target<'_> {
             *place = self.place()?;
         }
         let synced = sync_directory(&place.directory).and_then(|()| fstat(&new.file));
-        Ok(Print::of(&synced.map_err(failed_on)?).status())
+        Ok(beside::status(&new.file, &Print::of(&synced.map_err(failed_on)?)))
     }
 
     /// Where it goes. Whoever moves a file copies it and removes the source, so the copy must not

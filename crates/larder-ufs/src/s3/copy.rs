@@ -32,6 +32,30 @@ const SOURCE: &str = "x-amz-copy-source";
 /// stays readable.
 const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
+/// What is copied: an object of this bucket, or of another one at the same store.
+#[derive(Clone, Copy)]
+pub(crate) struct Original<'a> {
+    pub(crate) store: &'a S3Store,
+    pub(crate) key: &'a Key,
+    /// As it was looked at, attributes included.
+    pub(crate) status: &'a Status,
+    /// No other version will do.
+    pub(crate) is_exact: bool,
+}
+
+impl Original<'_> {
+    fn headers(&self) -> Result<HeaderMap> {
+        let endpoint = &self.store.client.endpoint;
+        let name = encode_path(&endpoint.name_to_find(self.key)?);
+        let mut headers = HeaderMap::new();
+        headers.insert(SOURCE, value(&format!("/{}/{name}", endpoint.bucket))?);
+        if self.is_exact {
+            headers.insert("x-amz-copy-source-if-match", value(&self.status.version.to_etag())?);
+        }
+        Ok(headers)
+    }
+}
+
 impl S3Store {
     /// The source is looked at first, because a copy whose class is not named gets the usual one.
     /// That it was copied as it is then tells the status of the copy without another request.
@@ -40,22 +64,49 @@ impl S3Store {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         if from == to && attributes.is_none() {
             return self.head(from).await;
         }
-        let source = self.meter.count("stat", self.head(from)).await?;
-        let copy = attributes_of_copy(attributes, &source);
+        let status = &self.meter.count("stat", self.head(from)).await?;
+        let from = Original { store: self, key: from, status, is_exact: false };
+        self.copy_original(from, to, attributes, over).await
+    }
+
+    /// The same for who has looked at the source, and asks past the layers.
+    pub(crate) async fn copy_known(
+        &self,
+        from: Original<'_>,
+        to: &Key,
+        attributes: &Attributes,
+        over: Over<'_>,
+    ) -> Result<Status> {
+        // The class is that of the source in any case.
+        let new = Attributes { storage_class: None, version_id: None, ..attributes.clone() };
+        let attributes = (from.status.attributes.as_deref() != Some(attributes)).then_some(&new);
+        let copy = Box::pin(self.copy_original(from, to, attributes, over));
+        self.meter.count("copy", copy).await.map(|status| self.shown(status))
+    }
+
+    async fn copy_original(
+        &self,
+        from: Original<'_>,
+        to: &Key,
+        attributes: Option<&Attributes>,
+        over: Over<'_>,
+    ) -> Result<Status> {
+        let source = from.status;
+        let copy = attributes_of_copy(attributes, source);
         let (name, what) = (self.client.endpoint.name_to_write(to)?, self.client.endpoint.uri(to));
         let target = Target { name: &name, what: &what, query: &[], over };
         match self.copy_whole(from, &target, &copy, attributes.is_some()).await {
             Ok(Some((version, modified))) if version == source.version => {
                 let attributes = Some(Box::new(Attributes { untold: Untold::All, ..copy }));
-                return Ok(Status { modified, attributes, ..source });
+                return Ok(Status { modified, attributes, ..source.clone() });
             }
             Err(error) if error.kind() == ErrorKind::Invalid && source.length > PART_SIZE => {
-                match self.copy_parts(from, &source, &target, &copy).await {
+                match self.copy_parts(from, &target, &copy).await {
                     // Some radosgw find no source whose name has to be encoded.
                     Err(other) if other.kind() == ErrorKind::NotFound => return Err(error),
                     copied => copied?,
@@ -69,7 +120,7 @@ impl S3Store {
     /// Copies with one request; answers the version and the date of the copy, if the store tells.
     async fn copy_whole(
         &self,
-        from: &Key,
+        from: Original<'_>,
         target: &Target<'_>,
         attributes: &Attributes,
         are_new: bool,
@@ -81,15 +132,15 @@ impl S3Store {
         } else if let Some(class) = &attributes.storage_class {
             headers.insert(CLASS, value(class)?);
         }
-        headers.insert(SOURCE, self.source(from)?);
-        let what = self.client.endpoint.uri(from);
+        headers.extend(from.headers()?);
+        let what = from.store.client.endpoint.uri(from.key);
         let copy = |condition| {
             let mut call = Call::new(Method::PUT, Some(target.name));
             call.headers = headers.clone();
             call.headers.extend(condition);
             self.copied(call, "CopyObjectResult", &what)
         };
-        let copy = self.over(target.over, target.what, copy).await?;
+        let copy = self.over(target, copy).await?;
         let version = copy.text("ETag").and_then(headers::version);
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }
@@ -97,19 +148,21 @@ impl S3Store {
     /// Copies the version that `source` tells, and nothing if there is another one by now.
     async fn copy_parts(
         &self,
-        from: &Key,
-        source: &Status,
+        from: Original<'_>,
         target: &Target<'_>,
         attributes: &Attributes,
     ) -> Result<()> {
         let mut headers = headers_of(attributes)?;
-        if let Some(tags) = self.tags(from).await? {
+        let tags = match from.store.tags(from.key).await {
+            // Who may not read them copies without.
+            Err(error) if error.kind() == ErrorKind::Denied => None,
+            tags => tags?,
+        };
+        if let Some(tags) = tags {
             headers.insert("x-amz-tagging", value(&tags)?);
         }
-        let parts = Parts::new(source.length, PART_SIZE);
-        let mut version = HeaderMap::new();
-        version.insert(SOURCE, self.source(from)?);
-        version.insert("x-amz-copy-source-if-match", value(&source.version.to_etag())?);
+        let parts = Parts::new(from.status.length, PART_SIZE);
+        let version = Original { is_exact: true, ..from }.headers()?;
         self.put_parts(target, headers, Origin::Object(&version), parts).await.map(drop)
     }
 
@@ -138,13 +191,13 @@ impl S3Store {
         self.done_inside(reply, expected, what).await
     }
 
-    /// The tags of an object, as an upload takes them. Who may not read them copies without, and so
-    /// does a store that has none.
-    async fn tags(&self, key: &Key) -> Result<Option<String>> {
+    /// The tags of an object, as an upload takes them. Some stores have none.
+    pub(crate) async fn tags(&self, key: &Key) -> Result<Option<String>> {
         let name = self.client.endpoint.name_to_find(key)?;
         let call = Call::new(Method::GET, Some(&name)).query(&[("tagging", "")]);
         let reply = self.meter.count("stat", self.client.send(call)).await?;
-        if reply.status().is_server_error() && reply.status() != StatusCode::NOT_IMPLEMENTED {
+        let fails = reply.status().is_server_error() || reply.status() == StatusCode::FORBIDDEN;
+        if fails && reply.status() != StatusCode::NOT_IMPLEMENTED {
             return Err(self.client.refused(reply, &self.client.endpoint.uri(key)).await);
         }
         if reply.status() != StatusCode::OK {
@@ -157,12 +210,6 @@ impl S3Store {
         });
         let tags: Vec<String> = tags.collect();
         Ok((!tags.is_empty()).then(|| tags.join("&")))
-    }
-
-    fn source(&self, key: &Key) -> Result<HeaderValue> {
-        let endpoint = &self.client.endpoint;
-        let name = encode_path(&endpoint.name_to_find(key)?);
-        value(&format!("/{}/{name}", endpoint.bucket))
     }
 }
 

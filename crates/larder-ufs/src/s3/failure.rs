@@ -147,8 +147,12 @@ impl Refusal {
                 Error::exhausted(format!("the store asks to slow down ({said})"))
             }
             // A part is another one when two send it at once.
-            "RequestTimeout" | "OperationAborted" | "InternalError" | "NoSuchUpload"
-            | "InvalidPart" => {
+            "RequestTimeout"
+            | "OperationAborted"
+            | "InternalError"
+            | "NoSuchUpload"
+            | "InvalidPart"
+            | "ConditionalRequestConflict" => {
                 Error::unavailable(format!("the store can't serve {what} now ({said})"))
             }
             "BadDigest" => Error::unavailable(format!("{what} was damaged on its way ({said})")),

@@ -109,6 +109,7 @@ fn attributes(headers: &HeaderMap) -> Attributes {
         user: user.collect(),
         passed_on: passed_on.collect(),
         untold: Untold::Nothing,
+        tags: None,
     }
 }
 

@@ -43,6 +43,7 @@ mod write;
 mod xml;
 
 pub use buckets::{Bucket, buckets};
+pub(crate) use copy::Original;
 pub use forward::{Forward, Forwarded, completed};
 pub use frames::Trailer;
 pub use resumed::{NoteUpload, PartedFile, ReadPart, Whole};

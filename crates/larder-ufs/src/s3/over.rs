@@ -1,44 +1,87 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Objects that may replace nothing: `If-None-Match: *` at the request that makes them.
+//! Changes on a condition: `If-None-Match: *` where nothing may be replaced, `If-Match` where only
+//! one version may be replaced or removed.
 //!
-//! Amazon judges it for PUT, for copies and for the end of an upload in parts. Ceph 16 judges it
-//! for PUT and passes over it elsewhere. Some stores refuse the header; they are asked without it
-//! from then on. So whoever must not replace a file also looks right before.
+//! Amazon judges both for PUT, for copies and for the end of an upload in parts. Ceph 16 judges the
+//! first for PUT, fails the second even where it holds, and passes over both elsewhere. Stores that
+//! refuse a header are asked without it from then on. So whoever must not replace a file also looks
+//! right before.
 
-use http::{HeaderMap, HeaderValue, header::IF_NONE_MATCH};
-use larder_core::{Error, ErrorKind, Result};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method,
+    header::{IF_MATCH, IF_NONE_MATCH},
+};
+use larder_core::{Error, ErrorKind, Key, Result, Version};
 
-use crate::{Over, abilities::Lack};
+use crate::{Over, abilities::Lack, http::headers::told_version};
 
-use super::{failure::NOT_IMPLEMENTED, store::S3Store};
+use super::{
+    client::Call,
+    failure::NOT_IMPLEMENTED,
+    store::S3Store,
+    write::{Target, value},
+};
 
 impl S3Store {
-    /// Makes the object `what` by a request that gets the headers it is given.
+    /// Makes an object by a request that gets the headers it is given.
     pub(super) async fn over<T, F: Future<Output = Result<T>>>(
         &self,
-        over: Over,
-        what: &str,
+        target: &Target<'_>,
         request: impl Fn(HeaderMap) -> F,
     ) -> Result<T> {
-        if over == Over::Nothing && !self.abilities.lacks(Lack::WriteConditions) {
-            let absent = HeaderMap::from_iter([(IF_NONE_MATCH, HeaderValue::from_static("*"))]);
-            match request(absent).await {
-                Err(error) if error.kind() == ErrorKind::Stale => {
-                    return Err(Error::already_exists(format!("{what} is there")));
+        let (lack, name, condition) = match target.over {
+            Over::Anything => return request(HeaderMap::new()).await,
+            Over::Nothing => (Lack::WriteConditions, IF_NONE_MATCH, HeaderValue::from_static("*")),
+            Over::Version(it) => (Lack::VersionConditions, IF_MATCH, value(&it.to_etag())?),
+        };
+        if self.abilities.lacks(lack) {
+            return request(HeaderMap::new()).await;
+        }
+        let error = match request(HeaderMap::from_iter([(name.clone(), condition)])).await {
+            Ok(made) => return Ok(made),
+            Err(error) => error,
+        };
+        match (error.kind(), target.over) {
+            (ErrorKind::Stale, Over::Nothing) => {
+                Err(Error::already_exists(format!("{} is there", target.what)))
+            }
+            (ErrorKind::Stale, Over::Version(it)) if self.has(target.name, it).await? => {
+                // Where it is the source that has changed, this fails in the same way.
+                request(HeaderMap::new()).await.inspect(|_| self.abilities.learn(lack))
+            }
+            _ if is_about(&error, &name) => {
+                self.abilities.learn(lack);
+                request(HeaderMap::new()).await
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// Removes an object; `Stale` where the store finds another version.
+    pub(crate) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
+        if !self.abilities.lacks(Lack::RemovalConditions) {
+            let condition = HeaderMap::from_iter([(IF_MATCH, value(&version.to_etag())?)]);
+            match self.meter.count("delete", self.remove(key, condition)).await {
+                Err(error) if is_about(&error, &IF_MATCH) => {
+                    self.abilities.learn(Lack::RemovalConditions);
                 }
-                Err(error) if is_about_condition(&error) => {
-                    self.abilities.learn(Lack::WriteConditions);
-                }
-                made => return made,
+                removed => return removed,
             }
         }
-        request(HeaderMap::new()).await
+        self.meter.count("delete", self.remove(key, HeaderMap::new())).await
+    }
+
+    /// Whether an object is this version now.
+    async fn has(&self, name: &str, version: &Version) -> Result<bool> {
+        let asked = Box::pin(self.client.send(Call::new(Method::HEAD, Some(name))));
+        let reply = self.meter.count("stat", asked).await?;
+        Ok(reply.status().is_success() && told_version(reply.headers()).as_ref() == Some(version))
     }
 }
 
-fn is_about_condition(error: &Error) -> bool {
+fn is_about(error: &Error, header: &HeaderName) -> bool {
     let said = error.message();
-    let is_named = said.to_ascii_lowercase().contains(IF_NONE_MATCH.as_str());
+    let is_named = said.to_ascii_lowercase().contains(header.as_str());
     matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid)
         && (is_named || said.contains(NOT_IMPLEMENTED))
 }

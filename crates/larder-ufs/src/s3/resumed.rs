@@ -103,7 +103,7 @@ impl S3Store {
         &self,
         key: &Key,
         whole: Whole,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         let (name, what) =
             (self.client.endpoint.name_to_write(key)?, self.client.endpoint.uri(key));

@@ -95,7 +95,7 @@ impl S3Store {
     }
 
     /// An object has no mode: whether it can be run is a setting of the mount.
-    fn shown(&self, status: Status) -> Status {
+    pub(super) fn shown(&self, status: Status) -> Status {
         Status { execute_bits: if self.is_executable { 0o7 } else { 0 }, ..status }
     }
 
@@ -147,7 +147,7 @@ impl UnderStorage for S3Store {
 
     async fn delete(&self, key: &Key) -> Result<()> {
         let again = |call| self.meter.count("delete", call);
-        self.client.repeatable(|| self.remove(key), again).await
+        self.client.repeatable(|| self.remove(key, http::HeaderMap::new()), again).await
     }
 
     async fn copy(
@@ -155,7 +155,7 @@ impl UnderStorage for S3Store {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         self.duplicate(from, to, attributes, over).await.map(|status| self.shown(status))
     }

@@ -132,7 +132,7 @@ impl S3Store {
         let list: String = (1..).zip(parts).map(part).collect();
         let list = &format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>");
         let complete = |condition| self.complete(target, upload, list, condition);
-        self.over(target.over, target.what, complete).await
+        self.over(target, complete).await
     }
 
     async fn complete(

@@ -91,9 +91,10 @@ impl S3Store {
         }
     }
 
-    pub(super) async fn remove(&self, key: &Key) -> Result<()> {
+    pub(super) async fn remove(&self, key: &Key, condition: HeaderMap) -> Result<()> {
         let Ok(name) = self.client.endpoint.name_to_find(key) else { return Ok(()) };
-        let reply = self.client.send(Call::new(Method::DELETE, Some(&name))).await?;
+        let call = Call { headers: condition, ..Call::new(Method::DELETE, Some(&name)) };
+        let reply = self.client.send(call).await?;
         if reply.status().is_success() {
             return Ok(());
         }
@@ -113,7 +114,8 @@ impl S3Store {
         source: &Source,
         length: u64,
     ) -> Result<HeaderMap> {
-        let waits = length <= HELD_MAX || !self.takes_trailers();
+        let replaces = matches!(target.over, Over::Version(_));
+        let waits = length <= HELD_MAX || !self.takes_trailers() || replaces;
         let held = if waits { self.hold(source, length).await? } else { None };
         let payload = held.as_ref().map_or(Payload::Passing(source, length), Payload::Held);
         let put = |condition| {
@@ -123,7 +125,9 @@ impl S3Store {
         };
         let refuses_conditions = || self.abilities.lacks(Lack::WriteConditions);
         let refused = refuses_conditions();
-        let answer = self.over(target.over, target.what, put).await;
+        // Whether a store judges versions shows only when the bytes are sent again.
+        let over = if replaces && held.is_none() { Over::Anything } else { target.over };
+        let answer = self.over(&Target { over, ..*target }, put).await;
         if answer.is_err() && held.is_none() && refused != refuses_conditions() {
             // The bytes went with the first try.
             return Err(Error::unavailable("the store judges no condition of a write; try again"));
@@ -143,7 +147,7 @@ pub(super) struct Target<'a> {
     pub(super) name: &'a str,
     pub(super) what: &'a str,
     pub(super) query: &'a [(&'a str, &'a str)],
-    pub(super) over: Over,
+    pub(super) over: Over<'a>,
 }
 
 pub(super) fn value(text: &str) -> Result<HeaderValue> {
@@ -163,6 +167,7 @@ pub(super) fn headers_of(attributes: &Attributes) -> Result<HeaderMap> {
         (CACHE_CONTROL, &attributes.cache_control),
         (EXPIRES, &attributes.expires),
         (CLASS, &attributes.storage_class),
+        (HeaderName::from_static("x-amz-tagging"), &attributes.tags),
         (HeaderName::from_static("x-amz-website-redirect-location"), &attributes.website_redirect),
     ];
     for (name, text) in named {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::try_unfold};
-use larder_core::{ByteRange, Error, ErrorKind, Path, Result, Span};
+use larder_core::{ByteRange, Error, ErrorKind, Path, Result, Span, Status};
 use larder_protocol::wire::write::{ByteStream, FetchRequest, Fetched};
 use larder_ufs::{
     Condition, Content, ReadOutcome,
@@ -30,6 +30,15 @@ struct Rest {
 }
 
 impl Worker {
+    pub(crate) async fn answer_bulk_stat(&self, path: Path) -> Result<Status> {
+        let mount = self.mounts.get(&path.mount)?;
+        mount.note(mount.storage.with(&Priority::new(Urgency::Bulk)).stat(&path.key).await)
+    }
+
+    pub(crate) async fn answer_bulk_tags(&self, path: Path) -> Result<Option<String>> {
+        self.mounts.get(&path.mount)?.storage.tags(&path.key).await
+    }
+
     pub(crate) async fn answer_fetch(&self, request: FetchRequest) -> Result<Fetched> {
         let FetchRequest { path, version, span } = request;
         let mount = self.mounts.get(&path.mount)?;

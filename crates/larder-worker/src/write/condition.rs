@@ -16,7 +16,10 @@ use futures::{StreamExt, stream};
 use larder_core::{Error, ErrorKind, Freshness, Path, Result};
 use larder_meta::{Fact, Verdict, judge};
 use larder_protocol::wire::write::{ByteStream, Precondition};
-use larder_ufs::Over;
+use larder_ufs::{
+    Over,
+    priority::{Priority, Urgency},
+};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::{Worker, mount::Mount};
@@ -27,10 +30,11 @@ const JUST_ASKED: Duration = Duration::from_secs(1);
 /// A turn that was taken on the way; to be dropped when the file is in its place.
 pub(super) type TakenTurn = Arc<Mutex<Option<OwnedMutexGuard<()>>>>;
 
-/// What the store is to judge by itself.
-pub(super) fn over(only_if: Option<&Precondition>) -> Over {
+/// What the store is to judge by itself. Versions are for jobs, which can send a file again.
+pub(super) fn over(only_if: Option<&Precondition>, urgency: Urgency) -> Over<'_> {
     match only_if {
         Some(Precondition::Absent) => Over::Nothing,
+        Some(Precondition::Is(version)) if urgency == Urgency::Bulk => Over::Version(version),
         Some(Precondition::Is(_)) | None => Over::Anything,
     }
 }
@@ -56,7 +60,8 @@ impl Worker {
                 *turn.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
             }
             if let Some(only_if) = only_if {
-                worker.judge(&mount, &path, &only_if).await?;
+                // The write holds its place meanwhile, so this must not wait behind other writes.
+                worker.judge(&mount, &path, &only_if, Urgency::Foreground).await?;
             }
             Ok(Bytes::new())
         });
@@ -70,11 +75,12 @@ impl Worker {
         mount: &Mount,
         path: &Path,
         only_if: &Precondition,
+        urgency: Urgency,
     ) -> Result<()> {
         if *only_if == Precondition::Absent && self.was_just_absent(path) {
             return Ok(());
         }
-        let found = match mount.storage.foreground().stat(&path.key).await {
+        let found = match mount.storage.with(&Priority::new(urgency)).stat(&path.key).await {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             found => Some(found?.version),
         };

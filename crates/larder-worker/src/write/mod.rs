@@ -4,9 +4,10 @@
 //! `keep` has the bytes put into the page store as they pass; `change` ends what was known of a
 //! file, here and at the other nodes; `condition` judges what has to hold for a write; `forward`
 //! hands requests of S3's interface to a store that has the same; `parted` writes large files that
-//! go on where they broke off. Each change runs in a task of its
-//! own: who asked for it may go away, and the store may have done it by then.
+//! go on where they broke off, `bulk` copies and removes for jobs. Each change runs in its own
+//! task: who asked for it may go away, and the store may have done it by then.
 
+mod bulk;
 mod change;
 mod condition;
 mod forward;
@@ -47,9 +48,11 @@ impl Worker {
                 false => worker.keep_written(&mount, &path, length, body),
             };
             let _place = mount.storage.place_for_change().await;
-            let (store, began) = (mount.storage.with(&priority(is_bulk)), worker.clock.now());
-            let over = condition::over(only_if.as_ref());
-            let only_if = only_if.filter(|only_if| !is_bulk || *only_if != Precondition::Absent);
+            let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
+            let (store, began) = (mount.storage.with(&Priority::new(urgency)), worker.clock.now());
+            let over = condition::over(only_if.as_ref(), urgency);
+            let only_if =
+                only_if.clone().filter(|only_if| !is_bulk || *only_if != Precondition::Absent);
             let (body, turn) = worker.judged(&mount, &path, body, only_if);
             let file = NewFile { length, body, attributes: &attributes, over };
             let written = mount.note(store.write(&path.key, file).await);
@@ -68,28 +71,31 @@ impl Worker {
         to_its_end(async move {
             let _place = mount.storage.place_for_change().await;
             let removed = mount.note(mount.storage.foreground().delete(&path.key).await);
-            if has_changed(&removed) {
-                let now = if removed.is_ok() { Now::Gone } else { Now::Unknown };
-                worker.changed(&mount, &[(path.key, now)]).await;
-            }
-            removed
+            worker.removed(&mount, path, removed).await
         })
         .await
+    }
+
+    async fn removed(&self, mount: &Mount, path: Path, result: Result<()>) -> Result<()> {
+        if has_changed(&result) {
+            let now = if result.is_ok() { Now::Gone } else { Now::Unknown };
+            self.changed(mount, &[(path.key, now)]).await;
+        }
+        result
     }
 
     pub(crate) async fn answer_copy(&self, request: CopyRequest) -> Result<Status> {
         let mount = self.writable(&request.from.mount)?;
         let worker = self.shared();
         to_its_end(async move {
-            let CopyRequest { from, to, attributes, only_if, is_bulk } = request;
+            let CopyRequest { from, to, attributes, only_if } = request;
             let to = Path::new(from.mount.clone(), to);
             let _place = mount.storage.place_for_change().await;
-            let (store, began) = (mount.storage.with(&priority(is_bulk)), worker.clock.now());
-            let judged = only_if.as_ref().filter(|it| !is_bulk || **it != Precondition::Absent);
-            if let Some(only_if) = judged {
-                worker.judge(&mount, &to, only_if).await?;
+            let (store, began) = (mount.storage.foreground(), worker.clock.now());
+            if let Some(only_if) = &only_if {
+                worker.judge(&mount, &to, only_if, Urgency::Foreground).await?;
             }
-            let over = condition::over(only_if.as_ref());
+            let over = condition::over(only_if.as_ref(), Urgency::Foreground);
             let copied = store.copy(&from.key, &to.key, attributes.as_ref(), over).await;
             worker.changed_to(&mount, &to, mount.note(copied), began).await
         })
@@ -127,10 +133,6 @@ impl Worker {
              writable = true in its [[mount]]"
         )))
     }
-}
-
-fn priority(is_bulk: bool) -> Priority {
-    Priority::new(if is_bulk { Urgency::Bulk } else { Urgency::Foreground })
 }
 
 /// Whether a file may be another one than was known: the store changed it, or nobody knows, or

@@ -4,7 +4,7 @@
 
 use larder_core::{Path, Result, Status};
 use larder_protocol::wire::write::UploadRequest;
-use larder_ufs::mount::PartedFile;
+use larder_ufs::{mount::PartedFile, priority::Urgency};
 
 use super::{condition, to_its_end};
 use crate::Worker;
@@ -15,7 +15,7 @@ impl Worker {
         let mount = self.writable(&path.mount)?;
         // Most of it may have been sent in vain, or completed by another node.
         if let Some(only_if) = &only_if {
-            self.judge(&mount, &path, only_if).await?;
+            self.judge(&mount, &path, only_if, Urgency::Bulk).await?;
         }
         let place = mount.storage.place_for_change().await;
         let file = PartedFile { length, attributes: &attributes, begun, read, note };
@@ -24,10 +24,10 @@ impl Worker {
         to_its_end(async move {
             let _place = place;
             if let Some(only_if) = &only_if {
-                worker.judge(&mount, &path, only_if).await?;
+                worker.judge(&mount, &path, only_if, Urgency::Bulk).await?;
             }
             let began = worker.clock.now();
-            let over = condition::over(only_if.as_ref());
+            let over = condition::over(only_if.as_ref(), Urgency::Bulk);
             let written = mount.note(mount.storage.complete(&path.key, whole, over).await);
             worker.changed_to(&mount, &path, written, began).await
         })

@@ -290,7 +290,7 @@ impl UnderStorage for Counting {
         from: &Key,
         to: &Key,
         attributes: Option<&Attributes>,
-        over: Over,
+        over: Over<'_>,
     ) -> Result<Status> {
         self.memory.copy(from, to, attributes, over).await
     }

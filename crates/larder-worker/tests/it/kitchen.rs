@@ -61,7 +61,7 @@ impl Default for Recipe {
     fn default() -> Self {
         Self {
             freshness: Freshness::default(),
-            bucket: None,
+
             is_freshness_chosen: false,
             stale_if_error: None,
             prices: None,
@@ -140,6 +140,7 @@ fn open_with(
     (budget, metrics): (MemoryBudget, Arc<Metrics>),
 ) -> Arc<Worker> {
     let record = MountRecord {
+        bucket: None,
         name: MountName::new("lake").unwrap(),
         uri: "memory://kitchen".into(),
         endpoint: None,

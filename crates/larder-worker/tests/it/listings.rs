@@ -163,12 +163,8 @@ async fn files_that_are_removed_and_written_again_are_all_listed() {
 #[tokio::test]
 async fn a_part_is_of_the_version_that_was_listed_or_refused() {
     let freshness = Freshness::MaxAge(Duration::from_secs(60));
-    let kitchen = Kitchen::new(Recipe {
-        freshness,
-        bucket: None,
-        is_freshness_chosen: true,
-        ..Recipe::default()
-    });
+    let kitchen =
+        Kitchen::new(Recipe { freshness, is_freshness_chosen: true, ..Recipe::default() });
     let names = ["t/a", "t/b"];
     let put = |bytes| names.iter().for_each(|name| drop(kitchen.put(name, bytes)));
     put(b"old");

@@ -13,6 +13,7 @@ use larder_core::{Key, Path, Status};
 use super::{
     follow::Begin,
     many::{each, target},
+    places::{Kind, Places, is_surely_local},
 };
 use crate::{
     arguments::{Copy, Remove},
@@ -73,6 +74,29 @@ pub(super) async fn copy(
     .await
 }
 
+/// Whether a file of this machine is copied, or made.
+pub(super) fn is_with_local(options: &Copy) -> bool {
+    is_surely_local(&options.from) || is_surely_local(&options.to)
+}
+
+/// That is a job also for one file.
+pub(super) async fn copy_with_local(
+    state: &Directory,
+    options: &Copy,
+    source: Original,
+    format: Format,
+) -> Result<(), Failure> {
+    let Copy { from, to, recursive, detach, choose } = options;
+    let kind = if *recursive { Kind::Directory } else { Kind::File };
+    let name =
+        from.trim_end_matches('/').rsplit('/').next().filter(|it| !matches!(*it, "." | ".."));
+    let (missing, choose) = (&nothing(from), &kind.chosen(choose));
+    let Places { from, to, seen } = Places::of(from, &target(to, name.unwrap_or_default()), kind)?;
+    let moves = source == Original::Goes;
+    let work = Work::Copy(CopyAll { from, to, moves, ..CopyAll::default() });
+    Begin { state, work, seen, choose, missing, detach: *detach, format }.run().await
+}
+
 pub(super) async fn remove(
     state: &Directory,
     options: &Remove,
@@ -118,6 +142,6 @@ fn selected(path: &str, recursive: bool) -> Result<String, Failure> {
     Ok(Path { key, ..path }.to_string())
 }
 
-fn nothing(path: &str) -> String {
+pub(super) fn nothing(path: &str) -> String {
     format!("there is nothing below {path}")
 }

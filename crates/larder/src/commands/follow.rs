@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar};
 use larder_control::{
-    Control, JobBody, Refusal, Seen,
+    Control, JobBody, Refusal, RetryBody, Seen,
     job::{Course, Fault, JobReport, Line, LoadProgress, Mark, Work},
 };
 use larder_core::Clock;
@@ -49,10 +49,22 @@ struct Told<'a> {
 impl Begin<'_> {
     /// Begins the job and watches it, if that is wished.
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let mut report = self.choose.report()?;
-        let begun = self.begin().await?;
-        self.watch(begun, report.as_mut()).await?;
-        report.map_or(Ok(()), Report::end)
+        let files = self.choose.files()?;
+        let report = self.choose.report()?;
+        self.end(self.begin(files).await?, report).await
+    }
+
+    /// The same for what failed in the job `id`.
+    pub(super) async fn retry(self, id: &str) -> Result<(), Failure> {
+        let report = self.choose.report()?;
+        let body = RetryBody { id: id.to_owned(), names_files: self.names_files() };
+        let begun = Control::connect(self.state).await?.post("/v1/jobs/retry", &body).await?;
+        self.end(begun, report).await
+    }
+
+    async fn end(&self, begun: JobReport, mut report: Option<Report>) -> Result<(), Failure> {
+        let outcome = self.watch(begun, report.as_mut()).await;
+        report.map_or(Ok(()), Report::end).and(outcome)
     }
 
     fn is_load(&self) -> bool {
@@ -68,10 +80,10 @@ impl Begin<'_> {
         self.tells_files() || self.choose.report.is_some()
     }
 
-    pub(super) async fn begin(&self) -> Result<JobReport, Refusal> {
+    pub(super) async fn begin(&self, files: Option<Vec<String>>) -> Result<JobReport, Refusal> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
         let (names_files, choice) = (self.names_files(), self.choose.choice());
-        let body = JobBody { work, seen, names_files, choice };
+        let body = JobBody { work, seen, names_files, choice, files };
         Control::connect(self.state).await?.post("/v1/jobs", &body).await
     }
 
@@ -89,6 +101,9 @@ impl Begin<'_> {
             };
         }
         let id = begun.job.id;
+        if let (Some(window), Format::Text) = (&begun.job.choice.window, format) {
+            output::say(&format!("the job {id} works only at {window}"));
+        }
         let mut telling = Telling::default();
         // A bar and lines would get into each other's way.
         let is_told_first = self.names_files() && format == Format::Json && !is_load;
@@ -125,8 +140,8 @@ impl Begin<'_> {
                 if let Some(report) = &mut report {
                     report.add(&line)?;
                 }
-                let Line { mark, path, length } = &line;
-                if *mark == Mark::Failed || !self.tells_files() {
+                let Line { mark, path, length, why } = &line;
+                if *mark == Mark::Failed || why.is_some() || !self.tells_files() {
                     continue;
                 }
                 match self.format {
@@ -205,7 +220,10 @@ pub(super) fn conclude(last: &JobReport, missing: &str, format: Format) -> Resul
             return Err(Failure::new(Exit::NotFound, missing));
         }
         // One failure may be all there is to say.
-        (0, [fault]) => return Err(Failure::new(fault.kind.into(), named(fault))),
+        (0, [fault]) if matches!(last.job.work, Work::Load { .. }) => {
+            return Err(Failure::new(fault.kind.into(), named(fault)));
+        }
+        (0, [fault]) => return Err(Failure::new(Exit::Failed, named(fault))),
         (_, faults) => faults.iter().for_each(|it| output::say(&format!("larder: {}", named(it)))),
     }
     if format == Format::Text && (files > 0 || last.why.is_none()) {
@@ -219,20 +237,41 @@ pub(super) fn conclude(last: &JobReport, missing: &str, format: Format) -> Resul
         ));
     }
     if let Some(Fault { kind, why, .. }) = &last.why {
-        return Err(Failure::new((*kind).into(), why));
+        let exit = if tally.failed_files > 0 { Exit::Failed } else { (*kind).into() };
+        return Err(Failure::new(exit, why));
     }
     match (tally.failed_files, last.state) {
         (0, Course::Stopped) => Err(Failure::new(Exit::Failed, "the job was stopped")),
         (0, _) => Ok(()),
-        (count, _) => Err(Failure::new(Exit::Failed, format!("{count} files failed; see above"))),
+        (count, _) => {
+            let again = format!("`larder jobs {} --retry-failed", last.job.id);
+            let rest = match count > tally.faults.len() as u64 {
+                true => format!("{again} --report FILE` tries again and names all"),
+                false => format!("{again}` tries again"),
+            };
+            Err(Failure::new(Exit::Failed, format!("{count} files failed; see above; {rest}")))
+        }
     }
 }
 
 fn summary(last: &JobReport) -> String {
     let tally = &last.tally;
     let took = shown::duration(last.since.since(last.job.began));
-    let files = format!("{} files, {}", tally.files, HumanBytes(tally.bytes));
+    let verifies = matches!(last.job.work, Work::Verify(_) | Work::Scan { .. });
+    if verifies && !last.job.choice.is_dry_run {
+        let (files, bytes) = (tally.same_files, HumanBytes(tally.same_bytes));
+        let unsure = match tally.files {
+            0 => String::new(),
+            count => format!(" ({count} others were read, but have no checksum)"),
+        };
+        return format!("{files} files, {bytes} found right{unsure} in {took}");
+    }
+    let bytes = HumanBytes(tally.bytes.saturating_sub(tally.removed_bytes));
+    let files = format!("{} files, {bytes}", tally.files.saturating_sub(tally.removed_files));
     let mut more = Vec::new();
+    if tally.removed_files > 0 {
+        more.push(format!("{} others removed", tally.removed_files));
+    }
     if matches!(last.job.work, Work::Load { .. }) {
         more.push(format!("{} from the store", HumanBytes(tally.fetched_bytes)));
     }
@@ -274,9 +313,9 @@ impl Teller {
             return;
         }
         let tally = &report.tally;
-        let done = tally.bytes + tally.same_bytes;
+        let done = tally.bytes_done();
         let found = if report.is_listed { "" } else { "+" };
-        let count = tally.files + tally.same_files + tally.failed_files;
+        let count = tally.files_done();
         let files = format!("{count}/{}{found} files", report.files_found);
         self.bar.set_length(report.bytes_found);
         self.bar.set_position(done);

@@ -1,21 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder jobs`: what goes on by itself.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use indicatif::HumanBytes;
 use larder_control::{
     Control, OrderBody,
-    job::{Compare, Copy, Course, JobReport, Work},
+    job::{Compare, Copy, Course, JobReport, Rate, Work},
 };
 
 use super::{
-    follow::{conclude, watch},
+    follow::{Begin, conclude, watch},
     shown,
 };
 use crate::{
     arguments::{JobOrder, Jobs},
-    choose::typed,
+    choose::{Choose, typed},
     exit::{Exit, Failure},
     output::{self, Format},
 };
@@ -31,15 +31,22 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
         }
         return jobs.iter().try_for_each(|job| tell(job, format));
     };
-    if options.follow {
+    if options.follow && !options.retry_failed {
         let last = watch(state, id, format, |_| ()).await?;
         if format == Format::Json {
-            return output::json(&last);
+            output::json(&last)?;
         }
         return conclude(&last, "it had no files", format);
     }
     let mut found = jobs.iter().filter(|job| job.job.id.starts_with(id.as_str()));
     match (found.next(), found.next()) {
+        (Some(job), None) if options.retry_failed => {
+            let (work, choose) = (job.job.work.clone(), &Choose::reporting(options.report.clone()));
+            let missing = "none of the files is there any more";
+            Begin { state, work, seen: None, choose, missing, detach: false, format }
+                .retry(id)
+                .await
+        }
         (Some(job), None) => {
             tell(job, format)?;
             if format == Format::Text {
@@ -72,29 +79,35 @@ fn tell(report: &JobReport, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
         return output::json(report);
     }
-    let JobReport { job, state, since, tally, files_found, bytes_found, is_listed, .. } = report;
+    let JobReport { job, state, rate, tally, files_found, bytes_found, is_listed, .. } = report;
     let state = match state {
         Course::Running => "running",
         Course::Paused => "paused",
         Course::Stopped => "stopped",
         Course::Done => "done",
     };
-    let count = tally.files + tally.same_files + tally.failed_files;
+    let count = tally.files_done();
     let found = if *is_listed { "" } else { "+" };
     let failed = match tally.failed_files {
         0 => String::new(),
         failed => format!(", {failed} failed"),
     };
+    let rate = rate.map(speed).unwrap_or_default();
     output::line(&format!(
-        "{}  {}  {state}  {count}/{files_found}{found} files, {} of {}{failed}  {}",
+        "{}  {}  {state}  {count}/{files_found}{found} files, {} of {}{failed}{rate}  {}",
         job.id,
         shown::instant(job.began),
-        HumanBytes(tally.bytes + tally.same_bytes),
+        HumanBytes(tally.bytes_done()),
         HumanBytes(*bytes_found),
         what(&job.work) + &typed(&job.choice),
-    ))?;
-    let _ = since;
-    Ok(())
+    ))
+}
+
+fn speed(Rate { files_per_second, bytes_per_second, seconds_left }: Rate) -> String {
+    let left =
+        seconds_left.map(|it| format!(", {} left", shown::duration(Duration::from_secs(it))));
+    let bytes = HumanBytes(bytes_per_second as u64);
+    format!(", {files_per_second:.0} files/s, {bytes}/s{}", left.unwrap_or_default())
 }
 
 /// The work as it is typed.
@@ -109,6 +122,7 @@ fn what(work: &Work) -> String {
         Work::Copy(Copy { from, to, by_date: true, .. }) => format!("sync {from} {to}"),
         Work::Copy(Copy { from, to, .. }) => format!("cp -r {from} {to}"),
         Work::Verify(Compare { from, to, .. }) => format!("verify {from} {to}"),
+        Work::Scan { path } => format!("verify {path}"),
         Work::Leave => "leave".to_owned(),
     }
 }

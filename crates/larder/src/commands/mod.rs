@@ -20,6 +20,7 @@ mod ls;
 mod man;
 mod many;
 mod one_file;
+mod places;
 mod put;
 mod shown;
 mod stat;
@@ -110,6 +111,9 @@ fn copy(
     source: Original,
     format: Format,
 ) -> Result<(), Failure> {
+    if cp::is_with_local(options) {
+        return block_on(cp::copy_with_local(state, options, source, format));
+    }
     let copy = async || cp::copy(state, options, source, format).await;
     if options.recursive {
         return block_on(copy());

@@ -18,5 +18,5 @@ mod value;
 pub(crate) use file::{FileProblems, placed};
 pub(crate) use layers::{Layers, SetBy};
 pub(crate) use reference::{documented, reference};
-pub(crate) use settings::{Cache, Cluster, Config, Mount};
+pub(crate) use settings::{Cache, Cluster, Config, Mount, ScheduledSync};
 pub(crate) use value::{HumanDuration, LogFormat, Named, Rule};

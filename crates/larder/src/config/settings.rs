@@ -25,7 +25,7 @@ sections! {
             scrub: Scrub,
             cluster: Cluster,
         }
-        many { cache: Cache, mount: Mount, rules: PathRule, }
+        many { cache: Cache, mount: Mount, rules: PathRule, sync: ScheduledSync, }
     }
 }
 
@@ -198,8 +198,9 @@ settings! {
         price_per_gib: Option<Price>,
         /// Requests of this mount under way at once. An eighth of them is kept from jobs.
         max_concurrent_requests: u32 = 128,
-        /// Requests of this mount in a second; those of jobs wait behind those of readers. Not
-        /// set: as many as the store bears, which is learnt where it asks to slow down.
+        /// Requests of this mount in a second; those of jobs wait behind those of readers. Jobs of
+        /// all nodes share this rate and the next. Not set: as many as the store bears, which is
+        /// learnt where it asks to slow down.
         max_requests_per_second: Option<u32>,
         /// What may come for this mount in a second, at least `64KiB`; readers first. Not set: as
         /// much as comes.
@@ -228,5 +229,31 @@ settings! {
         quota: Option<ByteSize>,
         /// The most files that may be resident. When it is full they drop their own.
         quota_files: Option<u64>,
+    }
+}
+
+settings! {
+    /// Two directories that are kept in step: `larder sync`, again and again. Give it to several
+    /// nodes, and one of those that live begins each run.
+    ScheduledSync {
+        /// `/MOUNT/DIRECTORY` or `file:///DIRECTORY`.
+        from: String,
+        /// The same.
+        to: String,
+        /// From the beginning of one run to that of the next, at least `1s`. A run that takes
+        /// longer, or is paused, is waited for.
+        every: HumanDuration,
+        /// Remove the files that only `to` has.
+        delete: bool = false,
+        /// Remove nothing if that were more than so many percent of its files.
+        max_delete: u32 = 50,
+        /// Only files that match one of these patterns.
+        include: Option<Vec<String>>,
+        /// No files that match one of these.
+        exclude: Option<Vec<String>>,
+        /// Bytes a second that each node moves at most.
+        bwlimit: Option<ByteSize>,
+        /// The time of day in which it works, such as `22:00-06:00`.
+        window: Option<String>,
     }
 }

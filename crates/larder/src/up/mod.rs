@@ -15,6 +15,7 @@ mod faces;
 mod mounts;
 mod probe;
 mod rules;
+mod schedules;
 mod signals;
 mod worker;
 
@@ -122,7 +123,7 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
         () = signals.next() => return Ok(()),
     };
     let config = &effective.config;
-    let budget = budget_of(config);
+    let (budget, schedules) = (budget_of(config), schedules::of_config(config)?);
     let seams = Seams::new(clock.clone(), Arc::clone(&metrics), budget.clone());
     seams.abilities.keep_in(&state.path(STORES));
     let stores = open_stores(config, &seams)?;
@@ -160,7 +161,7 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
     let outcome = match started {
         Ok(mut faces) => {
             announce::started(log, &faces, &filesystem, &caches, format);
-            let at_work = jobs.begin();
+            let at_work = schedules::begin(&jobs, schedules);
             let end = until_end(&mut faces, &mut questions, &worker, signals);
             let outcome = tokio::select! {
                 outcome = end => outcome,

@@ -19,7 +19,7 @@ use larder_ufs::{
 };
 use larder_worker::Store;
 
-use super::rules;
+use super::{rules, schedules};
 use crate::{
     config::{Config, Mount, Named},
     effective::Effective,
@@ -53,6 +53,7 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         )));
     }
     rules::check(config)?;
+    schedules::of_config(config)?;
     let seams = Seams::new(Clock::system(), Metrics::new().into(), MemoryBudget::new(0));
     for Store { record, .. } in open_stores(config, &seams)? {
         if let Some(own) = own_around(config, &record.uri) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use larder_core::metric::RateGauge;
 
 use super::{
+    allowance::{Allowance, OthersAtWork},
     bucket::Bucket,
     queue::{Gate, Opening},
     rate::{Rate, Sent},
@@ -32,7 +33,7 @@ pub(super) struct Requests {
 
 #[derive(Debug)]
 struct MountRequests {
-    bucket: Option<Bucket>,
+    bucket: Option<Allowance>,
     places: u32,
     held: [u32; 2],
 }
@@ -50,8 +51,15 @@ impl Requests {
         Self { rate: Rate::default(), mounts: Vec::new(), shown }
     }
 
-    pub(super) fn add_mount(&mut self, places: u32, per_second: Option<u32>, now: Duration) {
-        let bucket = per_second.map(|rate| Bucket::new(f64::from(rate), 1.0, now));
+    pub(super) fn add_mount(
+        &mut self,
+        places: u32,
+        per_second: Option<u32>,
+        others: OthersAtWork,
+        now: Duration,
+    ) {
+        let bucket =
+            per_second.map(|rate| Allowance::new(Bucket::new(f64::from(rate), 1.0, now), others));
         self.mounts.push(MountRequests { bucket, places, held: [0; 2] });
     }
 
@@ -89,7 +97,7 @@ impl Gate for Requests {
         if !of_mount.has_place(urgency) {
             return Opening::Later;
         }
-        let by_mount = of_mount.bucket.as_mut().map_or(now, |bucket| bucket.ready_at(1.0, now));
+        let by_mount = of_mount.bucket.as_mut().map_or(now, |bucket| bucket.ready_at(urgency, now));
         match self.rate.ready_at(now).max(by_mount) {
             at if at > now => Opening::At(at),
             _ => Opening::Now,
@@ -104,7 +112,7 @@ impl Limits for Requests {
         let of_mount = &mut self.mounts[mount];
         of_mount.held[urgency as usize] += 1;
         if let Some(bucket) = &mut of_mount.bucket {
-            bucket.take(1.0, now);
+            bucket.take(1.0, urgency, now);
         }
         Place { mount, urgency, sent: self.rate.sent(now) }
     }
@@ -114,13 +122,13 @@ impl Limits for Requests {
     }
 
     fn time_for(&mut self, mount: usize, count: usize, now: Duration) -> Duration {
-        let by_mount = self.mounts[mount].bucket.as_ref().map_or(f64::INFINITY, Bucket::rate);
+        let by_mount = self.mounts[mount].bucket.as_ref().map_or(f64::INFINITY, Allowance::rate);
         let by_store = self.rate.limit(now).unwrap_or(f64::INFINITY);
         seconds(tokens(count as u64) / by_mount.min(by_store))
     }
 
     fn most_within(&mut self, mount: usize, time: Duration, now: Duration) -> usize {
-        let by_mount = self.mounts[mount].bucket.as_ref().map_or(f64::INFINITY, Bucket::rate);
+        let by_mount = self.mounts[mount].bucket.as_ref().map_or(f64::INFINITY, Allowance::rate);
         // What is learnt may have grown by then.
         let by_store = self.rate.limit(now).map_or(f64::INFINITY, |limit| limit * GROWN);
         whole(by_mount.min(by_store) * time.as_secs_f64()).max(1)
@@ -132,7 +140,7 @@ impl Limits for Requests {
     }
 
     fn cause(&mut self, mount: usize, urgency: Urgency, now: Duration) -> &'static str {
-        let by_mount = self.mounts[mount].bucket.as_ref().map(Bucket::rate);
+        let by_mount = self.mounts[mount].bucket.as_ref().map(Allowance::rate);
         if !self.mounts[mount].has_place(urgency) {
             "max_concurrent_requests of this mount are under way"
         } else if self.rate.limit(now).is_some_and(|limit| by_mount.is_none_or(|rate| limit < rate))
@@ -146,18 +154,19 @@ impl Limits for Requests {
 
 /// The limit of the bytes that come for one mount.
 #[derive(Debug)]
-pub(super) struct Bytes(Bucket);
+pub(super) struct Bytes(Allowance);
 
 /// Bytes that may come.
 #[derive(Debug)]
 pub(super) struct Slice {
     /// How many came.
     pub(super) used: u64,
+    urgency: Urgency,
 }
 
 impl Bytes {
-    pub(super) fn new(per_second: u64, now: Duration) -> Self {
-        Self(Bucket::new(tokens(per_second), tokens(SLICE), now))
+    pub(super) fn new(per_second: u64, others: OthersAtWork, now: Duration) -> Self {
+        Self(Allowance::new(Bucket::new(tokens(per_second), tokens(SLICE), now), others))
     }
 }
 
@@ -176,9 +185,9 @@ fn whole(number: f64) -> usize {
 }
 
 impl Gate for Bytes {
-    fn opening(&mut self, _mount: usize, _class: Urgency, now: Duration) -> Opening {
+    fn opening(&mut self, _mount: usize, urgency: Urgency, now: Duration) -> Opening {
         // A slice is given on credit, and the debt worked off before the next.
-        match self.0.ready_at(1.0, now) {
+        match self.0.ready_at(urgency, now) {
             at if at > now => Opening::At(at),
             _ => Opening::Now,
         }
@@ -188,13 +197,13 @@ impl Gate for Bytes {
 impl Limits for Bytes {
     type Pass = Slice;
 
-    fn pass(&mut self, _mount: usize, _class: Urgency, now: Duration) -> Slice {
-        self.0.take(tokens(SLICE), now);
-        Slice { used: 0 }
+    fn pass(&mut self, _mount: usize, urgency: Urgency, now: Duration) -> Slice {
+        self.0.take(tokens(SLICE), urgency, now);
+        Slice { used: 0, urgency }
     }
 
     fn give_back(&mut self, slice: Slice, now: Duration) {
-        self.0.take(tokens(slice.used) - tokens(SLICE), now);
+        self.0.take(tokens(slice.used) - tokens(SLICE), slice.urgency, now);
     }
 
     fn time_for(&mut self, _mount: usize, count: usize, _now: Duration) -> Duration {

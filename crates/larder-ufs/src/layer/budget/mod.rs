@@ -12,6 +12,7 @@
 //! meter, so that the store's times are told without the wait for admission. The lock of the
 //! latencies is taken before that of a turnstile; no lock is held over an await.
 
+mod allowance;
 mod bucket;
 mod budgeted;
 mod latency;

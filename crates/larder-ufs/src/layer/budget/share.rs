@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use larder_core::{
 };
 
 use super::{
+    allowance::OthersAtWork,
     latency::Latency,
     limits::{Bytes, Requests},
     turnstile::{Coming, Line, Passed, Turnstile},
@@ -42,7 +43,10 @@ pub struct Claim<'a> {
 
 /// The budgets of all stores, by the address where requests go. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Budgets(Arc<Mutex<HashMap<String, Weak<StoreBudget>>>>);
+pub struct Budgets {
+    stores: Arc<Mutex<HashMap<String, Weak<StoreBudget>>>>,
+    others: Arc<Mutex<HashMap<MountName, OthersAtWork>>>,
+}
 
 impl Budgets {
     /// A share for one more mount in the budget of the store at `address`, which is made for the
@@ -55,7 +59,7 @@ impl Budgets {
         clock: Clock,
         metrics: Arc<Metrics>,
     ) -> Share {
-        let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
         budgets.retain(|_, budget| budget.strong_count() > 0);
         let known = budgets.get(address).and_then(Weak::upgrade);
         let budget = known.unwrap_or_else(|| {
@@ -64,7 +68,16 @@ impl Budgets {
             budget
         });
         drop(budgets);
-        Share::new(budget, claim.mount, claim.limits, clock, metrics)
+        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = Arc::clone(others.entry(claim.mount.clone()).or_default());
+        Share::new(budget, claim, others, clock, metrics)
+    }
+
+    /// Says how many other nodes work at jobs of each mount: jobs share its rates with them.
+    pub fn set_others_at_work(&self, count: impl Fn(&MountName) -> u32) {
+        for (mount, others) in self.others.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            others.store(count(mount), Ordering::Relaxed);
+        }
     }
 }
 
@@ -118,8 +131,8 @@ pub(super) type BytesPermit = Passed<Bytes>;
 impl Share {
     fn new(
         budget: Arc<StoreBudget>,
-        mount: &MountName,
-        limits: MountLimits,
+        Claim { mount, limits }: Claim<'_>,
+        others: OthersAtWork,
         clock: Clock,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -128,11 +141,12 @@ impl Share {
             requests.add_mount(
                 limits.concurrent_requests.max(1),
                 limits.requests_per_second.map(|rate| rate.max(1)),
+                Arc::clone(&others),
                 now,
             );
         });
         let bytes = limits.bytes_per_second.map(|rate| {
-            let turnstile = Turnstile::new(Bytes::new(rate.max(1), now), clock.clone());
+            let turnstile = Turnstile::new(Bytes::new(rate.max(1), others, now), clock.clone());
             turnstile.add_mount(|_| ());
             turnstile
         });

@@ -1,0 +1,212 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder sync` between two real stores that are 20 ms away, beside rclone and s5cmd.
+//!
+//! s5cmd knows one endpoint, so it downloads all and uploads it again. Each copy is compared with
+//! the files and removed. Two nodes on one machine share its cores with each other and the stores:
+//! to see whether they share the work, each may have only a few requests under way.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use larder_core::Clock;
+
+use super::{
+    data::Set,
+    plan::{Effort, Plan},
+};
+use crate::{
+    process::{
+        cpu::{cpu_seconds, cpu_seconds_of_children},
+        gateway::Gateway,
+        larder::{Larder, Place, Settings, Store, isolate},
+        store_proxy::StoreProxy,
+        wait::{free_address, wait_for},
+    },
+    proxy::control::Pace,
+    report::row::{Bound, Row},
+};
+
+const BUCKET: &str = "bench";
+const SMALL: Set = Set { size: 100 << 10, count: 10_000 };
+/// Requests of a node at once: as usual, and few enough that two cores serve two nodes.
+const USUAL: u32 = 128;
+const FEW: u32 = 16;
+
+/// Who copies.
+#[derive(Clone, Copy)]
+enum Mover<'a> {
+    Larder(&'a [Larder]),
+    Rclone,
+    S5cmd,
+}
+
+/// The source and the destination.
+struct Scene {
+    stores: [(StoreProxy, Gateway); 2],
+    folder: PathBuf,
+}
+
+/// Runs the bench.
+pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
+    let folder = plan.scratch_folder()?;
+    let scene = Scene::start(folder.path())?;
+    let large =
+        Set { size: if plan.effort == Effort::Full { 1 << 30 } else { 128 << 20 }, count: 8 };
+    let mut rows = Vec::new();
+    let node = scene.nodes(plan, 1, USUAL)?;
+    for (set, rounds) in [(SMALL, 3), (large, 1)] {
+        scene.fill(set)?;
+        let movers = [Mover::Larder(&node), Mover::Rclone, Mover::S5cmd];
+        let figures = scene.rounds(set, &movers, rounds)?;
+        for (name, theirs) in ["rclone", "s5cmd"].into_iter().zip(&figures[1..]) {
+            let case = format!("{} of {}, beside {name}", set.count, set.name());
+            rows.push(row(&case, "files / s", [&figures[0].0, &theirs.0], Bound::AtLeast(1.0)));
+            rows.push(row(&case, "CPU s", [&figures[0].1, &theirs.1], Bound::AtMost(0.5)));
+        }
+    }
+    let (two, one) = (scene.nodes(plan, 2, FEW)?, scene.nodes(plan, 1, FEW)?);
+    let figures = scene.rounds(SMALL, &[Mover::Larder(&two), Mover::Larder(&one)], 1)?;
+    let case = format!("two nodes beside one, {FEW} requests each");
+    rows.push(row(&case, "files / s", [&figures[0].0, &figures[1].0], Bound::AtLeast(1.9)));
+    Ok(rows)
+}
+
+fn row(case: &str, figure: &'static str, sides: [&Vec<f64>; 2], goal: Bound) -> Row {
+    let ([larder, reference], case) = (sides.map(Vec::clone), case.to_owned());
+    Row { bench: "jobs", case, figure, larder, reference, bound: None, goal: Some(goal) }
+}
+
+impl Scene {
+    fn start(folder: &Path) -> Result<Self> {
+        let store = |name| {
+            let gateway = Gateway::start(&folder.join(name))?;
+            fs::create_dir(gateway.bucket(BUCKET))?;
+            let proxy = StoreProxy::start(gateway.address, &folder.join(name))?;
+            proxy.set_pace(&Pace { delay_ms: Some(20.0), bytes_per_s: Some(0) })?;
+            anyhow::Ok((proxy, gateway))
+        };
+        Ok(Self { stores: [store("old")?, store("new")?], folder: folder.to_owned() })
+    }
+
+    fn store(&self, side: usize) -> Store {
+        Store { address: self.stores[side].0.listen, keys: Gateway::keys() }
+    }
+
+    /// Puts files by S3, so that they have entity tags.
+    fn fill(&self, set: Set) -> Result<()> {
+        let files = self.folder.join("files");
+        set.write(&files)?;
+        self.s5cmd(0, &format!("{}/", files.display()), &format!("s3://{BUCKET}/"))?;
+        Ok(fs::remove_dir_all(files)?)
+    }
+
+    fn nodes(&self, plan: &Plan, count: usize, requests: u32) -> Result<Vec<Larder>> {
+        let (mut nodes, first) = (Vec::new(), free_address()?);
+        for number in 0..count {
+            let listen = if number == 0 { first } else { free_address()? };
+            let mut config = format!("cluster = {{ listen = '{listen}', join = ['{first}'] }}\n");
+            for (side, name) in ["old", "new"].into_iter().enumerate() {
+                config += &format!(
+                    "[[mount]]\nname = '{name}'\nuri = 's3://{BUCKET}'\nendpoint = 'http://{}'\n\
+                     shared = true\nwritable = true\nmax_concurrent_requests = {requests}\n",
+                    self.store(side).address
+                );
+            }
+            let folder = self.folder.join(format!("node-{}", listen.port()));
+            let file = folder.with_extension("toml");
+            fs::write(&file, config)?;
+            let (mount, store) = (("old", format!("s3://{BUCKET}")), Some(self.store(0)));
+            let settings = Settings {
+                program: &plan.larder,
+                folder,
+                mount,
+                store,
+                fuse: None,
+                memory_group: None,
+            };
+            let arguments = vec!["--config".to_owned(), file.display().to_string()];
+            nodes.push(Larder::start_at(&settings, &Place { arguments, ..Place::default() })?);
+        }
+        let have_met = || Ok((nodes[0].neighbours()? + 1 == count).then_some(()));
+        wait_for("the meeting of all nodes", Duration::from_secs(20), have_met)?;
+        Ok(nodes)
+    }
+
+    /// Files a second and CPU seconds of each mover in each round.
+    fn rounds(
+        &self,
+        set: Set,
+        movers: &[Mover<'_>],
+        rounds: usize,
+    ) -> Result<Vec<(Vec<f64>, Vec<f64>)>> {
+        let (mut figures, clock) = (vec![(Vec::new(), Vec::new()); movers.len()], Clock::system());
+        let [old, new] = [0, 1].map(|side| self.stores[side].1.bucket(BUCKET).join(set.name()));
+        for turn in 0..rounds * movers.len() {
+            let at = (turn + turn / movers.len()) % movers.len();
+            let nodes = if let Mover::Larder(nodes) = movers[at] { nodes } else { &[] };
+            let cpu = || -> Result<f64> {
+                let own = nodes.iter().map(|node| cpu_seconds(node.server.pid()));
+                own.chain([cpu_seconds_of_children()]).sum()
+            };
+            rustix::fs::sync();
+            let (began, before) = (clock.elapsed(), cpu()?);
+            self.copy(movers[at], set)?;
+            figures[at].0.push(set.count as f64 / (clock.elapsed() - began).as_secs_f64());
+            figures[at].1.push(cpu()? - before);
+            run(Command::new("diff").arg("-rq").args([&old, &new]))?;
+            run(Command::new("rm").arg("-rf").args([&new, &self.folder.join("between")]))?;
+        }
+        Ok(figures)
+    }
+
+    fn copy(&self, mover: Mover<'_>, set: Set) -> Result<()> {
+        let name = set.name();
+        match mover {
+            Mover::Larder(nodes) => run(nodes[0].command().args([
+                "sync",
+                &format!("/old/{name}"),
+                &format!("/new/{name}"),
+            ])),
+            Mover::S5cmd => {
+                let between = format!("{}/between/", self.folder.display());
+                self.s5cmd(0, &format!("s3://{BUCKET}/{name}/*"), &between)?;
+                self.s5cmd(1, &between, &format!("s3://{BUCKET}/{name}/"))
+            }
+            Mover::Rclone => {
+                let remote = |side| {
+                    let address = self.store(side).address;
+                    format!(
+                        ":s3,provider=Other,env_auth,endpoint='http://{address}':{BUCKET}/{name}"
+                    )
+                };
+                // No request that can be left out, and as many at once as its manual advises.
+                let options = "copy --config= --transfers=200 --checkers=200 --checksum \
+                    --fast-list --s3-no-head --s3-no-check-bucket --use-server-modtime \
+                    --s3-chunk-size=16M --s3-use-unsigned-payload=true --s3-disable-checksum";
+                let mut command = Command::new("rclone");
+                isolate(&mut command, Some(&self.store(0)));
+                run(command.args(options.split(' ')).args([remote(0), remote(1)]))
+            }
+        }
+    }
+
+    fn s5cmd(&self, side: usize, from: &str, to: &str) -> Result<()> {
+        let (mut command, store) = (Command::new("s5cmd"), self.store(side));
+        isolate(&mut command, Some(&store));
+        let endpoint = format!("--endpoint-url=http://{}", store.address);
+        run(command.args([&endpoint, "--log=error", "--numworkers=256", "cp", from, to]))
+    }
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    let program = command.get_program().display().to_string();
+    let done = command.output().with_context(|| format!("{program} is not on the PATH"))?;
+    let said = String::from_utf8_lossy(&[done.stderr, done.stdout].concat()).into_owned();
+    ensure!(done.status.success(), "{program}: {said:.2000}");
+    Ok(())
+}

@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What jobs ask for. It waits behind readers, and only loads leave something in the cache.
+
+use larder_core::{Path, Result, Status, Version};
+use larder_protocol::wire::{
+    message::{LoadPart, LoadReply, LoadRequest},
+    write::{BulkCopy, FetchRequest, Fetched, UploadRequest},
+};
+
+use crate::{Caller, Filesystem, access::Action};
+
+impl Filesystem {
+    /// Writes a large file in parts, of which those that its store has need not be sent again.
+    ///
+    /// # Errors
+    /// As [`Filesystem::write`], and what `read` answered; `Unsupported` where the store takes no
+    /// parts.
+    pub async fn upload(&self, caller: &Caller, request: UploadRequest) -> Result<Status> {
+        let mut access = self.admit(caller, Action::Write, &request.path)?;
+        access.ended(self.worker.upload(request).await)
+    }
+
+    /// Gives back what the store holds of an upload that nobody will complete.
+    ///
+    /// # Errors
+    /// As [`Filesystem::upload`].
+    pub async fn give_up(&self, caller: &Caller, path: Path, upload: String) -> Result<()> {
+        self.admit(caller, Action::Look, &path)?;
+        self.worker.give_up(path, upload).await
+    }
+
+    /// Bytes of a file as its store has it now, past the cache.
+    ///
+    /// # Errors
+    /// `Stale` where it is another version; else what the store answered.
+    pub async fn fetch(&self, caller: &Caller, request: FetchRequest) -> Result<Fetched> {
+        let mut access = self.admit(caller, Action::Read, &request.path)?;
+        access.ended(self.bounded(self.worker.fetch(request)).await)
+    }
+
+    /// Makes one file resident, each part of it at the node that owns it.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn load_file(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
+        let mut access = self.admit(caller, Action::Read, &path)?;
+        let request = LoadRequest { at_owners: true, ..LoadRequest::whole(path) };
+        access.ended(self.worker.load(request).await)
+    }
+
+    /// The same for a part of one version.
+    ///
+    /// # Errors
+    /// `Stale` when the file has another version; else what the store answered.
+    pub async fn load_part(
+        &self,
+        caller: &Caller,
+        path: Path,
+        part: LoadPart,
+    ) -> Result<LoadReply> {
+        let mut access = self.admit(caller, Action::Read, &path)?;
+        let request = LoadRequest { path, part: Some(part), at_owners: true };
+        access.ended(self.worker.load(request).await)
+    }
+
+    /// The status of a file as its store has it now, attributes included.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn bulk_stat(&self, caller: &Caller, path: Path) -> Result<Status> {
+        self.admit(caller, Action::Look, &path)?;
+        self.worker.bulk_stat(path).await
+    }
+
+    /// The tags of a file, as a write takes them.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn bulk_tags(&self, caller: &Caller, path: Path) -> Result<Option<String>> {
+        self.admit(caller, Action::Look, &path)?;
+        self.worker.bulk_tags(path).await
+    }
+
+    /// Has a store copy a file, within a mount or between two.
+    ///
+    /// # Errors
+    /// `Unsupported` between two stores; else as [`Filesystem::write`].
+    pub async fn bulk_copy(&self, caller: &Caller, request: BulkCopy) -> Result<Status> {
+        self.admit(caller, Action::Look, &request.from)?;
+        let mut access = self.admit(caller, Action::Copy, &request.to)?;
+        access.ended(self.worker.bulk_copy(request).await)
+    }
+
+    /// Removes a file.
+    ///
+    /// # Errors
+    /// `Stale` where the store finds another version; else as [`Filesystem::remove`].
+    pub async fn bulk_remove(
+        &self,
+        caller: &Caller,
+        path: Path,
+        version: Option<Version>,
+    ) -> Result<()> {
+        let mut access = self.admit(caller, Action::Remove, &path)?;
+        access.ended(self.worker.bulk_remove(path, version).await)
+    }
+}

@@ -1,0 +1,190 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Doing one range of a job: many files at once, and twice a second a word on how far it is.
+
+use std::{
+    collections::HashMap,
+    mem::take,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::{StreamExt, TryStreamExt};
+use larder_core::{Error, Result};
+use larder_protocol::wire::job::{Fault, KeyRange, Tally};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinSet,
+};
+
+use crate::{
+    large::Notes,
+    ledger::{Print, print},
+    merge::Item,
+    place::Entry,
+    run::Run,
+    step::{Done, What},
+    table::place,
+};
+
+/// Files under way at once while they are small, …
+pub(crate) const PLACES: u32 = 128;
+/// … and how many places one takes for each so many bytes, up to so many places.
+const PLACE_BYTES: u64 = 1 << 20;
+const PLACES_MAX: u64 = 16;
+/// How often a range that is under way says how far it is.
+const SAY_EVERY: Duration = Duration::from_millis(500);
+
+/// What is not written down yet.
+#[derive(Default)]
+struct Unnoted {
+    /// For the report.
+    lines: Vec<u8>,
+    /// For the ledger.
+    same: Vec<(String, Print)>,
+}
+
+impl Run {
+    /// Does all files of a range, unless another node turns out to have it. An error is about its
+    /// listing.
+    pub(crate) async fn range(
+        self: &Arc<Self>,
+        mut range: KeyRange,
+        files: Option<Vec<Entry>>,
+        places: &Arc<Semaphore>,
+    ) -> Result<()> {
+        let evicted = self.room.evicted_pages();
+        (range.by, range.tally) = (Some(self.room.id), Tally::default());
+        if !self.say(&mut range) {
+            return Ok(());
+        }
+        let (room, id) = (Arc::clone(&self.room), self.job.id.clone());
+        let notes = Notes { room, id, range: place(&range), moving: Arc::default() };
+        let mut known = self.known(&range).await;
+        let items = self.errand.items(&range.after, range.end.clone(), files);
+        let mut items = pin!(items.and_then(|item| self.admit(item, places)));
+        let (mut steps, mut unnoted) = (JoinSet::<Done>::new(), Unnoted::default());
+        range.left_out.iter().for_each(|it| self.gather(Done::failed(it.clone()), &mut unnoted));
+        let (mut is_listed, mut removals) = (false, range.removes_max);
+        let mut time_to_say = pin!(self.room.clock().sleep(SAY_EVERY));
+        while !is_listed || !steps.is_empty() {
+            tokio::select! {
+                biased;
+                () = &mut time_to_say => {
+                    range.tally.moving_bytes = notes.moving.load(Ordering::Relaxed);
+                    self.note(take(&mut unnoted)).await;
+                    if !self.say(&mut range) {
+                        return Ok(());
+                    }
+                    time_to_say.set(self.room.clock().sleep(SAY_EVERY));
+                }
+                Some(done) = steps.join_next() => {
+                    let done = done.map_err(abandoned)?;
+                    range.tally.add(&done.tally);
+                    self.gather(done, &mut unnoted);
+                }
+                item = items.next(), if !is_listed => {
+                    let Some((mut item, place)) = item.transpose()? else {
+                        is_listed = true;
+                        continue;
+                    };
+                    if self.is_taken(&range) {
+                        return Ok(());
+                    }
+                    item.known = item.from.as_ref().and_then(|it| known.remove(&it.key));
+                    let refusal = self.count_removal(&item, &mut removals);
+                    let (run, round, notes) = (Arc::clone(self), range.round, notes.clone());
+                    steps.spawn(async move {
+                        let _place = place;
+                        match refusal {
+                            Some(fault) => Done::failed(fault),
+                            None => run.errand.step(item, round, &notes).await,
+                        }
+                    });
+                }
+            }
+        }
+        self.note(unnoted).await;
+        range.tally.evicted_pages = self.room.evicted_pages().saturating_sub(evicted);
+        self.give_up_of(notes.all()).await;
+        (range.is_done, range.tally.moving_bytes) = (true, 0);
+        self.say(&mut range);
+        Ok(())
+    }
+
+    /// Waits until a file may be begun.
+    async fn admit(
+        &self,
+        item: Item,
+        places: &Arc<Semaphore>,
+    ) -> Result<(Item, OwnedSemaphorePermit)> {
+        let length = item.from.as_ref().map_or(0, |from| from.status.length);
+        let wanted = u32::try_from((length / PLACE_BYTES).clamp(1, PLACES_MAX)).unwrap_or(1);
+        let place = Arc::clone(places).acquire_many_owned(wanted).await;
+        self.room.goes_on(&self.job.id, self.errand.window).await;
+        Ok((item, place.expect("the semaphore is never closed")))
+    }
+
+    /// Takes a file that is to be removed from those that may be; a fault where none is left.
+    fn count_removal(&self, item: &Item, left: &mut Option<u64>) -> Option<Fault> {
+        let (Some(left), None, Some(extra), What::Copy { to, .. }) =
+            (left, &item.from, &item.to, &self.errand.what)
+        else {
+            return None;
+        };
+        if !self.errand.takes(extra) || self.errand.is_recent(&extra.status) || extra.is_marker() {
+            return None;
+        }
+        if *left == 0 {
+            let error = Error::stale("the source lost files during the job; run it again");
+            return Some(Fault::of(to.name(&extra.key), &error));
+        }
+        *left -= 1;
+        None
+    }
+
+    fn gather(&self, done: Done, unnoted: &mut Unnoted) {
+        unnoted.same.extend(done.known);
+        if let Some(line) = done.line.filter(|_| self.job.names_files) {
+            serde_json::to_writer(&mut unnoted.lines, &line).expect("plain values");
+            unnoted.lines.push(b'\n');
+        }
+    }
+
+    async fn note(&self, Unnoted { lines, same }: Unnoted) {
+        self.room.note_files(&self.job.id, lines).await;
+        let Some(pair) = self.errand.pair().filter(|_| !same.is_empty()) else { return };
+        let room = Arc::clone(&self.room);
+        // A defect there has been reported, and more is compared next time.
+        let _ = tokio::task::spawn_blocking(move || room.ledger.note(pair, &same)).await;
+    }
+
+    /// The files of a range that were the same the last time.
+    async fn known(&self, range: &KeyRange) -> HashMap<String, Print> {
+        let Some(pair) = self.errand.pair().filter(|_| range.round == 0) else {
+            return HashMap::new();
+        };
+        let (room, after, end) = (Arc::clone(&self.room), range.after.clone(), range.end.clone());
+        let asking =
+            tokio::task::spawn_blocking(move || room.ledger.known(pair, &after, end.as_deref()));
+        let mut known = asking.await.unwrap_or_default();
+        let uploads = range.uploads.iter();
+        known.extend(
+            uploads.filter_map(|it| Some((it.key.clone(), print(&it.version, it.copy.as_ref()?)?))),
+        );
+        known
+    }
+
+    fn is_taken(&self, range: &KeyRange) -> bool {
+        self.room.board.look(&self.job.id, |known| known.is_taken(range)) != Some(false)
+    }
+
+    /// Says how far a range is; `false`: it is another node's.
+    fn say(&self, range: &mut KeyRange) -> bool {
+        self.room.board.change(&self.job.id, |known| known.advance(range)) == Some(true)
+    }
+}
+
+fn abandoned(error: tokio::task::JoinError) -> Error {
+    Error::internal("a file was abandoned").with_source(error)
+}

@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How fast a job has gone lately, and how long the rest takes so.
+
+use std::{collections::VecDeque, time::Duration};
+
+use larder_protocol::wire::job::{Course, JobReport, Rate, Tally};
+
+/// Looks that are remembered; there is one a second.
+const LOOKS: usize = 30;
+
+/// The time, files and bytes of each look.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Speed(VecDeque<(Duration, u64, u64)>);
+
+impl Speed {
+    pub(crate) fn note(&mut self, now: Duration, tally: &Tally) {
+        if self.0.len() == LOOKS {
+            self.0.pop_front();
+        }
+        self.0.push_back((now, tally.files_done(), tally.bytes_done()));
+    }
+
+    pub(crate) fn rate(&self, report: &JobReport) -> Option<Rate> {
+        let (first, last) = (self.0.front()?, self.0.back()?);
+        let seconds = last.0.saturating_sub(first.0).as_secs_f64();
+        if seconds == 0.0 || report.state != Course::Running {
+            return None;
+        }
+        let files_per_second = last.1.saturating_sub(first.1) as f64 / seconds;
+        let bytes_per_second = last.2.saturating_sub(first.2) as f64 / seconds;
+        let left = |all: u64, done: u64, rate: f64| {
+            (rate > 0.0).then(|| (all.saturating_sub(done) as f64 / rate).ceil() as u64)
+        };
+        let seconds_left = left(report.bytes_found, last.2, bytes_per_second)
+            .or_else(|| left(report.files_found, last.1, files_per_second))
+            .filter(|_| report.is_listed);
+        Some(Rate { files_per_second, bytes_per_second, seconds_left })
+    }
+}

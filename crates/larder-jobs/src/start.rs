@@ -1,0 +1,166 @@
+// SPDX-License-Identifier: Apache-2.0
+//! How a job begins: because somebody asks for it, or for what failed of another.
+
+use larder_core::{Error, Result, UnixMillis};
+use larder_protocol::wire::job::{
+    Choice, Compare, Copy, Course, Job, JobReport, News, Order, Work,
+};
+
+use crate::{
+    check::{check, check_choice},
+    named::Named,
+    room::{Jobs, Room, caller},
+    step::Errand,
+};
+
+/// Letters and digits of names, without those that look alike.
+const LETTERS: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
+const NAME_LENGTH: usize = 6;
+
+/// A job that somebody wants.
+#[derive(Debug, Clone)]
+pub struct Wish {
+    /// What is to be done.
+    pub work: Work,
+    /// Its options.
+    pub choice: Choice,
+    /// Only the files of these keys below its directory.
+    pub files: Option<Vec<String>>,
+    /// What becomes of each file is written down.
+    pub names_files: bool,
+}
+
+impl Wish {
+    /// Without options.
+    #[must_use]
+    pub fn of(work: Work) -> Self {
+        Self { work, choice: Choice::default(), files: None, names_files: false }
+    }
+
+    /// Looks for mistakes that show without a store.
+    ///
+    /// # Errors
+    /// `Invalid`, one sentence.
+    pub fn check(&self) -> Result<()> {
+        check_choice(self)
+    }
+}
+
+impl Jobs {
+    /// Takes a job on. When this returns, the disk has it.
+    ///
+    /// # Errors
+    /// One sentence when it can't be done at all.
+    pub async fn start(&self, uid: u32, wish: Wish) -> Result<JobReport> {
+        self.start_for(uid, wish, None).await
+    }
+
+    pub(crate) async fn start_for(
+        &self,
+        uid: u32,
+        wish: Wish,
+        schedule: Option<String>,
+    ) -> Result<JobReport> {
+        wish.check()?;
+        let (room, Wish { work, choice, files, names_files }) = (&self.0, wish);
+        let named = files.map(Named::new).transpose()?;
+        let (places, is_alone) = room.places(&work)?;
+        let job = Job {
+            id: room.new_name(),
+            // Lists of files lie at one node.
+            is_local: is_alone || names_files || named.is_some(),
+            places,
+            work,
+            uid,
+            began: room.clock().now(),
+            node: room.id,
+            names_files,
+            choice: Choice { named_files: named.as_ref().map(|it| it.0.len() as u64), ..choice },
+            schedule,
+        };
+        Errand::of(&job, None, &room.filesystem, &caller(&job), &room.seams)?;
+        check(&job.work, &room.filesystem, &caller(&job), &room.seams).await?;
+        let id = job.id.clone();
+        if let Some(named) = named {
+            let id = id.clone();
+            room.at_book(move |book| book.write_named(&id, &named)).await?;
+        }
+        let order = Order { number: 0, at: job.began, course: Course::Running, why: None };
+        let news = News { job, order, ranges: Vec::new(), asked_by: None };
+        let kept = news.clone();
+        match room.at_book(move |book| book.write(&kept)).await {
+            // It changes nothing that would have to be finished after a restart.
+            Err(error) if matches!(news.job.work, Work::Load { .. }) => {
+                tracing::warn!(%error, "a load ends with this process");
+            }
+            kept => kept?,
+        }
+        room.board.learn(news);
+        self.report(&id)
+    }
+
+    /// Begins a job for the files that failed in another. Where not all of them are known by name,
+    /// or more was left undone, it goes through all files again and skips what is right.
+    ///
+    /// # Errors
+    /// `Invalid` when that job has not ended, nothing failed, or only another node can do it.
+    pub async fn retry(&self, uid: u32, id: &str, names_files: bool) -> Result<JobReport> {
+        let (room, report) = (&self.0, self.report(id)?);
+        let (job, id) = (&report.job, &report.job.id);
+        if !report.state.has_ended() {
+            return Err(Error::invalid(format!("the job {id} has not ended; wait, or stop it")));
+        }
+        if report.tally.failed_files == 0 {
+            return Err(Error::invalid(format!("no file of the job {id} has failed")));
+        }
+        if !room.can_do(job) {
+            return Err(Error::invalid(format!(
+                "ask the node {}, which did the job {id}",
+                job.node
+            )));
+        }
+        let files = match failed_keys(&report) {
+            None => room.named(job).await?.map(|named| named.0.to_vec()),
+            failed => failed,
+        };
+        let choice = aged(job, room.clock().now());
+        self.start(uid, Wish { work: job.work.clone(), choice, files, names_files }).await
+    }
+}
+
+/// The keys of the files that failed, where nothing else is left to do.
+fn failed_keys(JobReport { job, state, tally, .. }: &JobReport) -> Option<Vec<String>> {
+    let from = match &job.work {
+        Work::Copy(Copy { removes_extra: Some(_), .. }) | Work::Leave => return None,
+        Work::Copy(Copy { from, .. }) | Work::Verify(Compare { from, .. }) => from,
+        Work::Load { path } | Work::Remove { path } | Work::Scan { path } => path,
+    };
+    if *state != Course::Done || tally.faults.len() as u64 != tally.failed_files {
+        return None;
+    }
+    let directory = format!("{}/", from.strip_suffix('/').unwrap_or(from));
+    tally.faults.iter().map(|it| it.path.strip_prefix(&directory).map(str::to_owned)).collect()
+}
+
+/// The choice that takes the same files now. What was written since is not a removal's to take.
+fn aged(job: &Job, now: UnixMillis) -> Choice {
+    let older = |age: u64| age.saturating_add(now.since(job.began).as_secs());
+    let least = job.choice.min_age_seconds.or(matches!(job.work, Work::Remove { .. }).then_some(0));
+    let max_age_seconds = job.choice.max_age_seconds.map(|age| older(age).saturating_add(1));
+    Choice { min_age_seconds: least.map(older), max_age_seconds, ..job.choice.clone() }
+}
+
+impl Room {
+    fn new_name(&self) -> String {
+        loop {
+            let letter = |_| {
+                let at = self.seams.random.below(LETTERS.len() as u64);
+                char::from(LETTERS[usize::try_from(at).unwrap_or(0)])
+            };
+            let name: String = (0..NAME_LENGTH).map(letter).collect();
+            if self.board.look(&name, |_| ()).is_none() {
+                return name;
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The checksums that a store tells of whole files.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use crc_fast::CrcAlgorithm;
+use larder_core::Status;
+use md5::{Digest as _, Md5};
+use ring::digest;
+
+/// As S3's headers name them, the cheapest first.
+const KINDS: [&str; 6] = ["crc64nvme", "crc32c", "crc32", "sha256", "sha1", "md5"];
+
+/// Whether an entity tag looks like an MD5.
+pub(crate) fn is_md5(tag: &str) -> bool {
+    tag.len() == 32 && tag.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether both have the same MD5, or that of the MD5s of parts, for a version.
+pub(crate) fn have_one_tag(one: &Status, other: &Status) -> bool {
+    let tag = one.version.as_str();
+    let (sum, parts) = tag.split_once('-').unwrap_or((tag, "1"));
+    one.version == other.version && is_md5(sum) && parts.parse::<u32>().is_ok()
+}
+
+/// Whether a checksum that both have is the same; `None`: they have none in common.
+pub(crate) fn agree(one: &Status, other: &Status) -> Option<bool> {
+    KINDS.iter().find_map(|kind| Some(told(one, kind)?.eq(told(other, kind)?)))
+}
+
+fn told<'a>(status: &'a Status, kind: &str) -> Option<&'a str> {
+    let headers = &status.attributes.as_ref()?.passed_on;
+    let header = |name: &str| headers.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
+    if kind == "md5" {
+        let is_plain = header("x-amz-server-side-encryption").is_none_or(|it| it == "AES256")
+            && header("x-amz-server-side-encryption-customer-algorithm").is_none();
+        return Some(status.version.as_str()).filter(|tag| is_plain && is_md5(tag));
+    }
+    // A sum of the sums of parts depends on how the file was cut.
+    let is_whole = match header("x-amz-checksum-type") {
+        Some(kind) => kind == "FULL_OBJECT",
+        None => !status.version.as_str().contains('-'),
+    };
+    header(&format!("x-amz-checksum-{kind}")).filter(|sum| is_whole && !sum.contains('-'))
+}
+
+/// Sums up bytes to compare them with what their store tells.
+pub(crate) struct Summer {
+    pub(crate) kind: &'static str,
+    told: String,
+    state: State,
+}
+
+enum State {
+    /// With its length in bytes.
+    Crc(Box<crc_fast::Digest>, usize),
+    Sha(Box<digest::Context>),
+    Md5(Md5),
+}
+
+impl Summer {
+    /// `None` where the store tells no checksum of the whole file.
+    pub(crate) fn of(status: &Status) -> Option<Self> {
+        let (kind, told) = KINDS.into_iter().find_map(|kind| Some((kind, told(status, kind)?)))?;
+        let crc = |kind, length| State::Crc(Box::new(crc_fast::Digest::new(kind)), length);
+        let sha = |kind| State::Sha(Box::new(digest::Context::new(kind)));
+        let state = match kind {
+            "crc64nvme" => crc(CrcAlgorithm::Crc64Nvme, 8),
+            "crc32c" => crc(CrcAlgorithm::Crc32Iscsi, 4),
+            "crc32" => crc(CrcAlgorithm::Crc32IsoHdlc, 4),
+            "sha256" => sha(&digest::SHA256),
+            "sha1" => sha(&digest::SHA1_FOR_LEGACY_USE_ONLY),
+            _ => State::Md5(Md5::new()),
+        };
+        Some(Self { kind, told: told.to_owned(), state })
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        match &mut self.state {
+            State::Crc(sum, _) => sum.update(bytes),
+            State::Sha(sum) => sum.update(bytes),
+            State::Md5(sum) => sum.update(bytes),
+        }
+    }
+
+    pub(crate) fn ends_as_told(self) -> bool {
+        match self.state {
+            State::Crc(sum, length) => {
+                STANDARD.encode(&crc_fast::Digest::finalize(&sum).to_be_bytes()[8 - length..])
+                    == self.told
+            }
+            State::Sha(sum) => STANDARD.encode(sum.finish()) == self.told,
+            State::Md5(sum) => {
+                u128::from_str_radix(&self.told, 16)
+                    == Ok(u128::from_be_bytes(sum.finalize().into()))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_core::{Attributes, UnixMillis, Version};
+
+    use super::*;
+
+    const MD5: &str = "25f9e794323b453885f5181f1b624d0b";
+
+    fn file(tag: &str, name: &str, value: &str) -> Status {
+        let passed_on = vec![(format!("x-amz-{name}"), value.to_owned())];
+        let attributes = Some(Box::new(Attributes { passed_on, ..Attributes::default() }));
+        let (version, modified) = (Version::new(tag), UnixMillis(0));
+        Status { length: 9, version, modified, attributes, execute_bits: 0 }
+    }
+
+    #[test]
+    fn each_kind_gives_its_check_value() {
+        for status in [
+            file("v", "checksum-crc32", "y/Q5Jg=="),
+            file("v", "checksum-crc32c", "4waSgw=="),
+            file("v", "checksum-crc64nvme", "rosUhgp5mIg="),
+            file("v", "checksum-sha1", "98O8HYCOBHMq32eZZczDTKeuNEE="),
+            file("v", "checksum-sha256", "FeKw08M4keuw8e9gnsQZQgwg4yDOlMZfvIwzEkSOsiU="),
+            file(MD5, "server-side-encryption", "AES256"),
+        ] {
+            for (bytes, expected) in [(b"123456789", true), (b"123456780", false)] {
+                let mut summer = Summer::of(&status).expect("it tells one");
+                bytes.chunks(4).for_each(|chunk| summer.add(chunk));
+                assert_eq!(summer.ends_as_told(), expected, "{status:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn sums_of_parts_and_tags_of_encrypted_files_say_nothing() {
+        let plain = file(MD5, "checksum-crc32", "y/Q5Jg==");
+        assert_eq!(agree(&plain, &file("v", "checksum-crc32", "AAAAAA==")), Some(false));
+        assert_eq!(agree(&plain, &file("v-2", "checksum-crc32", "AAAAAA==-2")), None);
+        assert_eq!(agree(&plain, &file(MD5, "server-side-encryption", "aws:kms")), None);
+    }
+}

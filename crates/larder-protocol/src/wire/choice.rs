@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The options of a job.
+
+use serde::{Deserialize, Serialize};
+
+/// Which files a job is about, how fast it may go, and whether it is in earnest. A field that is
+/// not known is refused: without it the job would do more than was asked for.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Choice {
+    /// Patterns, of which a file has to match one; none: all files.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub include: Vec<String>,
+    /// Patterns, of which a file may match none. Beside an `include`, `*` says nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
+    /// Bytes of a file at least.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_size: Option<u64>,
+    /// Bytes of a file at most.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_size: Option<u64>,
+    /// So long before the job began a file was written at least.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_age_seconds: Option<u64>,
+    /// So long before the job began a file was written at most.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_age_seconds: Option<u64>,
+    /// Bytes that a node moves in a second at most.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
+    /// Nothing is changed; what would be is counted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_dry_run: bool,
+    /// The time of day in which files are begun, by the clock of each node: `22:00-06:00`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<String>,
+    /// Only so many files, whose names the node that was asked has. It sets this by itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named_files: Option<u64>,
+    /// What shows that a file need not be copied, instead of the usual rules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub same_by: Option<Sameness>,
+    /// Tags go with a file to another store.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_tags: bool,
+    /// So does its storage class.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_storage_class: bool,
+}
+
+/// What shows that a file need not be copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sameness {
+    /// That there is one of its name.
+    Name,
+    /// That this has its length.
+    Length,
+    /// Checksums, or else the bytes; never dates.
+    Checksum,
+}

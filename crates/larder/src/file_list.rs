@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The list of `--files-from`: a name on each line, as `find` and editors of any system write it.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
+
+use larder_control::JobBody;
+use larder_core::ByteSize;
+
+use crate::exit::{Exit, Failure};
+
+/// Names take more room as JSON.
+const BYTES_MAX: u64 = JobBody::BYTES_MAX as u64 / 2;
+
+/// The keys that a list names.
+pub(crate) fn read(list: &Path) -> Result<Vec<String>, Failure> {
+    let wrong = |why: String| Failure::new(Exit::Usage, format!("{}: {why}", list.display()));
+    let mut bytes = Vec::new();
+    let read = match list.to_str() {
+        Some("-") => io::stdin().take(BYTES_MAX + 1).read_to_end(&mut bytes),
+        _ => File::open(list).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes)),
+    };
+    if read.map_err(|error| wrong(format!("it can't be read: {error}")))? as u64 > BYTES_MAX {
+        return Err(wrong(format!("a list has {} at most; split it", ByteSize(BYTES_MAX))));
+    }
+    keys(&bytes).map_err(|why| wrong(why.to_owned()))
+}
+
+fn keys(bytes: &[u8]) -> Result<Vec<String>, &'static str> {
+    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or("save it as UTF-8, with one name on each line")?;
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
+    let names =
+        lines.map(|line| line.strip_prefix("./").or(line.strip_prefix('/')).unwrap_or(line));
+    let keys: Vec<String> =
+        names.filter(|name| !name.trim().is_empty()).map(str::to_owned).collect();
+    if keys.is_empty() { Err("it names no file; write one name on each line") } else { Ok(keys) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_of_any_editor_are_read_or_refused() {
+        let read = keys("\u{feff}./a b\r\n\r\n/d/é\r#c".as_bytes());
+        assert_eq!(read.expect("a list"), ["a b", "d/é", "#c"]);
+        for wrong in [&b"\xff\xfea\0"[..], b"a\0b\0", b"caf\xe9", b" \n"] {
+            assert!(keys(wrong).is_err(), "{wrong:?}");
+        }
+    }
+}

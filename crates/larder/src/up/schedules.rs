@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+//! From `[[sync]]` to jobs that begin by themselves.
+
+use std::time::Duration;
+
+use larder_control::job::{Choice, Copy, Work};
+use larder_core::{Error, Path, Result};
+use larder_jobs::{Jobs, Schedule, Wish};
+use tokio::task::JoinSet;
+
+use crate::config::{Config, Named, ScheduledSync};
+
+const EVERY_MIN: Duration = Duration::from_secs(1);
+
+/// All schedules.
+///
+/// # Errors
+/// `Invalid`, one sentence.
+pub(super) fn of_config(config: &Config) -> Result<Vec<Schedule>> {
+    let one = |sync: &ScheduledSync| {
+        schedule(sync, config).map_err(|error| error.context(format!("sync of {}", sync.from)))
+    };
+    config.sync.iter().map(one).collect()
+}
+
+/// Does the jobs that there are and begins those of the schedules, until the answer is dropped.
+pub(super) fn begin(jobs: &Jobs, schedules: Vec<Schedule>) -> JoinSet<()> {
+    let (mut tasks, uid) = (jobs.begin(), rustix::process::geteuid().as_raw());
+    for schedule in schedules {
+        tasks.spawn(jobs.clone().repeat(uid, schedule));
+    }
+    tasks
+}
+
+fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
+    if sync.every.0 < EVERY_MIN {
+        return Err(Error::invalid("every must be at least 1s"));
+    }
+    let most = u8::try_from(sync.max_delete).ok().filter(|most| *most <= 100);
+    let most = most.ok_or_else(|| Error::invalid("max_delete is a number from 0 to 100"))?;
+    let ((from, _), (to, is_writable)) = (place(&sync.from, config)?, place(&sync.to, config)?);
+    if to.starts_with(&from) {
+        return Err(Error::invalid(format!("{to} lies at or in {from}; name another place")));
+    }
+    if !is_writable {
+        return Err(Error::invalid(format!("{to} is read-only; set writable = true in its mount")));
+    }
+    let removes_extra = sync.delete.then_some(most);
+    let work = Work::Copy(Copy { from, to, moves: false, by_date: true, removes_extra });
+    let choice = Choice {
+        include: sync.include.clone().unwrap_or_default(),
+        exclude: sync.exclude.clone().unwrap_or_default(),
+        bytes_per_second: sync.bwlimit.map(|limit| limit.0),
+        window: sync.window.clone(),
+        ..Choice::default()
+    };
+    let wish = Wish { choice, ..Wish::of(work) };
+    wish.check()?;
+    Ok(Schedule { wish, every: sync.every.0 })
+}
+
+/// A directory as a job has it, and whether it may be written as far as is known.
+fn place(text: &str, config: &Config) -> Result<(String, bool)> {
+    let directory = format!("{}/", text.strip_suffix('/').unwrap_or(text));
+    if text.starts_with("file:///") {
+        return Ok((directory, true));
+    }
+    if !text.starts_with('/') {
+        return Err(Error::invalid(format!("write '{text}' as /MOUNT/… or file:///…")));
+    }
+    let name = text.parse::<Path>()?.mount;
+    let find = |name: Named| config.mount.iter().find(|mount| mount.name == name);
+    match find(Named::One(name.clone())).or_else(|| find(Named::Each)) {
+        Some(mount) => Ok((directory, mount.writable)),
+        // It takes the mounts of its cluster.
+        None if config.mount.is_empty() => Ok((directory, true)),
+        None => Err(Error::invalid(format!("there is no mount '{name}'"))),
+    }
+}
