@@ -13,7 +13,7 @@ use larder_bench::{
         access_log, amplification, cluster, fuse_read, jobs, memory, miss, mount, noise, pages,
         parquet,
         plan::{Effort, Plan, RealOrigin},
-        s3_get, small_files, stat, steps, store_proxy, streams, walk, write,
+        s3_get, small_files, stat, steps, store_proxy, streams, trees, walk, write,
     },
     policy,
     process::larder::Store,
@@ -84,6 +84,8 @@ enum What {
     Cluster,
     /// A sync between two stores against rclone and s5cmd, which must be on the PATH.
     Jobs,
+    /// `rsync -a`, `tar x`, `mv` and `rm -r` on the mount, beside rclone's.
+    Trees,
     /// Statuses from the metadata store.
     Stat,
     /// Reads of resident pages against `pread`, puts into a full cache against the disk.
@@ -110,7 +112,7 @@ enum What {
         #[arg(long)]
         segments: Option<usize>,
     },
-    /// All of them but `jobs`, `policy` and `advise`.
+    /// All of them but `jobs`, `trees`, `policy` and `advise`.
     All,
 }
 
@@ -126,7 +128,7 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 19] = [
+const BENCHES: [(What, Measure); 20] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
@@ -146,6 +148,7 @@ const BENCHES: [(What, Measure); 19] = [
     (What::Memory, memory::measure),
     (What::Cluster, cluster::measure),
     (What::Jobs, jobs::measure),
+    (What::Trees, trees::measure),
 ];
 
 /// Runs what was asked for; whether every floor holds.
@@ -159,7 +162,9 @@ fn run(arguments: &Arguments) -> Result<bool> {
     let plan = plan(arguments)?;
     let (mut rows, mut missing) = (Vec::new(), Vec::new());
     for (what, measure) in BENCHES {
-        if arguments.what == what || (arguments.what == What::All && what != What::Jobs) {
+        if arguments.what == what
+            || (arguments.what == What::All && !matches!(what, What::Jobs | What::Trees))
+        {
             eprintln!("measuring {what:?}");
             // What the others measure is worth its minutes.
             match measure(&plan) {

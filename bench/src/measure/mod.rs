@@ -23,5 +23,6 @@ pub mod stat;
 pub mod steps;
 pub mod store_proxy;
 pub mod streams;
+pub mod trees;
 pub mod walk;
 pub mod write;

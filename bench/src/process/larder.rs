@@ -251,7 +251,7 @@ fn ready(http: SocketAddr) -> Option<()> {
 }
 
 /// Whether something is mounted there: a dead mount point would show the disk below it.
-pub(super) fn is_mounted(folder: &Path) -> bool {
+pub(crate) fn is_mounted(folder: &Path) -> bool {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let folder = folder.to_string_lossy();
     table.lines().any(|line| line.split(' ').nth(4) == Some(&*folder))

@@ -40,7 +40,7 @@ impl Filesystem {
     /// # Errors
     /// As [`Filesystem::decide`].
     pub(crate) fn admit(&self, caller: &Caller, action: Action, path: &Path) -> Result<Access> {
-        self.decide(caller, action, &path.mount, path.key.as_str())
+        self.decide(caller, action, &path.mount, path.key.name())
     }
 
     /// The same for the names below a prefix.
@@ -63,10 +63,12 @@ impl Filesystem {
         let one = |action, key: &str| Ok(vec![self.decide(caller, action, mount, key)?]);
         match effect {
             Effect::None | Effect::Abort { .. } => one(Action::Look, ""),
-            Effect::Write(key) | Effect::Part { key, .. } | Effect::Complete { key, .. } => {
-                one(Action::Write, key.as_str())
-            }
-            // Tags, rights, the beginning of an upload: which file that is only the store's to say.
+            Effect::Read(key) => one(Action::Read, key.as_str()),
+            Effect::Label(key)
+            | Effect::Write(key)
+            | Effect::Part { key, .. }
+            | Effect::Complete { key, .. } => one(Action::Write, key.as_str()),
+            // The beginning of an upload, or a part that the store copies.
             Effect::Change(keys) if keys.is_empty() => one(Action::Write, ""),
             Effect::Change(keys) => {
                 let keys = keys.iter().map(Key::as_str);

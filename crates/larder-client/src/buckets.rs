@@ -4,10 +4,10 @@
 use std::{fmt, sync::OnceLock};
 
 use futures::future::BoxFuture;
-use larder_core::{Error, Result};
+use larder_core::{Error, MountName, Result};
 use larder_protocol::wire::write::{ForwardReply, ForwardRequest};
 
-use crate::Filesystem;
+use crate::{Caller, Filesystem, access::Action, directory};
 
 /// Makes and removes buckets.
 pub type Buckets =
@@ -28,6 +28,15 @@ impl Filesystem {
     pub fn set_buckets(&self, buckets: Buckets) {
         // The first one stays: there is one store of which all buckets are mounted.
         let _ = self.buckets.0.set(buckets);
+    }
+
+    /// When the bucket of a mount was made, if its store tells.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn created(&self, caller: &Caller, mount: &MountName) -> Result<Option<String>> {
+        self.admit(caller, Action::Look, &directory::root(mount.clone()))?;
+        self.worker.created(mount).await
     }
 
     /// Makes or removes a bucket, which is the request's mount.

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use larder_core::{Error, ErrorKind, Path, Result, Status};
+use larder_core::{Error, ErrorKind, MountName, Path, Result, Status};
 use larder_protocol::wire::{
     message::StatRequest,
-    write::{CopyRequest, Precondition, WriteRequest},
+    write::{CopyRequest, WriteRequest},
 };
 
 use crate::{Caller, Filesystem, ReadOptions};
@@ -49,34 +49,31 @@ impl Filesystem {
         from: Path,
         to: Path,
     ) -> Result<Status> {
-        self.copy_if(caller, from, to, None).await
+        self.copy_as(caller, to.mount, CopyRequest::of(from, to.key)).await
     }
 
-    /// The same, if what has to be at the new place is there.
+    /// The same as a request says, to a key of this mount.
     ///
     /// # Errors
-    /// Also as [`Precondition`] says.
-    pub async fn copy_if(
+    /// Also those of its conditions.
+    pub async fn copy_as(
         self: &Arc<Self>,
         caller: &Caller,
-        from: Path,
-        to: Path,
-        only_if: Option<Precondition>,
+        mount: MountName,
+        request: CopyRequest,
     ) -> Result<Status> {
-        if from.mount == to.mount {
-            let (from, to, only_if) = (from.clone(), to.key.clone(), only_if.clone());
-            let request = CopyRequest { from, to, attributes: None, only_if };
-            match self.copy(caller, request).await {
+        if request.from.mount == mount {
+            match self.copy(caller, request.clone()).await {
                 Err(error) if error.kind() == ErrorKind::Invalid => {}
                 copied => return copied,
             }
         }
-        let options = ReadOptions { attributes: true, ..ReadOptions::default() };
+        let CopyRequest { from, to, attributes, only_if, source: pinned } = request;
+        let options = ReadOptions { attributes: true, pinned, ..ReadOptions::default() };
         let reading = self.read(caller, &from, options).await?;
-        let status = reading.head.status.clone();
-        let (length, attributes) = (status.length, status.attributes.unwrap_or_default());
-        let body = reading.into_stream();
-        let (path, attributes) = (to, *attributes);
+        let Status { length, attributes: own, .. } = reading.head.status.clone();
+        let attributes = attributes.unwrap_or_else(|| *own.unwrap_or_default());
+        let (path, body) = (Path::new(mount, to), reading.into_stream());
         self.write(caller, WriteRequest { path, length, body, attributes, only_if, is_bulk: false })
             .await
     }

@@ -14,8 +14,8 @@ use larder_protocol::wire::message::{
     Expired, LeafRequest, ListPage, ListReply, ListRequest, ListStart, Outcome, StatRequest,
 };
 
-pub use crate::tree::number;
-use crate::{Caller, Filesystem, access::Action, filesystem::within, names::Way, tree::is_name};
+pub use crate::tree::{is_name, number};
+use crate::{Caller, Filesystem, access::Action, filesystem::within, names::Way};
 
 /// Statuses that are asked for at once, of files whose version a listing does not tell.
 const STATUSES_AT_ONCE: usize = 16;

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, FileId, MemoryBudget, Metrics, MountName, Path, Result, Status};
+use larder_core::{
+    Clock, Error, FileId, Key, MemoryBudget, Metrics, MountName, Path, Result, Status,
+    link::{Link, NameCall},
+};
 use larder_protocol::{
     mounts::MountRecord,
     wire::{
@@ -133,6 +136,12 @@ impl Filesystem {
         self.with_mount(name, |mount| mount.is_writable).unwrap_or(false)
     }
 
+    /// Whether the store of this mount speaks S3.
+    #[must_use]
+    pub fn is_at_s3(&self, name: &MountName) -> bool {
+        self.with_mount(name, MountRecord::is_at_s3).unwrap_or(false)
+    }
+
     /// Looks at the mount of this name where it lies.
     pub(crate) fn with_mount<T>(
         &self,
@@ -211,6 +220,25 @@ impl Filesystem {
         let to = Path::new(request.from.mount.clone(), request.to.clone());
         let mut access = self.admit(caller, Action::Copy, &to)?;
         access.ended(self.worker.copy(request).await)
+    }
+
+    /// Asks a directory about links, or has it make one or rename something.
+    ///
+    /// # Errors
+    /// `Unsupported` where the store can't; else as [`Filesystem::write`].
+    pub async fn by_name(&self, caller: &Caller, path: Path, call: NameCall) -> Result<Vec<Link>> {
+        let admit = |action, key: &Key| {
+            self.admit(caller, action, &Path::new(path.mount.clone(), key.clone()))
+        };
+        let (action, _source) = match &call {
+            NameCall::Link | NameCall::LinksIn => (Action::Look, None),
+            NameCall::MakeLink(_) | NameCall::DateLink(_) => (Action::Write, None),
+            NameCall::RemoveLink => (Action::Remove, None),
+            NameCall::HardLink(from) => (Action::Copy, Some(admit(Action::Look, from)?)),
+            NameCall::Rename { from, .. } => (Action::Copy, Some(admit(Action::Remove, from)?)),
+        };
+        let mut access = admit(action, &path.key)?;
+        access.ended(self.worker.by_name(path, call).await)
     }
 
     /// Hands a request of S3's interface to a store that has the same one.

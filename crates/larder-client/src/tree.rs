@@ -7,7 +7,8 @@ use larder_core::{ContentId, FileId, Path, Status};
 const NAME_LENGTH_MAX: usize = 255;
 
 /// Whether a path component can stand in a Linux directory.
-pub(crate) fn is_name(name: &str) -> bool {
+#[must_use]
+pub fn is_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && name.len() <= NAME_LENGTH_MAX && !name.contains(['/', '\0'])
 }
 

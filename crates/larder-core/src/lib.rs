@@ -12,6 +12,7 @@ pub mod extent;
 pub mod fault;
 pub mod file_id;
 pub mod freshness;
+pub mod link;
 pub mod listen;
 pub mod memory;
 pub mod metric;

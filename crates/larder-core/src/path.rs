@@ -14,6 +14,9 @@ use crate::{Error, Result};
 /// Bytes of a key at most, as at S3.
 pub const KEY_LENGTH_MAX: usize = 1024;
 
+/// Bytes of the id of a version at most; those of stores have some 32.
+const VERSION_ID_MAX: usize = 512;
+
 /// The name of a mount: 1 to 63 of `a-z 0-9 . - _`, starting with a letter or digit. A mount is a
 /// bucket on the S3 face and a top directory on FUSE.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,6 +48,9 @@ impl MountName {
 }
 
 /// A raw key below a mount: UTF-8, at most 1,024 bytes, no NUL; possibly empty (the mount itself).
+///
+/// The key of a version that a store keeps is that of its file, a NUL and the store's id for it. So
+/// the cache treats it as a file of its own, which no name that somebody writes can stand for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Key(Arc<str>);
@@ -71,6 +77,40 @@ impl Key {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The key of one version of this file, by which it can be read and nothing else.
+    ///
+    /// # Errors
+    /// `Invalid` when `id` can't be that of a version.
+    pub fn of_version(&self, id: &str) -> Result<Self> {
+        if id.is_empty() || id.len() > VERSION_ID_MAX || id.contains('\0') {
+            return Err(Error::invalid("that is not the id of a version"));
+        }
+        Ok(Self(format!("{}\0{id}", self.name()).into()))
+    }
+
+    /// A key as [`Key::as_str`] gave it, that of a version too.
+    ///
+    /// # Errors
+    /// `Invalid` when it is none.
+    pub fn from_kept(text: &str) -> Result<Self> {
+        match text.split_once('\0') {
+            Some((name, id)) => Self::new(name)?.of_version(id),
+            None => Self::new(text),
+        }
+    }
+
+    /// The file, whichever version is meant.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.0.split_once('\0').map_or(&self.0, |(name, _)| name)
+    }
+
+    /// The store's id of the version, if one is meant.
+    #[must_use]
+    pub fn version_id(&self) -> Option<&str> {
+        self.0.split_once('\0').map(|(_, id)| id)
     }
 
     /// Whether this names the mount itself.
@@ -116,10 +156,13 @@ impl fmt::Display for Path {
 
 /// `Display`, `Debug` and the conversions serde uses, the same for both checked strings.
 macro_rules! checked_string {
-    ($name:ident) => {
+    ($name:ident, $parse:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                match self.0.split_once('\0') {
+                    Some((name, id)) => write!(f, "{name}?versionId={id}"),
+                    None => f.write_str(&self.0),
+                }
             }
         }
         impl fmt::Debug for $name {
@@ -130,7 +173,7 @@ macro_rules! checked_string {
         impl TryFrom<String> for $name {
             type Error = Error;
             fn try_from(text: String) -> Result<Self> {
-                Self::new(&text)
+                Self::$parse(&text)
             }
         }
         impl From<$name> for String {
@@ -141,8 +184,8 @@ macro_rules! checked_string {
     };
 }
 
-checked_string!(MountName);
-checked_string!(Key);
+checked_string!(MountName, new);
+checked_string!(Key, from_kept);
 
 impl fmt::Debug for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

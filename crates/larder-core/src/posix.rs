@@ -6,6 +6,8 @@
 //! |---|---|
 //! | `mode` | type and permissions in octal: `0100644`. s3fs writes it in decimal |
 //! | `mtime` | seconds since 1970 with nine decimals: `1700000000.123456789` |
+//!
+//! A symbolic link is an object whose bytes are its target and whose mode says so, as s3fs has it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +18,7 @@ const MODIFIED: &str = "mtime";
 /// The bits of a mode that tell the type, and those of a regular file.
 const TYPE_MASK: u32 = 0o170_000;
 const REGULAR: u32 = 0o100_000;
+const LINK: u32 = 0o120_000;
 /// Read, write and execute for owner, group and others.
 const PERMISSIONS: u32 = 0o777;
 
@@ -42,6 +45,23 @@ impl Posix {
         }
     }
 
+    /// The attributes of a symbolic link.
+    #[must_use]
+    pub fn link(modified: SystemTime) -> Attributes {
+        let mode = (MODE.to_owned(), (LINK | PERMISSIONS).to_string());
+        Attributes {
+            user: vec![mode, (MODIFIED.to_owned(), text(modified))],
+            ..Attributes::default()
+        }
+    }
+
+    /// Whether an object stands for a symbolic link.
+    #[must_use]
+    pub fn is_link(attributes: &Attributes) -> bool {
+        let mut modes = attributes.user.iter().filter(|(name, _)| name.eq_ignore_ascii_case(MODE));
+        modes.any(|(_, text)| mode(text.trim()).is_some_and(|mode| mode & TYPE_MASK == LINK))
+    }
+
     /// Puts it into `attributes`, in place of what they said about it.
     pub fn put_into(&self, attributes: &mut Attributes) {
         let mut put = |name: &str, value: Option<String>| {
@@ -55,11 +75,17 @@ impl Posix {
     }
 }
 
-/// Octal digits are one, where they then tell a regular file; else it is a decimal number.
-fn permissions(text: &str) -> Option<u16> {
+/// Octal digits are one, where they then tell a file or a link; else it is a decimal number.
+fn mode(text: &str) -> Option<u32> {
     let octal = u32::from_str_radix(text, 8).ok();
-    let octal = octal.filter(|mode| text.starts_with('0') || mode & TYPE_MASK == REGULAR);
-    let mode = octal.or_else(|| text.parse().ok())?;
+    let octal =
+        octal.filter(|mode| text.starts_with('0') || matches!(mode & TYPE_MASK, REGULAR | LINK));
+    octal.or_else(|| text.parse().ok())
+}
+
+/// Those of a link are not for a file that its bytes are copied to.
+fn permissions(text: &str) -> Option<u16> {
+    let mode = mode(text).filter(|mode| mode & TYPE_MASK != LINK)?;
     u16::try_from(mode & PERMISSIONS).ok()
 }
 

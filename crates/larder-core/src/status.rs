@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{UnixMillis, Version};
+use crate::{Posix, UnixMillis, Version};
 
 /// The status of one file as its under storage gave it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ pub struct Attributes {
     pub website_redirect: Option<String>,
     /// `x-amz-meta-*` without the prefix, in the store's order and spelling.
     pub user: Vec<(String, String)>,
-    /// Headers that are passed on as they came: how the object is encrypted, and checksums of all
-    /// of it.
+    /// Headers that are passed on as they came: how the object is encrypted and locked, how many
+    /// tags it has, and checksums of all of it.
     pub passed_on: Vec<(String, String)>,
     /// Which of those are not known.
     pub untold: Untold,
@@ -56,6 +56,14 @@ pub struct Attributes {
     /// request of their own.
     #[serde(skip)]
     pub tags: Option<String>,
+}
+
+impl Status {
+    /// Whether it is known to stand for a symbolic link.
+    #[must_use]
+    pub fn is_link(&self) -> bool {
+        self.attributes.as_deref().is_some_and(Posix::is_link)
+    }
 }
 
 impl Attributes {

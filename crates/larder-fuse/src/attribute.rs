@@ -41,6 +41,9 @@ impl Common {
                 let permissions = if self.is_writable { 0o755 } else { 0o555 };
                 (FileType::Directory, 2, Look { length: 0, permissions, modified: self.mounted })
             }
+            Inode::File(_, status) if keeps == Keeps::Yes && status.is_link() => {
+                (FileType::Symlink, 1, Look { permissions: 0o777, ..self.look(status, keeps) })
+            }
             Inode::File(_, status) => (FileType::RegularFile, 1, self.look(status, keeps)),
             Inode::Draft(draft) => (FileType::RegularFile, 1, draft.look()),
         };

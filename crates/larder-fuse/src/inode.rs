@@ -23,6 +23,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicUsize, Ordering},
     },
+    time::SystemTime,
 };
 
 use larder_client::directory;
@@ -54,7 +55,7 @@ impl Inode {
             (Self::Root, Self::Root) => true,
             (Self::Directory(one), Self::Directory(two)) => one == two,
             (Self::File(one, status), Self::File(two, other)) => {
-                one == two && status.version == other.version
+                one == two && status.version == other.version && status.is_link() == other.is_link()
             }
             (Self::Draft(one), Self::Draft(two)) => Arc::ptr_eq(one, two),
             (Self::Root | Self::Directory(_) | Self::File(..) | Self::Draft(_), _) => false,
@@ -77,6 +78,8 @@ impl Inode {
                 let low = FileId::of_uri(&path.to_string()).0 & u128::from(u64::MAX);
                 u64::try_from(low).expect("masked to 64 bits")
             }
+            // The kernel lets no inode change its type, which a listing does not tell.
+            Self::File(path, status) if status.is_link() => !directory::number(path, status),
             Self::File(path, status) => directory::number(path, status),
             Self::Draft(draft) => draft.number,
         };
@@ -108,6 +111,17 @@ pub(crate) struct InodeTable {
 struct Known {
     inode: Arc<Inode>,
     lookups: u64,
+    /// Few have any.
+    times: Option<Box<Times>>,
+}
+
+/// When something was done with an inode here.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Times {
+    /// Its permissions, its date or its name were changed.
+    pub(crate) changed: Option<SystemTime>,
+    /// Its store got its bytes.
+    pub(crate) saved: Option<SystemTime>,
 }
 
 /// What the kernel is asked for next.
@@ -168,6 +182,17 @@ impl InodeTable {
         }
     }
 
+    pub(crate) fn times(&self, number: u64) -> Times {
+        let part = self.part(number);
+        part.get(&number).and_then(|known| known.times.as_deref().copied()).unwrap_or_default()
+    }
+
+    pub(crate) fn note_time(&self, number: u64, note: impl FnOnce(&mut Times)) {
+        if let Some(known) = self.part(number).get_mut(&number) {
+            note(known.times.get_or_insert_default());
+        }
+    }
+
     /// All inodes that `wanted` accepts, with their numbers.
     pub(crate) fn find(&self, wanted: impl Fn(&Inode) -> bool) -> Vec<(u64, Arc<Inode>)> {
         let mut found = Vec::new();
@@ -191,7 +216,7 @@ impl InodeTable {
     fn enter_exactly(&self, number: u64, inode: &Inode) -> bool {
         let mut part = self.part(number);
         let Some(known) = part.get_mut(&number) else {
-            part.insert(number, Known { inode: Arc::new(inode.clone()), lookups: 1 });
+            part.insert(number, Known { inode: Arc::new(inode.clone()), lookups: 1, times: None });
             self.known.fetch_add(1, Ordering::Relaxed);
             return true;
         };

@@ -8,6 +8,7 @@
 use std::{
     ffi::OsStr,
     io,
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -299,8 +300,8 @@ impl Filesystem for Kernel {
         reply.ok();
     }
 
-    fn readlink(&self, _req: &Request, _ino: INodeNo, reply: ReplyData) {
-        reply.error(Errno::EINVAL);
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        self.read_link(Program::of(req), ino, reply);
     }
 
     /// `ENOSYS` tells the kernel to find data and holes by itself from now on.
@@ -378,19 +379,12 @@ impl Filesystem for Kernel {
         self.remove(Program::of(req), (parent, name.to_owned()), true, reply);
     }
 
-    fn symlink(
-        &self,
-        _req: &Request,
-        _parent: INodeNo,
-        _name: &OsStr,
-        _target: &std::path::Path,
-        reply: ReplyEntry,
-    ) {
-        reply.error(Errno::EPERM);
+    fn symlink(&self, req: &Request, at: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+        self.make_link((Program::of(req), (at, name.to_owned())), target.into(), reply);
     }
 
-    fn link(&self, _: &Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-        reply.error(Errno::EPERM);
+    fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.make_hard_link((Program::of(req), (parent, name.to_owned())), ino, reply);
     }
 
     fn rename(

@@ -19,7 +19,7 @@ use larder_staging::{OpenFor, Staged, Whose, end_of};
 use rustix::fs::FallocateFlags;
 
 use crate::{
-    answer::{Call, Operation},
+    answer::{Call, NAMES_WAIT_MAX, Operation},
     attribute::WRITTEN_BELIEVED,
     changes::{Namesake, NewLabels},
     errno::{Code, exactly},
@@ -37,6 +37,9 @@ const FSYNC: Operation = Operation("fsync");
 const CREATE: Operation = Operation("create");
 const SETATTR: Operation = Operation("setattr");
 const MKDIR: Operation = Operation("mkdir");
+const SYMLINK: Operation = Operation("symlink");
+const READLINK: Operation = Operation("readlink");
+const LINK: Operation = Operation("link");
 const UNLINK: Operation = Operation("unlink");
 const RMDIR: Operation = Operation("rmdir");
 const RENAME: Operation = Operation("rename");
@@ -251,6 +254,37 @@ impl Kernel {
         let reply = entry(&self.tree, reply);
         let work = async move { tree.make_directory(name(&own), permissions(mode)).await };
         self.executor.answer_change(MKDIR.by(program), work, reply);
+    }
+
+    pub(crate) fn make_link(
+        &self,
+        (program, own): (Program, OwnName),
+        target: OsString,
+        reply: ReplyEntry,
+    ) {
+        let tree = Arc::clone(&self.tree);
+        let work = async move { tree.make_link(name(&own), target).await };
+        self.executor.answer_change(SYMLINK.by(program), work, entry(&self.tree, reply));
+    }
+
+    pub(crate) fn make_hard_link(
+        &self,
+        (program, own): (Program, OwnName),
+        ino: INodeNo,
+        reply: ReplyEntry,
+    ) {
+        let tree = Arc::clone(&self.tree);
+        let work = async move { tree.make_hard_link(ino.0, name(&own)).await };
+        self.executor.answer_change(LINK.by(program), work, entry(&self.tree, reply));
+    }
+
+    pub(crate) fn read_link(&self, program: Program, ino: INodeNo, reply: ReplyData) {
+        let tree = Arc::clone(&self.tree);
+        let work = async move { tree.read_link(ino.0).await };
+        self.executor.answer(READLINK.by(program), NAMES_WAIT_MAX, work, |result| match result {
+            Ok(target) => reply.data(&target),
+            Err(code) => reply.error(code.errno),
+        });
     }
 
     pub(crate) fn remove(

@@ -12,6 +12,7 @@
 //! The page is an immutable snapshot that is swapped whole; the lock is held for a pointer copy.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -19,7 +20,7 @@ use std::{
 use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, Node};
 use larder_core::{Clock, Path, Result};
 
-use crate::{inode::Inode, program::asker};
+use crate::{inode::Inode, program::asker, tree::Tree};
 
 /// `.` and `..` stand before the first entry of the first page.
 pub(crate) const DOTS: u64 = 2;
@@ -35,7 +36,7 @@ pub(crate) struct Listing {
 /// One page and where it lies.
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// What the store does not know.
+    /// What the store does not list, by name.
     beside: Arc<[(String, Inode)]>,
     /// The position of the first entry.
     pub(crate) start: u64,
@@ -72,7 +73,9 @@ impl Window {
         let first = self.start + 1;
         let numbered = self.page.entries.iter().enumerate().skip(skip);
         let numbered = numbered.map(move |(index, entry)| (first + index as u64, entry));
-        numbered.filter(|(_, entry)| !self.beside.iter().any(|(name, _)| *name == entry.name))
+        numbered.filter(|(_, entry)| {
+            self.beside.binary_search_by(|(name, _)| name.cmp(&entry.name)).is_err()
+        })
     }
 }
 
@@ -90,28 +93,28 @@ impl Listing {
     ///
     /// # Errors
     /// What the store answered to the listing.
-    pub(crate) async fn window(
-        &self,
-        filesystem: &Filesystem,
-        position: u64,
-        beside: impl FnOnce(&Path) -> Vec<(String, Inode)>,
-    ) -> Result<Arc<Window>> {
+    pub(crate) async fn window(&self, tree: &Tree, position: u64) -> Result<Arc<Window>> {
         let held = self.window.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // The first position means a fresh look at the directory, as rewinddir(3) promises.
         let held = held.filter(|held| position > DOTS && held.is_before(position));
         let mut window = match held {
             Some(window) => window,
             None => {
-                let beside: Arc<[_]> = self.directory.as_ref().map_or_else(Vec::new, beside).into();
+                let mut beside = BTreeMap::new();
+                if let Some(directory) = &self.directory {
+                    beside.extend(tree.links_in(directory).await);
+                    beside.extend(tree.beside(directory));
+                }
+                let beside: Arc<[_]> = beside.into_iter().collect();
                 let start = DOTS + beside.len() as u64;
-                Arc::new(self.fetch(filesystem, start, beside, None).await?)
+                Arc::new(self.fetch(tree, start, beside, None).await?)
             }
         };
         while position >= window.end()
             && let Some(token) = window.page.next.clone()
         {
             let (start, beside) = (window.end(), Arc::clone(&window.beside));
-            window = Arc::new(self.fetch(filesystem, start, beside, Some(token)).await?);
+            window = Arc::new(self.fetch(tree, start, beside, Some(token)).await?);
         }
         let kept = Some(Arc::clone(&window));
         *self.window.lock().unwrap_or_else(PoisonError::into_inner) = kept;
@@ -120,14 +123,18 @@ impl Listing {
 
     async fn fetch(
         &self,
-        filesystem: &Filesystem,
+        tree: &Tree,
         start: u64,
         beside: Arc<[(String, Inode)]>,
         token: Option<String>,
     ) -> Result<Window> {
+        let filesystem = tree.namespace.filesystem();
         let fetched = filesystem.clock().elapsed();
         let page = match &self.directory {
-            Some(directory) => filesystem.entries(&asker(), directory, token).await?,
+            Some(directory) => {
+                let page = filesystem.entries(&asker(), directory, token).await?;
+                tree.with_links(directory, page).await
+            }
             None => mounts(filesystem),
         };
         Ok(Window { beside, start, page, fetched })

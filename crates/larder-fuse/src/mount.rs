@@ -135,7 +135,7 @@ impl FuseFace {
         self.drafts.clone()
     }
 
-    /// Unmounts. Blocks for at most some five seconds, also while files are open: those go on
+    /// Unmounts. Blocks for at most some eight seconds, also while files are open: those go on
     /// working until they are closed, but the mount point is free.
     ///
     /// # Errors
@@ -149,6 +149,12 @@ impl FuseFace {
             return Ok(());
         }
         self.state = State::Unmounted;
+        // Permissions and times that were held back are about to go.
+        for _ in 0..IDLE_WAIT_MAX.as_millis() / IDLE_WAIT_STEP.as_millis() {
+            if self.drafts.as_ref().is_some_and(|drafts| drafts.lack_labels()) {
+                thread::park_timeout(IDLE_WAIT_STEP);
+            }
+        }
         let mountpoint = self.mountpoint.clone();
         let shown = mountpoint.display();
         let mut left = Left::Nothing;
@@ -243,6 +249,9 @@ fn kernel(
         rights: Default::default(),
         touched: Default::default(),
         walk: Default::default(),
+        types: Default::default(),
+        shows_all: settings.metadata,
+        trash: settings.trash.clone(),
     };
     Ok(Kernel { tree: Arc::new(tree), executor })
 }

@@ -21,6 +21,10 @@ pub struct Settings {
     pub allow_other: bool,
     /// Whether the kernel may read files that lie whole on this machine by itself.
     pub passthrough: Passthrough,
+    /// Mounts that take no writes show links, permissions and times too.
+    pub metadata: bool,
+    /// The mount that has the trash; unless set the one that takes writes, if only one does.
+    pub trash: Option<String>,
     /// Where files that are being written lie until their store has them. Without such a place no
     /// mount takes writes.
     #[serde(skip)]
@@ -36,6 +40,8 @@ impl Default for Settings {
             operation_timeout_s: const { NonZeroU16::new(60).expect("60 is not zero") },
             allow_other: false,
             passthrough: Passthrough::Auto,
+            metadata: false,
+            trash: None,
             staging: None,
         }
     }

@@ -25,7 +25,7 @@ use crate::{
     program::Program,
     program::asker,
     prune::Prune,
-    remembered::{Emptied, Going, Rights, Touched, Walk},
+    remembered::{Emptied, FormerTypes, Going, Rights, Touched, Walk},
 };
 
 /// The longest name a Linux file system holds.
@@ -57,6 +57,11 @@ pub(crate) struct Tree {
     pub(crate) rights: Rights,
     pub(crate) touched: Touched,
     pub(crate) walk: Walk,
+    pub(crate) types: FormerTypes,
+    /// Whether all mounts show links, permissions and times.
+    pub(crate) shows_all: bool,
+    /// The mount that has the trash, if one was named.
+    pub(crate) trash: Option<String>,
 }
 
 /// A name in a directory, as the kernel gives them.
@@ -97,15 +102,22 @@ impl Tree {
     /// Looks a name up; the caller enters the result when it tells the kernel.
     pub(crate) async fn lookup(self: &Arc<Self>, name: Name<'_>) -> Result<Resolved> {
         let parent = self.inode(name.parent)?;
-        if let Inode::Directory(directory) = &*parent
-            && self.keeps(directory)
-        {
+        let is_written = match &*parent {
+            Inode::Directory(directory) => self.keeps(directory),
+            _ => self.trash_of(name).is_some(),
+        };
+        if is_written {
             return self.look_up_written(name).await;
         }
         // Keys are UTF-8, so no key can have another name.
         let name = name.name.to_str();
         let name = name.ok_or_else(|| Error::not_found("a name that is not UTF-8"))?;
-        self.namespace.resolve(&parent, name).await
+        match &*parent {
+            Inode::Directory(directory) if self.shows_all => {
+                self.complete(directory, name, self.resolve_named(directory, name).await?).await
+            }
+            _ => self.namespace.resolve(&parent, name).await,
+        }
     }
 
     /// Counts that the kernel is told of `inode`; answers its attributes.
@@ -116,7 +128,7 @@ impl Tree {
         }
         match inode {
             // A listing knows less of it, and would give it another date.
-            Inode::File(path, _) if self.keeps(path) => {
+            Inode::File(path, _) if self.shows(path) => {
                 self.show(number, self.inodes.get(number).as_deref().unwrap_or(inode))
             }
             _ => self.show(number, inode),
@@ -128,9 +140,14 @@ impl Tree {
         self.drafts.is_some() && self.namespace.filesystem().is_writable(&path.mount)
     }
 
+    /// Whether it shows links, permissions and times.
+    pub(crate) fn shows(&self, path: &Path) -> bool {
+        self.shows_all || self.keeps(path)
+    }
+
     pub(crate) fn show(&self, number: u64, inode: &Inode) -> FileAttr {
         let keeps = match inode {
-            Inode::File(path, _) if self.keeps(path) => Keeps::Yes,
+            Inode::File(path, _) if self.shows(path) => Keeps::Yes,
             _ => Keeps::No,
         };
         let mut attributes = self.common.attributes(number, inode, keeps);
@@ -138,6 +155,12 @@ impl Tree {
             && let Some(time) = self.touched.get(path)
         {
             (attributes.mtime, attributes.ctime) = (time, time);
+        }
+        if self.drafts.is_some()
+            && let Some(changed) = self.inodes.times(number).changed
+        {
+            attributes.ctime = changed
+                .max(Some(attributes.ctime).filter(|it| *it <= self.now()).unwrap_or(changed));
         }
         attributes
     }
@@ -277,7 +300,7 @@ impl Tree {
     }
 
     /// What a directory has beside what its store lists.
-    fn beside(&self, directory: &Path) -> Vec<(String, Inode)> {
+    pub(crate) fn beside(&self, directory: &Path) -> Vec<(String, Inode)> {
         let Some(drafts) = self.drafts.as_ref().filter(|_| self.keeps(directory)) else {
             return Vec::new();
         };
@@ -298,7 +321,7 @@ impl Tree {
     pub(crate) async fn list(self: Arc<Self>, listing: u64, position: u64) -> Result<Entries> {
         let listing = self.listings.get(listing)?;
         let filesystem = self.namespace.filesystem();
-        let window = listing.window(filesystem, position.max(DOTS), |it| self.beside(it)).await?;
+        let window = listing.window(&self, position.max(DOTS)).await?;
         let freshness = match listing.directory() {
             Some(directory) => self.namespace.freshness(&directory.mount)?,
             None => Freshness::Always,
@@ -406,7 +429,7 @@ impl Entries {
         debug_assert_ne!(attributes.ino, INodeNo(0), "the kernel takes zero for none");
         let believed = match &inode {
             // No listing tells permissions and times: whoever wants them asks for the name.
-            Inode::File(path, _) if self.tree.keeps(path) => Duration::ZERO,
+            Inode::File(path, _) if self.tree.shows(path) => Duration::ZERO,
             inode => self.tree.namespace.believed(self.freshness, inode, self.age),
         };
         let name = listed.name.clone();

@@ -17,6 +17,7 @@ use http::{
 use larder_control::StatusDocument;
 use larder_core::{Error, Result, metric::FaceLabels};
 use tokio::net::TcpListener;
+use tokio_rustls::rustls::ServerConfig;
 
 use crate::{
     Facts,
@@ -38,6 +39,7 @@ pub struct HttpSettings {
 pub struct PublicFace {
     listener: TcpListener,
     address: SocketAddr,
+    tls: Option<Arc<ServerConfig>>,
 }
 
 impl PublicFace {
@@ -49,7 +51,13 @@ impl PublicFace {
         let listen = settings.listen;
         let listener = TcpListener::bind(listen).await.map_err(|error| refused(listen, error))?;
         let address = listener.local_addr().map_err(|error| refused(listen, error))?;
-        Ok(Self { listener, address })
+        Ok(Self { listener, address, tls: None })
+    }
+
+    /// The same, which speaks TLS only if there is a certificate.
+    #[must_use]
+    pub fn encrypted(self, tls: Option<Arc<ServerConfig>>) -> Self {
+        Self { tls, ..self }
     }
 
     /// Where it answers.
@@ -60,7 +68,7 @@ impl PublicFace {
 
     /// Answers until `shutdown` resolves.
     pub async fn run(self, facts: Facts, shutdown: impl Future<Output = ()>) {
-        serve(self.listener, router(facts), |_| (), shutdown).await;
+        serve(self.listener, self.tls.map(Into::into), router(facts), |_| (), shutdown).await;
     }
 }
 

@@ -12,12 +12,16 @@ use hyper_util::{
     server::graceful::GracefulShutdown,
     service::TowerToHyperService,
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
 
 /// Connections served at once; more wait in the listener's backlog.
 const CONNECTIONS_MAX: u32 = 256;
 /// How long a peer may take to send a request head, idle time between requests included.
 const HEAD_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long it may take to begin TLS.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
 /// How long requests under way may go on after a shutdown was asked for.
 const DRAIN_WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -25,6 +29,7 @@ const DRAIN_WAIT_MAX: Duration = Duration::from_secs(3);
 /// request has what `about` says of its connection as an extension.
 pub(crate) async fn serve<L: Listener, T: Clone + Send + Sync + 'static>(
     mut listener: L,
+    tls: Option<TlsAcceptor>,
     router: Router,
     about: impl Fn(&L::Io) -> T,
     shutdown: impl Future<Output = ()>,
@@ -48,13 +53,20 @@ pub(crate) async fn serve<L: Listener, T: Clone + Send + Sync + 'static>(
             next = next => next,
         };
         let service = TowerToHyperService::new(router.clone().layer(Extension(about(&io))));
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_WAIT_MAX)
-            .serve_connection(TokioIo::new(io), service);
-        let connection = graceful.watch(connection);
+        let (tls, watcher) = (tls.clone(), graceful.watcher());
         tokio::spawn(async move {
-            if let Err(error) = connection.await {
+            let served = async {
+                let io = match tls {
+                    None => Either::Left(io),
+                    Some(tls) => Either::Right(timeout(HANDSHAKE_MAX, tls.accept(io)).await??),
+                };
+                let connection = http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    .header_read_timeout(HEAD_WAIT_MAX)
+                    .serve_connection(TokioIo::new(io), service);
+                watcher.watch(connection).await.map_err(std::io::Error::other)
+            };
+            if let Err(error) = served.await {
                 tracing::debug!(%error, "http connection ended early");
             }
             drop(place);
@@ -66,7 +78,7 @@ pub(crate) async fn serve<L: Listener, T: Clone + Send + Sync + 'static>(
         graceful.shutdown().await;
         places.acquire_many(CONNECTIONS_MAX).await.map(drop)
     };
-    if tokio::time::timeout(DRAIN_WAIT_MAX, drained).await.is_err() {
+    if timeout(DRAIN_WAIT_MAX, drained).await.is_err() {
         tracing::warn!("http requests were still under way at shutdown and were cut");
     }
 }

@@ -38,12 +38,18 @@ pub struct MountRecord {
 }
 
 /// A place in a store that speaks S3.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct InBucket {
     /// The bucket.
     pub name: String,
     /// What stands before every key; empty or ends with a slash.
     pub prefix: String,
+    /// Where it lies, as far as the settings say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// When it was made, in the store's words, where that is known without asking.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<String>,
 }
 
 /// What a store charges, in a currency that Larder need not know: costs are in the same.
@@ -87,7 +93,7 @@ impl MountRecord {
         if !base.ends_with('/') {
             uri.push('/');
         }
-        uri.push_str(key.as_str());
+        uri.push_str(key.name());
         if let Some(endpoint) = endpoint {
             uri.push('@');
             uri.push_str(endpoint);

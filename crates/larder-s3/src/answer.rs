@@ -84,14 +84,12 @@ impl Answerer {
             }
             (Ok(()), None) => {
                 parts.extensions.extend(call.clone().map(with_call).unwrap_or_default());
-                let body = if is_forwarded { Body::from(body) } else { Body::empty() };
-                let service = if form.is_some() { &self.forms } else { &self.service };
-                ask(service, Request::from_parts(parts, body)).await
+                self.ask_s3s(call.as_ref().and_then(|call| call.operation), parts, body).await
             }
         };
         let operation = call.and_then(|call| call.operation);
         let refused = match &result {
-            Ok(reply) if reply.status().is_success() || !is_forwarded => None,
+            Ok(reply) if reply.status().as_u16() < 400 => None,
             Ok(reply) => Some(reply.status().as_str().to_owned()),
             Err(refusal) => Some(refusal.code.to_string()),
         };
@@ -111,6 +109,22 @@ impl Answerer {
         let Some(entry) = client.entry else { return Ok(reply) };
         let told = SentReply { status: Some(reply.status().as_u16()), code: refused, sent: 0 };
         Ok(reply.map(|body| Body::http_body_unsync(Noted { body, entry, told })))
+    }
+
+    async fn ask_s3s(
+        &self,
+        operation: Option<Operation>,
+        parts: Parts,
+        body: Incoming,
+    ) -> Result<Reply, Arc<Refusal>> {
+        let (service, body) = match operation {
+            Some(Operation::PostObject) => {
+                (&self.forms, write::with_filename(&parts.headers, body))
+            }
+            Some(operation) if operation.is_forwarded() => (&self.service, Body::from(body)),
+            _ => (&self.service, Body::empty()),
+        };
+        ask(service, Request::from_parts(parts, body)).await
     }
 
     /// Who asks, for the access log.
@@ -211,7 +225,11 @@ fn check_as_s3_does(headers: &HeaderMap, query: &Query) -> Result<(), Refusal> {
         && !expires.parse().is_ok_and(|seconds: u64| (1..=EXPIRES_MAX).contains(&seconds))
     {
         let message = format!("X-Amz-Expires must be between 1 and {EXPIRES_MAX} seconds");
-        return Err(Refusal::bad_request("AuthorizationQueryParametersError", message));
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "AuthorizationQueryParametersError",
+            message,
+        ));
     }
     let signed = match query.get("X-Amz-SignedHeaders") {
         Some(signed) => Some(signed),

@@ -9,7 +9,10 @@ use crate::{face::Reply, refusal::Refusal};
 /// Seconds for which a browser remembers that it may ask.
 const REMEMBERED: HeaderValue = HeaderValue::from_static("3600");
 
-/// The origins whose pages may read.
+/// What changes something has to be signed all the same.
+const METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
+
+/// The origins whose pages may ask.
 #[derive(Debug, Default)]
 pub(crate) struct Cors(Vec<String>);
 
@@ -29,15 +32,15 @@ impl Cors {
             return Err(Refusal::bad_request("BadRequest", message));
         };
         let method = headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
-        let reads = method.is_some_and(|method| method == "GET" || method == "HEAD");
-        if !reads || !self.allows(origin) {
+        let is_known = method.is_some_and(|method| METHODS.split(", ").any(|it| method == it));
+        if !is_known || !self.allows(origin) {
             let message = "CORSResponse: This CORS request is not allowed; Larder's setting \
-                           s3.cors_origins names the origins whose pages may read.";
+                           s3.cors_origins names the origins whose pages may ask.";
             return Err(Refusal::new(StatusCode::FORBIDDEN, "AccessForbidden", message));
         }
         let mut reply = Reply::new(s3s::Body::empty());
         let told = reply.headers_mut();
-        told.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD"));
+        told.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
         if let Some(wanted) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
             told.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
         }

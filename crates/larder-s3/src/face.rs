@@ -39,6 +39,10 @@ pub(crate) struct Face {
     pub(crate) cors: Cors,
     /// Parts for stores that know none.
     pub(crate) uploads: Option<Uploads>,
+    /// What stores have said of their buckets.
+    pub(crate) buckets: bucket::Told,
+    /// Whether clients come by TLS.
+    pub(crate) is_encrypted: bool,
     /// Counters of requests that went well, looked up once instead of at each request.
     served: BTreeMap<Operation, Counter>,
     ids: Random,
@@ -96,7 +100,17 @@ impl Face {
             })
             .collect();
         let uploads = settings.uploads.clone().map(Uploads::open);
-        Self { filesystem, domains, via, cors, uploads, served, ids: Random::new() }
+        Self {
+            filesystem,
+            domains,
+            via,
+            cors,
+            uploads,
+            buckets: bucket::Told::default(),
+            is_encrypted: settings.tls.is_some(),
+            served,
+            ids: Random::new(),
+        }
     }
 
     /// Answers a request of an operation that is served here.
@@ -106,13 +120,14 @@ impl Face {
         checked: &CheckedRequest<'_>,
     ) -> Result<Reply, Refusal> {
         match operation {
-            Operation::ListBuckets => bucket::list(self, checked),
+            Operation::ListBuckets => Box::pin(bucket::list(self, checked)).await,
             Operation::HeadBucket => bucket::head(self, checked),
-            Operation::GetBucketLocation => bucket::location(self, checked),
+            Operation::GetBucketLocation => Box::pin(bucket::location(self, checked)).await,
             Operation::ListObjects => list::first_version(self, checked).await,
             Operation::ListObjectsV2 => list::second_version(self, checked).await,
-            Operation::HeadObject => object::head(self, checked).await,
-            Operation::GetObject => object::get(self, checked).await,
+            Operation::HeadObject | Operation::GetObject => {
+                object::answer(self, operation, checked).await
+            }
             _ => Err(Refusal::not_implemented("This request is answered by the store alone")),
         }
     }
@@ -147,7 +162,7 @@ impl Face {
             if let Err(refusal) = self.mount_of(path.mount.as_str()) {
                 return refusal;
             }
-            return Refusal::of(error).with("Key", path.key.as_str());
+            return Refusal::of(error).with("Key", path.key.name());
         }
         log(error, path);
         Refusal::of(error)
@@ -171,10 +186,8 @@ impl Face {
     /// Counts an answered request; `refused` is the code of the refusal, if it was one.
     pub(crate) fn count(&self, operation: Option<Operation>, refused: Option<&str>) {
         match (operation, refused) {
-            (Some(operation), None) => {
-                if let Some(counter) = self.served.get(&operation) {
-                    counter.inc();
-                }
+            (Some(operation), None) if let Some(counter) = self.served.get(&operation) => {
+                counter.inc();
             }
             (operation, code) => {
                 let name = operation.map_or(OTHER, Operation::name);

@@ -3,9 +3,8 @@
 //!
 //! # What is served
 //! ListBuckets, HeadBucket, GetBucketLocation, ListObjects, ListObjectsV2, HeadObject and
-//! GetObject; a mount is a bucket. What changes something, and what is about tags, rights and
-//! uploads, goes to the store (`write`). Everything else answers 501 `NotImplemented`, once the
-//! signature was found good. SigV4 in the header and
+//! GetObject; a mount is a bucket. Everything else goes to the store (`write`), once the signature
+//! was found good. SigV4 in the header and
 //! presigned (a week at most, `host` must be signed, 15 minutes of skew), for any region; SigV2
 //! is refused as S3 does. Path style under every host name, virtual-host style below the base
 //! domains of [`Settings`]. Without a signature only where [`Settings::anonymous`] says so, and
@@ -25,11 +24,10 @@
 //! - A condition never costs a request of its own: it is judged against the read's own head.
 //! - An object whose store tells nothing of parts is one part: `partNumber=1` is all of it (206),
 //!   any other number is 416 `InvalidPartNumber`.
-//! - `versionId` of the current version is served, any other is `NotImplemented`, and so are
-//!   objects under a customer's key.
+//! - Objects under a customer's key pass through and are never cached.
 //! - In listings without `encoding-type=url`, characters XML 1.0 can't carry are numeric
 //!   references. `max-keys` above 1,000 is 1,000. Continuation tokens are the store's, opaque.
-//!   `CreationDate` of a bucket is 1970, for a mount has none.
+//!   `CreationDate` of a bucket is 1970 where its store tells none.
 //! - Errors that may pass are 503 or 500, on which SDKs try again; a limit met is `SlowDown` with
 //!   `Retry-After`. An error inside a body cuts the connection, and one warning tells why.
 //!
@@ -67,6 +65,7 @@ mod plain;
 mod query;
 mod range;
 mod refusal;
+mod resource;
 mod server;
 mod settings;
 mod signature;

@@ -86,7 +86,7 @@ pub(crate) async fn second_version(
     let wish = ListWish::of(face, checked)?;
     let token = query.get("continuation-token");
     let after = query.get_filled("start-after");
-    let start = match (token, after) {
+    let start = match (token.filter(|token| !token.is_empty()), after) {
         (Some(token), _) => ListStart::Token(open_token(token)?),
         (None, Some(after)) => wish.start_after(after),
         (None, None) => ListStart::Beginning,

@@ -19,9 +19,11 @@ use crate::{
     condition::{self, Judgement},
     face::{CheckedRequest, Face, Reply},
     headers::{self, Checksums, Heading},
+    operation::Operation,
     query::Query,
     range,
     refusal::Refusal,
+    write,
 };
 
 const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
@@ -57,9 +59,46 @@ struct Part {
     status: Status,
 }
 
+/// Answers either from the cache. The store does for an object that its owner's key encrypts, of
+/// which no byte may lie here, and says in its own words why a version can't be had.
+pub(crate) async fn answer(
+    face: &Face,
+    operation: Operation,
+    checked: &CheckedRequest<'_>,
+) -> Result<Reply, Refusal> {
+    if checked.headers.contains_key(CUSTOMER_KEY) {
+        return Box::pin(write::ask_store(face, operation, checked)).await;
+    }
+    let answer = match operation {
+        Operation::HeadObject => head(face, checked).await,
+        _ => get(face, checked).await,
+    };
+    match answer {
+        Err(refusal)
+            if checked.call.query.has("versionId")
+                && matches!(refusal.status.as_u16(), 400 | 404) =>
+        {
+            Box::pin(write::ask_store(face, operation, checked)).await.or(Err(refusal))
+        }
+        answer => answer,
+    }
+}
+
+/// The path by which a version is read. The one version of a file in a directory is `null`.
+pub(crate) fn of_version(face: &Face, path: Path, id: Option<&str>) -> Result<Path, Refusal> {
+    let Some(id) = id else { return Ok(path) };
+    let record = face.filesystem.mount(&path.mount);
+    let key = match record.map_err(|error| face.refuse_object(&path, &error))?.is_at_s3() {
+        true => path.key.of_version(id).ok(),
+        false => Some(path.key).filter(|_| id == "null"),
+    };
+    let wrong = || Refusal::argument("versionId", id, "Invalid version id specified");
+    Ok(Path::new(path.mount, key.ok_or_else(wrong)?))
+}
+
 /// Answers HeadObject.
-pub(crate) async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
-    let wish = ObjectWish::of(checked)?;
+async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
+    let wish = ObjectWish::of(face, checked)?;
     // First, for the store tells the status with it.
     let part = match wish.part {
         Some(number) => Some(find_part(face, checked, &wish.path, number).await?),
@@ -96,8 +135,8 @@ pub(crate) async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Re
 }
 
 /// Answers GetObject.
-pub(crate) async fn get(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
-    let wish = ObjectWish::of(checked)?;
+async fn get(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
+    let wish = ObjectWish::of(face, checked)?;
     if let Some(number) = wish.part {
         return get_part(face, checked, &wish.path, number).await;
     }
@@ -154,7 +193,12 @@ pub(crate) async fn get_plain(
 ) -> Result<Plain, Refusal> {
     let path = path_of(address)?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
-    let options = ReadOptions { span, attributes: true, to_socket: true, ..ReadOptions::default() };
+    let options = ReadOptions {
+        span,
+        attributes: true,
+        to_socket: !face.is_encrypted,
+        ..ReadOptions::default()
+    };
     let reading = read(face, caller, &path, options).await?;
     let length = reading.head.status.length;
     let is_partial = range.is_some() && !is_all_of_nothing(span, length);
@@ -265,13 +309,9 @@ fn count_parts(headers: &mut HeaderMap, part: Option<&Part>) {
 }
 
 impl ObjectWish {
-    fn of(checked: &CheckedRequest<'_>) -> Result<Self, Refusal> {
-        if checked.headers.contains_key(CUSTOMER_KEY) {
-            return Err(Refusal::not_implemented(
-                "Objects encrypted with a customer's key can't be read through Larder",
-            ));
-        }
+    fn of(face: &Face, checked: &CheckedRequest<'_>) -> Result<Self, Refusal> {
         let path = path_of(&checked.call.address)?;
+        let path = of_version(face, path, checked.call.query.get("versionId"))?;
         let span = range::requested(checked.headers);
         let part = part_of(&checked.call.query)?;
         if part.is_some() && span.is_some() {
@@ -315,7 +355,6 @@ fn part_of(query: &Query) -> Result<Option<u32>, Refusal> {
 impl FoundObject<'_> {
     /// The reply without its body: 200, 206 or 304.
     fn answer(&self, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
-        self.check_version(&checked.call.query)?;
         let mut headers = HeaderMap::with_capacity(16);
         let checksums = match self.partial {
             Some(_) => Checksums::Untold,
@@ -329,10 +368,7 @@ impl FoundObject<'_> {
                 return Ok(reply(StatusCode::NOT_MODIFIED, headers));
             }
             Judgement::Failed(condition) => {
-                let message = "At least one of the pre-conditions you specified did not hold";
-                let status = StatusCode::PRECONDITION_FAILED;
-                let mut refusal = Refusal::new(status, "PreconditionFailed", message);
-                refusal = refusal.with("Condition", condition);
+                let mut refusal = Refusal::precondition().with("Condition", condition);
                 // The version that is there, so that the client can go on with it.
                 for name in [header::ETAG, header::LAST_MODIFIED] {
                     if let Some(value) = headers.remove(&name) {
@@ -352,19 +388,6 @@ impl FoundObject<'_> {
         }
         headers.put(header::CONTENT_RANGE, &content_range(range, length));
         Ok(reply(StatusCode::PARTIAL_CONTENT, headers))
-    }
-
-    /// Only the current version can be read; asking for it by its id is fine.
-    fn check_version(&self, query: &Query) -> Result<(), Refusal> {
-        let Some(wanted) = query.get("versionId") else { return Ok(()) };
-        let attributes = self.status.attributes.as_deref();
-        let current = attributes.and_then(|attributes| attributes.version_id.as_deref());
-        if wanted == current.unwrap_or("null") {
-            return Ok(());
-        }
-        Err(Refusal::not_implemented(format!(
-            "Larder reads the current version of an object only, and '{wanted}' is not it"
-        )))
     }
 }
 

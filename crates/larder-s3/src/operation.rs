@@ -1,12 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which of the operations served here a request asks for.
 //!
-//! A request for anything else (such as `?retention`) is none of them; s3s then checks its
+//! A request for anything else (such as `?session`) is none of them; s3s then checks its
 //! signature and refuses it as not implemented.
 
 use http::Method;
 
-use crate::{address::Address, query::Query};
+use crate::{
+    address::Address,
+    query::Query,
+    resource::{OF_BUCKETS, OF_OBJECTS, Resource},
+};
 
 /// The operations this face serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +42,11 @@ pub(crate) enum Operation {
     GetObjectAttributes,
     CreateBucket,
     DeleteBucket,
+    ListObjectVersions,
+    RestoreObject,
+    SelectObjectContent,
+    GetObjectTorrent,
+    Resource(&'static Resource),
 }
 
 /// Who answers an operation, and what that changes.
@@ -60,7 +69,7 @@ struct Meaning {
     logged: &'static str,
 }
 
-/// Every operation.
+/// The operations whose metrics are there before the first request.
 pub(crate) const ALL: [Operation; 27] = [
     Operation::ListBuckets,
     Operation::HeadBucket,
@@ -92,39 +101,36 @@ pub(crate) const ALL: [Operation; 27] = [
 ];
 
 /// Parameters that make a request for a bucket one for something else about it.
-const BUCKET_RESOURCES: [&str; 27] = [
-    "accelerate",
-    "acl",
-    "analytics",
-    "cors",
-    "encryption",
+/// Beside those of [`OF_BUCKETS`]. A `session` would give away keys of the store.
+const BUCKET_RESOURCES: [&str; 9] = [
     "events",
-    "intelligent-tiering",
-    "inventory",
-    "lifecycle",
-    "logging",
+    "metadataAnnotationTable",
     "metadataConfiguration",
+    "metadataInventoryTable",
+    "metadataJournalTable",
     "metadataTable",
-    "metrics",
-    "notification",
-    "object-lock",
-    "ownershipControls",
-    "policy",
-    "policyStatus",
-    "publicAccessBlock",
-    "replication",
-    "requestPayment",
     "session",
-    "tagging",
     "uploads",
-    "versioning",
     "versions",
-    "website",
 ];
 
 /// Parameters that make a request for an object one for something else about it.
-const OBJECT_RESOURCES: [&str; 8] =
-    ["acl", "attributes", "legal-hold", "retention", "tagging", "torrent", "uploadId", "uploads"];
+const OBJECT_RESOURCES: [&str; 14] = [
+    "acl",
+    "annotation",
+    "attributes",
+    "encryption",
+    "legal-hold",
+    "part",
+    "renameObject",
+    "restore",
+    "retention",
+    "select",
+    "tagging",
+    "torrent",
+    "uploadId",
+    "uploads",
+];
 
 impl Operation {
     /// The operation a request asks for, if it is served here. `copies`: it names a source.
@@ -137,6 +143,9 @@ impl Operation {
         match (method, address) {
             (&Method::GET, Address::Root) => Some(Self::ListBuckets),
             (&Method::HEAD, Address::Bucket(_)) => Some(Self::HeadBucket),
+            (_, Address::Bucket(_)) if OF_BUCKETS.iter().any(|it| query.has(it.parameter)) => {
+                Resource::among(OF_BUCKETS, method, query).map(Self::Resource)
+            }
             (&Method::GET, Address::Bucket(_)) => Self::of_bucket(query),
             (&Method::PUT, Address::Bucket(_)) if !query.has_any(&BUCKET_RESOURCES) => {
                 Some(Self::CreateBucket)
@@ -148,7 +157,8 @@ impl Operation {
                 query.has("delete").then_some(Self::DeleteObjects)
             }
             (_, Address::Object { .. }) => match OBJECT_RESOURCES.iter().find(|it| query.has(it)) {
-                Some(resource) => Self::of_resource(method, resource, copies),
+                Some(resource) => Self::of_resource(method, resource, copies)
+                    .or_else(|| Resource::among(OF_OBJECTS, method, query).map(Self::Resource)),
                 None => Self::of_object(method, copies),
             },
             _ => None,
@@ -180,6 +190,9 @@ impl Operation {
             ("GET", "acl") => Self::GetObjectAcl,
             ("PUT", "acl") => Self::PutObjectAcl,
             ("GET", "attributes") => Self::GetObjectAttributes,
+            ("POST", "restore") => Self::RestoreObject,
+            ("POST", "select") => Self::SelectObjectContent,
+            ("GET", "torrent") => Self::GetObjectTorrent,
             _ => return None,
         };
         Some(operation)
@@ -221,6 +234,15 @@ impl Operation {
             }
             Self::CreateBucket => (Change, "CreateBucket", "REST.PUT.BUCKET"),
             Self::DeleteBucket => (Change, "DeleteBucket", "REST.DELETE.BUCKET"),
+            Self::ListObjectVersions => {
+                (StoreRead, "ListObjectVersions", "REST.GET.BUCKETVERSIONS")
+            }
+            Self::RestoreObject => (Change, "RestoreObject", "REST.POST.RESTORE"),
+            Self::SelectObjectContent => (StoreRead, "SelectObjectContent", "REST.POST.SELECT"),
+            Self::GetObjectTorrent => (StoreRead, "GetObjectTorrent", "REST.GET.TORRENT"),
+            Self::Resource(it) => {
+                (if it.method == "GET" { StoreRead } else { Change }, it.name, it.logged)
+            }
         };
         Meaning { kind, name, logged }
     }
@@ -233,6 +255,32 @@ impl Operation {
     /// Whether it needs a mount that is writable.
     pub(crate) fn changes(self) -> bool {
         self.meaning().kind == Kind::Change
+    }
+
+    /// Whether its answer has bytes of an object.
+    pub(crate) fn gives_bytes(self) -> bool {
+        matches!(
+            self,
+            Self::GetObject | Self::HeadObject | Self::SelectObjectContent | Self::GetObjectTorrent
+        )
+    }
+
+    /// The parameters that it has, where it is about a bucket. Any other could make the store take
+    /// it for another operation.
+    pub(crate) fn has_parameter(self, name: &str) -> bool {
+        let lists = ["prefix", "delimiter", "encoding-type", "key-marker"].contains(&name);
+        match self {
+            Self::Resource(it) => [it.parameter, "id", "continuation-token"].contains(&name),
+            Self::ListObjectVersions => {
+                lists || ["versions", "max-keys", "version-id-marker"].contains(&name)
+            }
+            Self::ListMultipartUploads => {
+                lists || ["uploads", "max-uploads", "upload-id-marker"].contains(&name)
+            }
+            Self::DeleteObjects => name == "delete",
+            Self::GetBucketLocation => name == "location",
+            _ => false,
+        }
     }
 
     /// Whether it is about an upload in parts.
@@ -266,6 +314,9 @@ impl Operation {
         if query.has("uploads") {
             return Some(Self::ListMultipartUploads);
         }
+        if query.has("versions") {
+            return Some(Self::ListObjectVersions);
+        }
         if query.has_any(&BUCKET_RESOURCES) {
             return None;
         }
@@ -290,11 +341,16 @@ mod tests {
         assert_eq!(of(Method::GET, "", ""), Some(Operation::ListObjects));
         assert_eq!(of(Method::GET, "", "list-type=2&prefix=acl"), Some(Operation::ListObjectsV2));
         assert_eq!(of(Method::GET, "", "location"), Some(Operation::GetBucketLocation));
-        assert_eq!(of(Method::GET, "", "versions"), None);
+        assert_eq!(of(Method::GET, "", "session"), None);
+        assert_eq!(of(Method::DELETE, "", "versioning"), None, "it is not the bucket that goes");
+        assert_eq!(of(Method::DELETE, "", "cors").map(Operation::logged), Some("REST.DELETE.CORS"));
         assert_eq!(of(Method::HEAD, "", ""), Some(Operation::HeadBucket));
         assert_eq!(of(Method::GET, "a", "x-id=GetObject"), Some(Operation::GetObject));
         assert_eq!(of(Method::GET, "a", "tagging="), Some(Operation::GetObjectTagging));
-        assert_eq!(of(Method::GET, "a", "retention"), None);
+        assert_eq!(
+            of(Method::GET, "a", "retention").map(Operation::name),
+            Some("GetObjectRetention")
+        );
         assert_eq!(of(Method::HEAD, "a", ""), Some(Operation::HeadObject));
         assert_eq!(of(Method::PUT, "a", ""), Some(Operation::PutObject));
         assert_eq!(of(Method::PUT, "a", "partNumber=1&uploadId=u"), Some(Operation::UploadPart));

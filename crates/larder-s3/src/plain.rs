@@ -18,7 +18,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderValue, Method, StatusCode, header};
 use larder_client::{BodyBytes, Caller, Mapped, access::SentReply, message::ReadHead};
 use larder_core::{ByteRange, Error, Path, UnixMillis};
-use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::{
     answer::{self, REQUEST_ID},
@@ -180,7 +180,7 @@ impl Exchange<'_> {
             head.advance(of_head);
             body.advance(written - of_head);
         }
-        Ok(())
+        self.socket.flush().await
     }
 
     /// Waits, but not for a client that has closed its side: what is done for it ends.

@@ -69,6 +69,11 @@ impl Refusal {
         Self::bad_request("InvalidBucketName", message).with("BucketName", bucket)
     }
 
+    pub(crate) fn precondition() -> Self {
+        let message = "At least one of the pre-conditions you specified did not hold";
+        Self::new(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", message)
+    }
+
     /// What an error of the file system means for a request about one object.
     pub(crate) fn of(error: &Error) -> Self {
         let (status, code) = code_of(error.kind());

@@ -11,7 +11,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
+    time::timeout,
 };
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
 
 use crate::{
     Keys, Settings,
@@ -31,6 +34,8 @@ use crate::{
 const BUFFER_MAX: usize = 64 * 1024;
 /// How long requests under way may go on after a shutdown was asked for.
 const DRAIN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a client may take to begin TLS.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long to wait after the machine refused to accept (out of descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long to wait for one that makes room before more are asked.
@@ -105,7 +110,18 @@ impl S3Face {
                 let idle = Idle::since(self.clock.elapsed());
                 let connection =
                     Connection::new(common.of(&stream), Ending::new(&signal), idle.clone());
-                let connection = connections.spawn(connection.run(self.socket(stream)));
+                let (socket, ending) = (self.socket(stream), Ending::new(&signal));
+                let connection = connections.spawn(async move {
+                    let socket = tokio::select! {
+                        biased;
+                        socket = socket => socket,
+                        () = ending => return,
+                    };
+                    match socket {
+                        Ok(socket) => connection.run(socket).await,
+                        Err(error) => tracing::debug!(%error, "s3 client speaks no TLS"),
+                    }
+                });
                 places.take(connection.id(), running, idle);
             }
             tokio::select! {
@@ -152,11 +168,21 @@ impl S3Face {
     }
 
     /// The socket of a client; nothing that is sent waits for an acknowledgement.
-    fn socket(&self, stream: TcpStream) -> Socket {
+    fn socket(&self, stream: TcpStream) -> impl Future<Output = io::Result<Socket>> + use<> {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "s3 connection keeps Nagle's delay");
         }
-        Socket::new(stream, self.clock.clone(), self.settings.write_stall())
+        let tls = self.settings.tls.clone().map(TlsAcceptor::from);
+        let (clock, stall) = (self.clock.clone(), self.settings.write_stall());
+        async move {
+            let stream = match tls {
+                None => Either::Left(stream),
+                Some(tls) => {
+                    Either::Right(Box::new(timeout(HANDSHAKE_MAX, tls.accept(stream)).await??))
+                }
+            };
+            Ok(Socket::new(stream, clock, stall))
+        }
     }
 
     /// What all connections share.

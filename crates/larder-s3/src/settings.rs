@@ -4,13 +4,15 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
+use tokio_rustls::rustls::ServerConfig;
 
 /// Settings of the S3 face.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// Where to listen. Loopback unless set; port 0 takes a free one.
@@ -29,6 +31,9 @@ pub struct Settings {
     /// Where parts of uploads wait whose store knows none; without it there are no such uploads.
     #[serde(skip)]
     pub uploads: Option<PathBuf>,
+    /// With this it speaks TLS only.
+    #[serde(skip)]
+    pub tls: Option<Arc<ServerConfig>>,
     /// Connections served at once; more wait in the listener's queue.
     pub connections_max: usize,
     /// Milliseconds a connection may stay silent between requests, and a request head may take.
@@ -46,6 +51,7 @@ impl Default for Settings {
             anonymous: false,
             via: None,
             uploads: None,
+            tls: None,
             connections_max: 4096,
             idle_timeout_ms: 60_000,
             write_stall_ms: 60_000,

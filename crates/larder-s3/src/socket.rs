@@ -21,15 +21,20 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
 };
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 /// How long a closing connection is read empty.
 const LINGER: Duration = Duration::from_secs(2);
 /// Bytes thrown away at a time while it is.
 const SCRATCH: usize = 8 * 1024;
 
-/// A TCP stream that notices when nothing moves.
+/// A connection as it is, or encrypted.
+pub(crate) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// A stream that notices when nothing moves.
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     clock: Clock,
     write_stall: Duration,
     /// Runs out when a write has waited too long; `None` while writes go through.
@@ -39,7 +44,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, clock: Clock, write_stall: Duration) -> Self {
+    pub(crate) fn new(stream: Stream, clock: Clock, write_stall: Duration) -> Self {
         Self { stream, clock, write_stall, stalled: None, lingering: None }
     }
 
@@ -66,10 +71,10 @@ impl Socket {
         length: usize,
         send: impl Fn(BorrowedFd<'_>, usize) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        let mut sent = 0;
-        let result = self.stream.try_io(Interest::WRITABLE, || {
+        let (stream, mut sent) = (self.unencrypted()?, 0);
+        let result = stream.try_io(Interest::WRITABLE, || {
             while sent < length {
-                match send(self.stream.as_fd(), sent)? {
+                match send(stream.as_fd(), sent)? {
                     0 => break,
                     count => sent += count,
                 }
@@ -85,14 +90,21 @@ impl Socket {
     /// Waits until there is room to send.
     pub(crate) async fn room(&mut self) -> io::Result<()> {
         poll_fn(|cx| {
-            let ready = self.stream.poll_write_ready(cx).map_ok(|()| 0);
+            let ready = self.unencrypted()?.poll_write_ready(cx).map_ok(|()| 0);
             self.watch(cx, ready)
         })
         .await
         .map(drop)
     }
 
-    fn stream(&mut self) -> Pin<&mut TcpStream> {
+    fn unencrypted(&self) -> io::Result<&TcpStream> {
+        match &self.stream {
+            Either::Left(stream) => Ok(stream),
+            Either::Right(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    fn stream(&mut self) -> Pin<&mut Stream> {
         Pin::new(&mut self.stream)
     }
 }
@@ -128,21 +140,29 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = self.stream().poll_write_vectored(cx, slices);
+        let written = match &mut self.stream {
+            Either::Left(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            Either::Right(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+        };
         self.watch(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream().poll_flush(cx)
+        // TLS holds bytes back, which a client may never take.
+        match self.stream().poll_flush(cx) {
+            Poll::Pending => self.watch(cx, Poll::Pending).map_ok(drop),
+            flushed => flushed,
+        }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.lingering.is_none() {
-            ready!(self.stream().poll_shutdown(cx))?;
+            let closed = self.stream().poll_shutdown(cx).map_ok(|()| 0);
+            ready!(self.watch(cx, closed))?;
             self.lingering = Some(sleep(&self.clock, LINGER));
         }
         let mut scratch = [0; SCRATCH];

@@ -13,6 +13,11 @@ const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 pub(crate) struct Document(String);
 
 impl Document {
+    /// Text in the element that is open.
+    pub(crate) fn content(&mut self, text: &str) {
+        escape(&mut self.0, text);
+    }
+
     /// Begins a document in S3's name space.
     pub(crate) fn new(root: &str) -> Self {
         let mut text = String::with_capacity(1024);

@@ -31,6 +31,8 @@ pub enum To {
     Name,
     /// A name that nobody has: the program wants no other file.
     NewName,
+    /// The same, where it has chosen the name at random.
+    RandomName,
     /// The same, for a program that would have gone on with the file of another.
     UnknownName,
     /// Nothing, for somebody else has the name, and what was written is lost.
@@ -47,8 +49,11 @@ impl Claim {
 
     /// What the store has to judge.
     pub(crate) fn only_if(&self) -> Option<Precondition> {
-        let is_new = matches!(*self.lock(), To::NewName | To::UnknownName);
-        is_new.then_some(Precondition::Absent)
+        match *self.lock() {
+            To::NewName | To::UnknownName => Some(Precondition::Absent),
+            To::RandomName => Some(Precondition::Unique),
+            To::Name | To::Lost | To::Unneeded => None,
+        }
     }
 
     /// # Errors
@@ -56,7 +61,7 @@ impl Claim {
     pub(crate) fn may_write(&self, path: &Path) -> Result<()> {
         match *self.lock() {
             To::Lost | To::Unneeded => Err(taken(path)),
-            To::Name | To::NewName | To::UnknownName => Ok(()),
+            To::Name | To::NewName | To::RandomName | To::UnknownName => Ok(()),
         }
     }
 

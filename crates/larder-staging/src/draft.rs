@@ -240,7 +240,7 @@ impl Draft {
 
     /// Whether it is a version at the store by now, which is read as any other.
     #[must_use]
-    pub(crate) fn is_retired(&self) -> bool {
+    pub fn is_retired(&self) -> bool {
         self.lock().is_retired
     }
 

@@ -72,6 +72,11 @@ impl Drafts {
         below.map(|(path, draft)| (path.clone(), Arc::clone(draft))).collect()
     }
 
+    /// Whether permissions or times of some are still to go to their store.
+    pub fn lack_labels(&self) -> bool {
+        self.all().iter().any(|draft| draft.has_no_writer() && draft.lacks_labels_only())
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<Draft>> {
         self.read().values().cloned().collect()
     }

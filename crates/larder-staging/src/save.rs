@@ -13,7 +13,7 @@ use larder_client::{
     Caller, Filesystem,
     write::{ByteStream, CopyRequest, WriteRequest},
 };
-use larder_core::{Error, ErrorKind, Result, Status};
+use larder_core::{Attributes, Error, ErrorKind, Posix, Result, Status};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -132,6 +132,38 @@ impl Draft {
         Ok(())
     }
 
+    /// Whether the store has its bytes, and lacks permissions or a time.
+    pub fn lacks_labels_only(&self) -> bool {
+        let state = self.lock();
+        state.bytes.are_saved() && !state.is_saved()
+    }
+
+    /// The store will not get these.
+    pub fn give_labels_up(&self) {
+        let mut state = self.lock();
+        state.labels.saved = state.labels.made;
+    }
+
+    /// What the store has of it, and the attributes for a copy of that.
+    pub fn stored_and_labelled(&self) -> Option<(Status, Attributes)> {
+        let state = self.lock();
+        Some((state.stored.clone()?, state.labelled()))
+    }
+
+    /// Its version at the store is a copy that was made with these attributes.
+    pub fn copied_with(&self, attributes: &Attributes) {
+        let mut state = self.lock();
+        state.attributes.content_type.clone_from(&attributes.content_type);
+        if Posix::of(&state.labelled()) == Posix::of(attributes) {
+            state.labels.saved = state.labels.made;
+        }
+    }
+
+    /// Gives a new file its type.
+    pub fn set_type(&self, kind: Option<String>) {
+        self.lock().attributes.content_type = kind;
+    }
+
     /// Tries to `save` it until the store has it, once all have closed it.
     pub async fn settle<F: Future<Output = Result<()>>>(&self, save: impl Fn() -> F) {
         // Somebody may open and close it while this ends.
@@ -184,6 +216,7 @@ impl Draft {
                 from: path,
                 attributes: Some(attributes),
                 only_if: None,
+                source: state.stored.clone(),
             }),
         };
         state.lack.sent = Some(if state.bytes.are_saved() { 0 } else { state.look.length });

@@ -7,15 +7,17 @@
 //! or begins another one.
 
 use std::{
+    collections::VecDeque,
     io,
     path::{Path as Directory, PathBuf},
+    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::ByteStream;
-use larder_core::{Error, Path, Random, Result};
+use larder_core::{Attributes, Error, Path, Random, Result, Version};
 use tokio::{
     fs::{self, File},
     io::AsyncWriteExt,
@@ -27,6 +29,10 @@ use tokio_util::io::ReaderStream;
 const FORGOTTEN: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// What says of which file the parts are.
 const ABOUT: &str = "path";
+/// What the file gets beside its bytes, as JSON; an upload without it has none.
+const ATTRIBUTES: &str = "attributes";
+/// Completed uploads that are remembered.
+const COMPLETED_MAX: usize = 1_024;
 /// What is read at once of a part.
 const CHUNK: usize = 256 << 10;
 
@@ -35,6 +41,8 @@ const CHUNK: usize = 256 << 10;
 pub struct Uploads {
     directory: PathBuf,
     ids: Random,
+    /// The last uploads that became files: their ids, and what they became.
+    completed: Mutex<VecDeque<(String, Path, Version)>>,
 }
 
 /// An upload that was begun.
@@ -77,17 +85,21 @@ impl Uploads {
     #[must_use]
     pub fn open(directory: PathBuf) -> Self {
         remove_forgotten(&directory);
-        Self { directory, ids: Random::new() }
+        Self { directory, ids: Random::new(), completed: Mutex::default() }
     }
 
     /// Begins one; answers its id.
     ///
     /// # Errors
     /// When the disk does not take it.
-    pub async fn begin(&self, path: &Path) -> Result<String> {
+    pub async fn begin(&self, path: &Path, attributes: &Attributes) -> Result<String> {
         let id = format!("{:016x}{:016x}", self.ids.next(), self.ids.next());
         let own = self.directory.join(&id);
         fs::create_dir_all(&own).await.map_err(unkept)?;
+        if *attributes != Attributes::default() {
+            let text = serde_json::to_vec(attributes).expect("plain values");
+            fs::write(own.join(ATTRIBUTES), text).await.map_err(unkept)?;
+        }
         fs::write(own.join(ABOUT), path.to_string()).await.map_err(unkept)?;
         Ok(id)
     }
@@ -98,6 +110,22 @@ impl Uploads {
         let directory = is_id.then(|| self.directory.join(id))?;
         let upload = spawn_blocking(move || Upload::at(directory)).await.ok()??;
         (upload.path == *path).then_some(upload)
+    }
+
+    /// Ends an upload that has become this version of its file.
+    pub async fn complete(&self, upload: Upload, version: Version) {
+        {
+            let mut completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
+            completed.truncate(COMPLETED_MAX - 1);
+            completed.push_front((upload.id.clone(), upload.path.clone(), version));
+        }
+        upload.remove().await;
+    }
+
+    /// What an upload has become lately.
+    pub fn completed(&self, id: &str, path: &Path) -> Option<Version> {
+        let completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
+        completed.iter().find(|it| it.0 == id && it.1 == *path).map(|it| it.2.clone())
     }
 
     /// All that were begun.
@@ -131,6 +159,12 @@ impl Upload {
         let begun = std::fs::metadata(&about).and_then(|about| about.modified()).ok()?;
         let id = directory.file_name()?.to_str()?.to_owned();
         Some(Self { directory, id, path, begun })
+    }
+
+    /// What its file gets beside the bytes.
+    pub async fn attributes(&self) -> Attributes {
+        let text = fs::read(self.directory.join(ATTRIBUTES)).await.unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
     }
 
     /// Begins a part.

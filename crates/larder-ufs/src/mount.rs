@@ -11,6 +11,7 @@ use std::{fmt, path::Path, sync::Arc};
 use larder_core::{
     Attributes, Clock, Error, Key, MemoryBudget, Metrics, MountName, Random, Result, Status,
     Version,
+    link::{Link, NameCall},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -77,6 +78,8 @@ pub struct MountedStore {
     own: OwnDirectories,
     /// Where it speaks S3.
     s3: Option<Arc<S3Store>>,
+    /// Where it is a directory.
+    local: Option<LocalStore>,
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
     changes: Arc<Semaphore>,
@@ -93,6 +96,8 @@ pub struct Copied<'a> {
     pub status: &'a Status,
     /// What the copy gets. In a directory it gets all that the file has.
     pub attributes: &'a Attributes,
+    /// Whether somebody waits for it.
+    pub urgency: Urgency,
 }
 
 #[derive(Clone)]
@@ -120,7 +125,7 @@ impl MountedStore {
     fn of(layers: Layers) -> Self {
         let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
         let changes = Arc::new(Semaphore::new(places_for_changes(DEFAULT_MAX_CONCURRENT_REQUESTS)));
-        Self { layers, left_out, own, s3: None, changes }
+        Self { layers, left_out, own, s3: None, local: None, changes }
     }
 
     /// Whether requests of S3's interface can be handed to it.
@@ -170,14 +175,14 @@ impl MountedStore {
         self.s3()?.0.give_up(key, upload).await
     }
 
-    /// Has the store copy one version of a file for a job, from a mount at the same endpoint.
+    /// Has the store copy one version of a file, from a mount at the same endpoint.
     ///
     /// # Errors
     /// `Unsupported` between two directories, or one and a bucket;
     /// else as [`UnderStorage::copy`].
     pub async fn copy_from(&self, from: Copied<'_>, to: &Key, over: Over<'_>) -> Result<Status> {
-        let Copied { store, key, status, attributes } = from;
-        let priority = Priority::new(Urgency::Bulk);
+        let Copied { store, key, status, attributes, urgency } = from;
+        let priority = Priority::new(urgency);
         if !(self.speaks_s3() && store.speaks_s3()) && store.address() != self.address() {
             return Err(Error::unsupported("the two mounts are at different stores"));
         }
@@ -210,6 +215,28 @@ impl MountedStore {
     pub async fn tags(&self, key: &Key) -> Result<Option<String>> {
         let Ok((s3, share)) = self.s3() else { return Ok(None) };
         share.admitted(&Priority::new(Urgency::Bulk), s3.tags(key), |_| false).await
+    }
+
+    /// When its bucket was made, if the store tells.
+    ///
+    /// # Errors
+    /// What the store answered.
+    pub async fn created(&self) -> Result<Option<String>> {
+        let (s3, share) = self.s3()?;
+        share.admitted(&Priority::new(Urgency::Foreground), s3.created(), |_| false).await
+    }
+
+    /// Asks a directory about links, or has it make one or rename something.
+    ///
+    /// # Errors
+    /// `Unsupported` where the store can't; else what the file system answered.
+    pub async fn by_name(&self, key: Key, call: NameCall) -> Result<Vec<Link>> {
+        let (Some(local), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
+            return Err(Error::unsupported("the store of this mount has no links"));
+        };
+        share
+            .admitted(&Priority::new(Urgency::Foreground), local.by_name(key, call), |_| false)
+            .await
     }
 
     fn s3(&self) -> Result<(&Arc<S3Store>, &Share)> {
@@ -335,7 +362,7 @@ pub fn open_in(
     let limits = limits(config)?;
     let meter = Meter::new(mount, Arc::clone(&seams.metrics), seams.clock.clone());
     let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
-    let mut s3 = None;
+    let (mut s3, mut local) = (None, None);
     let (address, store): (String, Arc<dyn UnderStorage>) = match Location::parse(&config.uri)? {
         Location::S3 { bucket, prefix } => {
             let settings = config.s3.completed_from(environment);
@@ -359,7 +386,7 @@ pub fn open_in(
                 left_out: left_out.clone(),
                 own: own.clone(),
             };
-            let store = LocalStore::new(directory, tools);
+            let store = local.insert(LocalStore::new(directory, tools)).clone();
             (address, Arc::new(Metered::new(store, meter)))
         }
     };
@@ -370,7 +397,7 @@ pub fn open_in(
     }
     let mounted = MountedStore::new(store, share, clock, random);
     let changes = Arc::new(Semaphore::new(places_for_changes(limits.concurrent_requests)));
-    Ok(MountedStore { left_out, own, s3, changes, ..mounted })
+    Ok(MountedStore { left_out, own, s3, local, changes, ..mounted })
 }
 
 fn places_for_changes(all: u32) -> usize {

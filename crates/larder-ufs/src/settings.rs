@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a mount's table says about its store.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,9 @@ pub struct S3Config {
     pub requester_pays: bool,
     /// Show objects as programs that can be run.
     pub executable: bool,
+    /// Headers for each request that makes an object.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub write_headers: BTreeMap<String, String>,
     /// Who asks, for a store that may be the asking cluster itself.
     #[serde(skip)]
     pub via: Option<String>,

@@ -42,6 +42,8 @@ pub(crate) struct Mount {
     pub(crate) generation: AtomicU64,
     /// When that was last asked for, in [`UnixMillis`].
     freed_at: AtomicI64,
+    /// When a setting of its bucket was changed last, in the same.
+    relabelled_at: AtomicI64,
     /// When its files were changed from here.
     pub(crate) changes: Changes,
     /// Set when the disk knows that some were.
@@ -132,6 +134,7 @@ impl Mount {
             storage,
             generation: AtomicU64::new(0),
             freed_at: AtomicI64::new(0),
+            relabelled_at: AtomicI64::new(i64::MIN),
             changes: Changes::default(),
             first_change: OnceCell::new(),
             turns: Turns::default(),
@@ -190,6 +193,16 @@ impl Mount {
     pub(crate) fn free(&self, now: UnixMillis) {
         self.freed_at.store(now.0, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// The store may tell other things of all files from now on.
+    pub(crate) fn relabel(&self, now: UnixMillis) {
+        self.relabelled_at.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Whether that was so since a file was asked for.
+    pub(crate) fn is_relabelled_since(&self, asked: UnixMillis) -> bool {
+        self.relabelled_at.load(Ordering::Relaxed) >= asked.0
     }
 
     /// Whether what the store said of a file when it was asked may be outdated by now.

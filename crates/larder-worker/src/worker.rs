@@ -10,6 +10,7 @@ use std::{
 use async_trait::async_trait;
 use larder_core::{
     Clock, Extent, MemoryBudget, Metrics, MountName, Path, Random, Result, Status, Version,
+    link::{Link, NameCall},
 };
 use larder_meta::MetaStore;
 use larder_pages::PageStore;
@@ -250,7 +251,7 @@ impl Service for Worker {
     }
 
     async fn upload(&self, request: UploadRequest) -> Result<Status> {
-        self.answer_upload(request).await
+        Box::pin(self.answer_upload(request)).await
     }
 
     async fn give_up(&self, path: Path, upload: String) -> Result<()> {
@@ -279,6 +280,14 @@ impl Service for Worker {
 
     async fn bulk_remove(&self, path: Path, version: Option<Version>) -> Result<()> {
         self.answer_bulk_remove(path, version).await
+    }
+
+    async fn created(&self, mount: &MountName) -> Result<Option<String>> {
+        self.mounts.get(mount)?.storage.created().await
+    }
+
+    async fn by_name(&self, path: Path, call: NameCall) -> Result<Vec<Link>> {
+        self.answer_by_name(path, call).await
     }
 
     async fn forward(&self, request: ForwardRequest) -> Result<ForwardReply> {

@@ -119,6 +119,9 @@ pub(crate) struct Overrides {
     /// Where this node answers others of its cluster: an address that they reach, and a port.
     #[arg(long, value_name = "ADDR", env = "LARDER_PEER_LISTEN")]
     pub(crate) peer_listen: Option<String>,
+    /// By which address the others reach it, where that is another one.
+    #[arg(long, value_name = "HOST:PORT", env = "LARDER_PEER_ADVERTISE")]
+    pub(crate) peer_advertise: Option<String>,
     /// Join the cluster of the node at HOST:PORT. May be repeated.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,

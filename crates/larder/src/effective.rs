@@ -119,6 +119,9 @@ fn apply(layers: &mut Layers, overrides: &Overrides, origins: &Origins) -> Resul
     if let Some(address) = &overrides.peer_listen {
         layers.set("cluster", "listen", address.as_str(), origins.of("peer_listen"))?;
     }
+    if let Some(address) = &overrides.peer_advertise {
+        layers.set("cluster", "advertise", address.as_str(), origins.of("peer_advertise"))?;
+    }
     if !overrides.join.is_empty() {
         layers.set("cluster", "join", overrides.join.clone(), origins.of("join"))?;
     }

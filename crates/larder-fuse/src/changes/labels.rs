@@ -1,15 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Length, permissions and times by setattr. Owner and group are those of Larder: a wish for others
 //! is passed over, as is one for a directory, so that `cp -p` and `tar` go on.
+//!
+//! An object gets other permissions or times by a copy. Programs set them one by one right after
+//! they have closed a file, and then rename it: so these wait a second in a draft, and go with one
+//! copy. A crash meanwhile loses them and no byte.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use fuser::FileAttr;
-use larder_client::write::CopyRequest;
-use larder_core::{Error, ErrorKind, Path, Posix, Result, Status};
-use larder_staging::{Draft, Look, OpenFor, Whose};
+use larder_client::{Caller, write::CopyRequest};
+use larder_core::{Error, ErrorKind, Path, Posix, Result, Status, link::NameCall};
+use larder_staging::{Draft, Look, OpenFor, Stored, Whose};
 
 use crate::{attribute::Keeps, inode::Inode, program::asker, tree::Tree};
+
+/// For so long after its bytes, permissions and times of a file wait for more.
+const GATHERED_FOR: Duration = Duration::from_secs(1);
 
 /// What is to be other than it is.
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,6 +50,16 @@ impl Tree {
                         continue;
                     }
                 }
+                Inode::File(path, status) if status.is_link() && !self.is_object(path) => {
+                    if let Some(time) = wish.modified
+                        && let Some(link) = self.by_name(path, NameCall::DateLink(time)).await?
+                    {
+                        self.inodes.turn(number, Inode::File(path.clone(), link.status));
+                    }
+                }
+                Inode::File(path, status) if self.draft_again(number, path, status).await => {
+                    continue;
+                }
                 Inode::File(path, status) => self.label(number, path, status, wish).await?,
                 // Who closed it last may be making a version of it at this moment.
                 Inode::Draft(draft) => {
@@ -49,7 +69,61 @@ impl Tree {
                     }
                 }
             }
+            self.note_changed(number);
             return self.attributes(number);
+        }
+    }
+
+    /// Moves the change time of an inode.
+    pub(super) fn note_changed(&self, number: u64) {
+        self.inodes.note_time(number, |times| times.changed = Some(self.now()));
+    }
+
+    /// Whether an object store got the bytes of an inode from here a moment ago.
+    pub(super) fn is_just_saved(&self, number: u64, path: &Path) -> bool {
+        let age = self.inodes.times(number).saved.and_then(|it| self.now().duration_since(it).ok());
+        age.is_some_and(|age| age < GATHERED_FOR) && self.is_object(path)
+    }
+
+    /// Makes a draft of such a version, unless somebody reads it; whether that was done.
+    async fn draft_again(&self, number: u64, path: &Path, status: &Status) -> bool {
+        let drafts = self.drafts.as_ref().filter(|_| self.is_just_saved(number, path));
+        let Some(drafts) = drafts.filter(|_| status.attributes.is_some()) else { return false };
+        let Ok(handle) = self.namespace.filesystem().open(&Caller::larder(), path).await else {
+            return false;
+        };
+        if handle.status().version != status.version || !self.ways.begin_writing(number) {
+            return false;
+        }
+        let (file, look) = (
+            Stored { handle, places: self.places.of(&path.mount) },
+            self.common.look(status, Keeps::Yes),
+        );
+        let (draft, unneeded) =
+            drafts.enter(Draft::of(&drafts.staging, Some(number), file, status.clone(), look));
+        if unneeded.is_some() {
+            self.ways.end_writing(number);
+            return false;
+        }
+        self.inodes.turn(number, Inode::Draft(Arc::clone(&draft)));
+        draft.give_up_waiting();
+        true
+    }
+
+    /// Has the store take what was gathered, if that is all that it lacks. What it refuses for good
+    /// is given up: the file may be another one by now.
+    pub(super) async fn save_labels(&self, draft: &Arc<Draft>) {
+        if draft.lacks_labels_only() && self.is_just_saved(draft.number, &draft.path()) {
+            self.namespace.filesystem().clock().sleep(GATHERED_FOR).await;
+        }
+        if draft.lacks_labels_only()
+            && draft.has_no_writer()
+            && let Err(error) = self.save(draft, Whose::Programs).await
+            && !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted)
+        {
+            let path = draft.path();
+            tracing::warn!(%path, %error, "the store got no permissions and times of a file");
+            draft.give_labels_up();
         }
     }
 
@@ -59,7 +133,7 @@ impl Tree {
             return Ok(false);
         }
         let set = self.set_draft(draft, wish).await;
-        if draft.close(OpenFor::Read) {
+        if draft.close(OpenFor::Read) || draft.lacks_labels_only() {
             tokio::spawn(Arc::clone(self).settle(Arc::clone(draft)));
         }
         set.map(|()| true)
@@ -70,8 +144,9 @@ impl Tree {
             self.set_length(draft, length).await?;
         }
         draft.set_labels(wish.permissions, wish.modified)?;
+        let waits = draft.lacks_labels_only() && self.is_just_saved(draft.number, &draft.path());
         // Nobody will close it.
-        if draft.has_no_writer() {
+        if draft.has_no_writer() && !waits {
             self.save(draft, Whose::Programs).await?;
         }
         Ok(())
@@ -96,13 +171,17 @@ impl Tree {
         if wished == now {
             return Ok(());
         }
-        self.is_still(path, status).await?;
+        let status = self.is_still(path, status).await?;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
-        let (permissions, modified) = (Some(wished.permissions), Some(wished.modified));
+        // A file of a directory has both by itself, and more exactly than is known here.
+        let (permissions, modified) = match self.is_object(path) {
+            true => (Some(wished.permissions).filter(|_| !status.is_link()), Some(wished.modified)),
+            false => (wish.permissions, wish.modified),
+        };
         Posix { permissions, modified }.put_into(&mut attributes);
         let (from, to) = (path.clone(), path.key.clone());
         let attributes = Some(attributes);
-        let request = CopyRequest { from, to, attributes, only_if: None };
+        let request = CopyRequest { from, to, attributes, only_if: None, source: Some(status) };
         match self.namespace.filesystem().copy(&asker(), request).await {
             Ok(status) => self.inodes.turn(number, Inode::File(path.clone(), status)),
             // A store that has no such copy, or not of a file so large, keeps what it has.

@@ -9,6 +9,7 @@
 
 mod ahead;
 mod labels;
+mod links;
 mod move_directory;
 mod names;
 mod readers;

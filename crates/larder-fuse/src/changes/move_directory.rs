@@ -5,7 +5,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use larder_client::write::Precondition;
-use larder_core::{Error, Key, Path, Result};
+use larder_core::{Error, ErrorKind, Key, Path, Result};
 use larder_staging::{Copied, Moving, taken};
 
 use super::remove::first_two;
@@ -32,6 +32,15 @@ impl Tree {
         }
         let _leaving = self.keep_for_readers(vec![from.clone()]).await?;
         let mut moving = Moving { from: from.clone(), to: to.clone(), is_copied: false };
+        if !self.is_object(from) {
+            return match self.move_at_once(&moving).await {
+                // The two lie on different file systems: whoever asked can copy, links included.
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    Err(super::rename::between_mounts())
+                }
+                moved => moved,
+            };
+        }
         let note = drafts.staging.note(&moving)?;
         let copied = match drafts.staging.copy_all(&asker(), &moving).await {
             Ok(copied) => copied,
@@ -61,6 +70,24 @@ impl Tree {
         }
         self.turn_all(&moving, &copied);
         drafts.staging.end_move(&asker(), &note, &moving).await
+    }
+
+    /// Has a store that is a directory do it. Its files stay the versions that they are.
+    async fn move_at_once(&self, moving: &Moving) -> Result<()> {
+        let drafts = self.drafts_of(&moving.from)?;
+        let (below, mut turns) = (drafts.below(&moving.from), Vec::new());
+        for (path, draft) in &below {
+            turns.push((moving.moved(path)?, draft, draft.turn.lock().await));
+        }
+        self.rename_there(&moving.from, &moving.to, None).await?;
+        self.turn_all(moving, &HashMap::new());
+        for (to, draft, _turn) in turns {
+            drafts.remove(draft);
+            draft.rename(to, draft.stored_and_labelled().map(|(status, _)| status), None)?;
+            drafts.insert(draft);
+            draft.reopen(&asker()).await?;
+        }
+        Ok(())
     }
 
     /// What the kernel knows below the old directory lies below the new one.

@@ -15,7 +15,7 @@ use larder_staging::{BytesIn, Draft, Drafts, Look, To, Whose, taken};
 use super::remove::first_two;
 use crate::{
     errno::exactly,
-    inode::Inode,
+    inode::{Inode, ROOT},
     namespace::Resolved,
     program::asker,
     tree::{NAME_LENGTH_MAX, Name, Tree},
@@ -56,9 +56,11 @@ impl Place<'_> {
 impl Tree {
     /// Where `name` lies, if that may be written.
     pub(super) fn place(&self, name: Name<'_>) -> Result<Place<'_>> {
-        let Name { parent, name } = name;
-        let parent = self.inode(parent)?;
-        let Inode::Directory(directory) = &*parent else { return Err(read_only()) };
+        let directory = &match &*self.inode(name.parent)? {
+            Inode::Directory(directory) => directory.clone(),
+            _ => self.trash_of(name).ok_or_else(read_only)?,
+        };
+        let name = name.name;
         let drafts = self.drafts_of(directory)?;
         if name.len() > NAME_LENGTH_MAX {
             return Err(too_long());
@@ -68,6 +70,22 @@ impl Tree {
         })?;
         let file = key_below(directory, name)?;
         Ok(Place { drafts, directory: directory.clone(), file, name: name.to_owned() })
+    }
+
+    /// The directory in which `name` truly lies, if it is a trash at the mount point, where
+    /// freedesktop.org wants one for each user.
+    pub(crate) fn trash_of(&self, name: Name<'_>) -> Option<Path> {
+        name.name
+            .to_str()
+            .filter(|_| name.parent == ROOT)?
+            .strip_prefix(".Trash-")?
+            .parse::<u32>()
+            .ok()?;
+        let mounts = self.namespace.filesystem().mounts();
+        let is_meant = |name: &str| self.trash.as_ref().is_none_or(|trash| trash == name);
+        let mut meant = mounts.iter().filter(|it| it.is_writable && is_meant(it.name.as_str()));
+        let only = meant.next().filter(|_| meant.next().is_none())?;
+        Some(larder_client::directory::root(only.name.clone()))
     }
 
     /// The files being written, where `path` is on a mount that takes writes.
@@ -85,7 +103,9 @@ impl Tree {
         }
         let seen = draft.as_ref().and_then(|draft| draft.stored());
         let resolved = self.resolve_stored(&place).await;
-        let Some(draft) = draft else { return self.complete(&place, resolved?).await };
+        let Some(draft) = draft else {
+            return self.complete(&place.directory, &place.name, resolved?).await;
+        };
         // Programs still read what they have written; the store may have gone on.
         let is_same = match &resolved {
             Ok(Resolved { inode: Inode::File(_, status), .. }) => {
@@ -99,13 +119,12 @@ impl Tree {
             return Ok(written(&draft));
         }
         place.drafts.remove(&draft);
-        self.complete(&place, resolved?).await
+        self.complete(&place.directory, &place.name, resolved?).await
     }
 
     /// What the store has at a name, or had until its last file was removed here.
     async fn resolve_stored(&self, place: &Place<'_>) -> Result<Resolved> {
-        let parent = Inode::Directory(place.directory.clone());
-        let resolved = self.namespace.resolve(&parent, &place.name).await;
+        let resolved = self.resolve_named(&place.directory, &place.name).await;
         if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let directory = place.as_directory()?;
             if self.emptied.has(&directory) {
@@ -117,7 +136,12 @@ impl Tree {
     }
 
     /// Adds permissions and time of a file, which no listing tells.
-    async fn complete(self: &Arc<Self>, place: &Place<'_>, resolved: Resolved) -> Result<Resolved> {
+    pub(crate) async fn complete(
+        self: &Arc<Self>,
+        directory: &Path,
+        name: &str,
+        resolved: Resolved,
+    ) -> Result<Resolved> {
         let Inode::File(path, status) = &resolved.inode else { return Ok(resolved) };
         if status.attributes.is_some() {
             return Ok(resolved);
@@ -126,7 +150,7 @@ impl Tree {
         let StatReply { status, outcome, .. } =
             self.namespace.filesystem().stat(&asker(), request).await?;
         if outcome != Outcome::Hit {
-            self.look_ahead(&place.directory, &place.name);
+            self.look_ahead(directory, name);
         }
         Ok(Resolved { inode: Inode::File(path.clone(), status), ..resolved })
     }
@@ -145,6 +169,7 @@ impl Tree {
                 Err(error) if error.kind() == ErrorKind::NotFound => To::UnknownName,
                 opened => return opened,
             },
+            Namesake::Refused if is_random(&place.name, permissions) => To::RandomName,
             Namesake::Refused => {
                 self.is_free(&place.file).await?;
                 To::NewName
@@ -165,6 +190,7 @@ impl Tree {
         let look = Look { length: 0, permissions: permissions & 0o777, modified: self.now() };
         let draft = Draft::create(&place.drafts.staging, place.file.clone(), look)?;
         draft.claim.set(to);
+        draft.set_type(self.types.take(&place.file));
         self.touched.note(&place.directory, self.now());
         let (draft, unneeded) = place.drafts.enter(draft);
         if let Some(unneeded) = unneeded {
@@ -263,7 +289,16 @@ fn written(draft: &Arc<Draft>) -> Resolved {
     Resolved { inode: Inode::Draft(Arc::clone(draft)), believed: Duration::ZERO }
 }
 
-fn key_below(directory: &Path, name: &str) -> Result<Path> {
+/// Whether a new file looks like those of rsync, `.NAME.XXXXXX` by mkstemp(3). It is no lock, so it
+/// is enough that the store judges when it gets the file.
+fn is_random(name: &str, permissions: u16) -> bool {
+    let end = name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')).unwrap_or_default().1;
+    let has = |is_such: fn(&u8) -> bool| end.as_bytes().iter().filter(|c| is_such(c)).count();
+    let is_mixed = (1..6).contains(&has(u8::is_ascii_uppercase));
+    permissions == 0o600 && end.len() == 6 && has(u8::is_ascii_alphanumeric) == 6 && is_mixed
+}
+
+pub(super) fn key_below(directory: &Path, name: &str) -> Result<Path> {
     let key = Key::new(&format!("{}{name}", directory.key)).map_err(|_| too_long())?;
     Ok(Path::new(directory.mount.clone(), key))
 }

@@ -4,8 +4,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_client::message::{ListRequest, ListStart};
-use larder_core::{Error, Path, Result};
+use larder_client::{
+    directory::is_name,
+    message::{ListRequest, ListStart},
+};
+use larder_core::{Error, ErrorKind, Path, Result, link::NameCall};
 
 use crate::{
     program::asker,
@@ -14,6 +17,8 @@ use crate::{
 
 /// Whoever removes a whole tree has come to the directory itself by then.
 const KEPT_AFTER: Duration = Duration::from_secs(1);
+
+const UNSHOWN: &str = "a directory stays, for it holds a name that the mount can't show";
 
 impl Tree {
     /// Removes a file.
@@ -32,6 +37,9 @@ impl Tree {
                 place.drafts.remove(draft);
                 draft.detach();
             }
+            None if self.real_link(&place.file).await.is_some() => {
+                self.by_name(&place.file, NameCall::RemoveLink).await?;
+            }
             None => filesystem.remove(&asker(), place.file.clone()).await?,
         }
         self.left(&place.directory);
@@ -49,12 +57,22 @@ impl Tree {
         // First, for a marker may be on its way.
         let _turn = self.emptied.turn.lock().await;
         let page = self.namespace.filesystem().list(&asker(), first_two(&directory)).await?.page;
-        if page.entries.iter().any(|entry| entry.key != directory.key) {
+        if let Some(entry) = page.entries.iter().find(|entry| entry.key != directory.key) {
+            let rest = &entry.key.as_str()[directory.key.as_str().len()..];
+            if !is_name(rest.split('/').next().unwrap_or_default()) {
+                tracing::warn!(%directory, name = rest, "{UNSHOWN}; `larder rm -r` removes it");
+            }
             return not_empty();
         }
         self.emptied.forget(&directory);
         // Also where none was listed: a local directory is its own marker once it is empty.
-        self.namespace.filesystem().remove(&asker(), directory).await?;
+        let removed = self.namespace.filesystem().remove(&asker(), directory.clone()).await;
+        if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
+            && self.links_in(&directory).await.is_empty()
+        {
+            tracing::warn!(%directory, "{UNSHOWN}; `larder status` names it");
+        }
+        removed?;
         self.left(&place.directory);
         Ok(())
     }

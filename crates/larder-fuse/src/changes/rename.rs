@@ -4,8 +4,11 @@
 use std::sync::Arc;
 
 use fuser::Errno;
-use larder_client::{message::StatRequest, write::Precondition};
-use larder_core::{Error, Path, Result, Status, Version};
+use larder_client::{
+    message::StatRequest,
+    write::{CopyRequest, Precondition},
+};
+use larder_core::{Attributes, Error, Path, Result, Status, Version, link::NameCall};
 use larder_staging::{Draft, To, taken};
 
 use super::names::Place;
@@ -27,7 +30,7 @@ impl Tree {
     ) -> Result<()> {
         let (from, to) = (self.place(old)?, self.place(new)?);
         if from.file.mount != to.file.mount {
-            return Err(exactly(Errno::EXDEV, "EXDEV", "the two names are of two mounts"));
+            return Err(between_mounts());
         }
         // The kernel takes the two for different ones if the file was uploaded just now.
         if from.file == to.file {
@@ -38,40 +41,73 @@ impl Tree {
         }
         let going = vec![from.file.clone(), to.file.clone()];
         let _leaving = self.keep_for_readers(going).await?;
-        match &self.look_up_written(old).await?.inode {
+        let inode = self.look_up_written(old).await?.inode;
+        let number = self.inodes.number(&inode);
+        match &inode {
             Inode::Directory(path) => {
                 // A directory would hide it.
                 self.is_free(&to.file).await?;
                 self.move_directory(path, &to.as_directory()?, only_if).await?;
             }
+            Inode::File(_, status) if status.is_link() && !self.is_object(&from.file) => {
+                let renaming = self.rename_there(&from.file, &to.file, only_if.as_ref());
+                if let Some(link) = self.replacing(&to, renaming).await? {
+                    self.inodes.turn(number, Inode::File(to.file.clone(), link.status));
+                }
+            }
             Inode::Draft(draft) => {
+                self.make_way(&to, only_if.as_ref()).await?;
                 draft.keep().await?;
                 self.rename_draft(draft, &from, &to, only_if).await?;
+                self.retire(draft);
             }
-            inode @ Inode::File(_, status) => {
-                let number = self.inodes.number(inode);
-                self.is_still(&from.file, status).await?;
-                let copy = self.copy_file(&from.file, &to.file, only_if);
-                let copied = self.replacing(&to, copy).await?;
-                match from.drafts.get(&from.file) {
-                    // Somebody has begun to write it meanwhile.
-                    Some(draft) => {
-                        draft.keep().await?;
-                        self.rename_draft(&draft, &from, &to, None).await?;
-                    }
-                    None => {
-                        // Or has written it: then the kernel comes again for the new version.
-                        self.is_still(&from.file, status).await?;
-                        self.inodes.turn(number, Inode::File(to.file.clone(), copied));
-                        self.namespace.filesystem().remove(&asker(), from.file.clone()).await?;
-                    }
-                }
+            Inode::File(_, status) => {
+                self.make_way(&to, only_if.as_ref()).await?;
+                self.rename_version((number, status), &from, &to, only_if).await?;
             }
             Inode::Root => return Err(super::names::read_only()),
         }
+        self.note_changed(number);
         self.touched.note(&to.directory, self.now());
         self.left(&from.directory);
         Ok(())
+    }
+
+    /// Removes a real link that a file is to replace: the store would write to its target.
+    async fn make_way(&self, to: &Place<'_>, only_if: Option<&Precondition>) -> Result<()> {
+        match self.real_link(&to.file).await {
+            Some(_) if only_if.is_some() => Err(taken(&to.file)),
+            Some(_) => self.by_name(&to.file, NameCall::RemoveLink).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn rename_version(
+        &self,
+        (number, status): (u64, &Status),
+        from: &Place<'_>,
+        to: &Place<'_>,
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let is_new = self.is_just_saved(number, &from.file);
+        let status =
+            if is_new { status.clone() } else { self.is_still(&from.file, status).await? };
+        let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
+        let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
+        let copied = self.replacing(to, Box::pin(self.copy_file(request))).await?;
+        // Somebody has begun to write it meanwhile.
+        if let Some(draft) = from.drafts.get(&from.file) {
+            draft.keep().await?;
+            return self.rename_draft(&draft, from, to, None).await;
+        }
+        // Or has written it: then the kernel comes again for the new version.
+        self.has_version(
+            StatRequest { now: !is_new, ..StatRequest::of(from.file.clone()) },
+            &status,
+        )
+        .await?;
+        self.inodes.turn(number, Inode::File(to.file.clone(), copied));
+        self.namespace.filesystem().remove(&asker(), from.file.clone()).await
     }
 
     /// One that the store knows nothing of only changes its path.
@@ -84,9 +120,17 @@ impl Tree {
     ) -> Result<()> {
         let _turn = draft.turn.lock().await;
         let claim = if only_if.is_some() { To::NewName } else { To::Name };
+        let mut request = self.copy_request(from, to, draft.stored_and_labelled()).await;
+        if draft.is_ahead() && !draft.lacks_labels_only() {
+            // Its next upload replaces whatever is copied now.
+            (request.source, request.attributes) = (None, None);
+        }
+        let attributes = request.attributes.clone();
         let copy = async {
             match draft.stored() {
-                Some(_) => self.copy_file(&from.file, &to.file, only_if).await.map(Some),
+                Some(_) => {
+                    Box::pin(self.copy_file(CopyRequest { only_if, ..request })).await.map(Some)
+                }
                 None if only_if.is_some() => self.is_free(&to.file).await.map(|()| None),
                 None => Ok(None),
             }
@@ -97,7 +141,17 @@ impl Tree {
         from.drafts.remove(draft);
         draft.claim.set(if stored.is_some() { To::Name } else { claim });
         draft.rename(to.file.clone(), stored, covered)?;
+        if let Some(attributes) = &attributes {
+            draft.copied_with(attributes);
+        }
         to.drafts.insert(draft);
+        if draft.is_retired()
+            && let Some((status, _)) = draft.stored_and_labelled()
+        {
+            // Its last user has left meanwhile.
+            self.inodes.turn(draft.number, Inode::File(to.file.clone(), status));
+            to.drafts.remove(draft);
+        }
         if was_stored {
             self.namespace.filesystem().remove(&asker(), from.file.clone()).await?;
         }
@@ -115,13 +169,41 @@ impl Tree {
         found.ok().map(|reply| reply.status.version)
     }
 
-    async fn copy_file(
+    /// The request that copies a file to its new name. A file without a type, such as one that was
+    /// written under a passing name, gets that of the one it replaces, or else that of its name.
+    async fn copy_request(
         &self,
-        from: &Path,
-        to: &Path,
-        only_if: Option<Precondition>,
-    ) -> Result<Status> {
-        self.namespace.filesystem().copy_if(&asker(), from.clone(), to.clone(), only_if).await
+        from: &Place<'_>,
+        to: &Place<'_>,
+        source: Option<(Status, Attributes)>,
+    ) -> CopyRequest {
+        let request = CopyRequest::of(from.file.clone(), to.file.key.clone());
+        let Some((status, mut attributes)) = source.filter(|_| self.is_object(&from.file)) else {
+            return request;
+        };
+        match type_of(&status) {
+            Some(kind) => {
+                self.types.note(&from.file, &kind);
+                attributes.content_type = Some(kind);
+            }
+            None if status.is_link() => {}
+            None => {
+                attributes.content_type =
+                    self.type_at(to).await.or_else(|| self.types.take(&to.file))
+            }
+        }
+        CopyRequest { attributes: Some(attributes), source: Some(status), ..request }
+    }
+
+    /// The type of what has a name. The kernel has just looked it up, so that is known.
+    async fn type_at(&self, place: &Place<'_>) -> Option<String> {
+        self.resolve_named(&place.directory, &place.name).await.ok()?;
+        let request = StatRequest::with_labels(place.file.clone());
+        type_of(&self.namespace.filesystem().stat(&asker(), request).await.ok()?.status)
+    }
+
+    async fn copy_file(&self, request: CopyRequest) -> Result<Status> {
+        self.namespace.filesystem().copy_as(&asker(), request.from.mount.clone(), request).await
     }
 
     /// Makes a change by which another file takes a name. Programs go on with the one they have
@@ -145,12 +227,25 @@ impl Tree {
     ///
     /// # Errors
     /// `Stale` when it has another one; the kernel then looks the name up again.
-    pub(super) async fn is_still(&self, path: &Path, status: &Status) -> Result<()> {
-        let request = StatRequest { now: true, ..StatRequest::of(path.clone()) };
+    pub(super) async fn is_still(&self, path: &Path, status: &Status) -> Result<Status> {
+        self.has_version(StatRequest { now: true, ..StatRequest::of(path.clone()) }, status).await
+    }
+
+    async fn has_version(&self, request: StatRequest, status: &Status) -> Result<Status> {
+        let path = request.path.clone();
         let now = self.namespace.filesystem().stat(&asker(), request).await?.status;
         if now.version == status.version {
-            return Ok(());
+            return Ok(now);
         }
         Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
     }
+}
+
+/// The type of a file, unless it is what stores say of one that has none.
+fn type_of(status: &Status) -> Option<String> {
+    status.attributes.as_ref()?.content_type.clone().filter(|it| !it.ends_with("/octet-stream"))
+}
+
+pub(super) fn between_mounts() -> Error {
+    exactly(Errno::EXDEV, "EXDEV", "the two names are of two mounts or file systems")
 }

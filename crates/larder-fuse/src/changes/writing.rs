@@ -196,7 +196,11 @@ impl Tree {
             true => Some(self.keep_for_readers(vec![path.clone()]).await?),
             false => None,
         };
+        let before = draft.stored();
         let saved = draft.save(&asker(), whose).await;
+        if saved.is_ok() && draft.stored() != before {
+            self.inodes.note_time(draft.number, |times| times.saved = Some(self.now()));
+        }
         self.note_outcome(&path, &saved);
         match saved {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -218,6 +222,7 @@ impl Tree {
 
     /// Sees to it that the store gets what is closed, however long that takes. Mostly it has it.
     pub(crate) async fn settle(self: Arc<Self>, draft: Arc<Draft>) {
+        self.save_labels(&draft).await;
         draft.settle(|| self.save(&draft, Whose::Nobodys)).await;
         self.retire(&draft);
     }

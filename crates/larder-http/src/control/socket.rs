@@ -74,7 +74,7 @@ impl ControlFace {
 
     /// Answers until `shutdown` resolves, then removes the socket.
     pub async fn run(self, facts: Facts, shutdown: impl Future<Output = ()>) {
-        serve(self.listener, router(facts), caller, shutdown).await;
+        serve(self.listener, None, router(facts), caller, shutdown).await;
         drop(self.file);
     }
 }

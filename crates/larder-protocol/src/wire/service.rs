@@ -4,7 +4,10 @@
 use std::fmt::Debug;
 
 use async_trait::async_trait;
-use larder_core::{Error, Extent, Path, Result, Status, Version};
+use larder_core::{
+    Error, Extent, MountName, Path, Result, Status, Version,
+    link::{Link, NameCall},
+};
 
 use super::message::{
     CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
@@ -96,6 +99,14 @@ pub trait Service: Send + Sync + Debug {
     }
     /// Removes a file for a job; `Stale` where the store finds another version than this.
     async fn bulk_remove(&self, _path: Path, _version: Option<Version>) -> Result<()> {
+        Err(reads_only())
+    }
+    /// When the bucket of a mount was made, if its store tells.
+    async fn created(&self, _mount: &MountName) -> Result<Option<String>> {
+        Ok(None)
+    }
+    /// Asks a directory about links, or has it make one or rename something.
+    async fn by_name(&self, _path: Path, _call: NameCall) -> Result<Vec<Link>> {
         Err(reads_only())
     }
     /// Hands a request of S3's interface to a store that has the same one.

@@ -58,6 +58,8 @@ pub struct UploadRequest {
 pub enum Precondition {
     /// No such file; else `AlreadyExists`.
     Absent,
+    /// The same for a name that was chosen at random: only the store judges.
+    Unique,
     /// This version of it; else `Stale`.
     Is(Version),
 }
@@ -74,6 +76,17 @@ pub struct CopyRequest {
     pub attributes: Option<Attributes>,
     /// What has to be at its place, or nothing is copied.
     pub only_if: Option<Precondition>,
+    /// The source as it was a moment ago, attributes included. An object store is not asked for it
+    /// again, and copies no other version.
+    pub source: Option<Status>,
+}
+
+impl CopyRequest {
+    /// Of whatever is there, as it is, over whatever is at its place.
+    #[must_use]
+    pub fn of(from: Path, to: Key) -> Self {
+        Self { from, to, attributes: None, only_if: None, source: None }
+    }
 }
 
 /// Has a store copy one version of a file for a job, within a mount or between two.
@@ -147,6 +160,10 @@ pub struct Trailer {
 pub enum Effect {
     /// No file.
     None,
+    /// Nothing; the answer has bytes of this file, however many.
+    Read(Key),
+    /// What the store tells of this file beside its bytes; with the empty key, of all files.
+    Label(Key),
     /// Its body becomes this file.
     Write(Key),
     /// Its body becomes a part of an upload.

@@ -1,41 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Writing to a store without S3's interface: a directory. It keeps bytes and no headers.
+//! Writing to a store without S3's interface: a directory.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use larder_client::{
     Caller, MountRecord,
+    message::StatRequest,
     write::{Precondition, WriteRequest},
 };
 use larder_core::{Attributes, Error, ErrorKind, Key, Path, Status, Version};
-use s3s::{
-    Body, S3Request,
-    dto::{CopySource, Delete},
-};
+use s3s::{Body, S3Request, dto::Delete};
 
 use super::{
-    CheckedHead,
-    forward::{copy_source, parse},
+    CheckedHead, copy,
+    forward::{outgoing, removal},
     parts,
     upload::{self, Fault, Judge},
 };
 use crate::{
-    condition::modified,
     face::{Face, Reply},
-    list::instant,
     operation::Operation,
     refusal::Refusal,
     xml::Document,
 };
 
-/// Conditions on what is copied, and on what is there.
-const COPY_CONDITIONS: [&str; 6] = [
-    "if-match",
-    "if-none-match",
-    "x-amz-copy-source-if-match",
-    "x-amz-copy-source-if-none-match",
-    "x-amz-copy-source-if-modified-since",
-    "x-amz-copy-source-if-unmodified-since",
-];
+/// Where rclone looks for the MD5 of an object whose entity tag is none.
+const MD5: &str = "md5chksum";
 
 pub(super) async fn answer(
     face: &Face,
@@ -48,7 +37,16 @@ pub(super) async fn answer(
     let path = || key().map(|key| Path::new(record.name.clone(), key));
     match operation {
         Operation::PutObject => put(face, caller, path()?, request).await,
-        Operation::CopyObject => copy(face, caller, &record, path()?, &request.headers).await,
+        Operation::CopyObject => copy::object(face, caller, path()?, &request.headers).await,
+        // Whoever copies a large object asks for them first.
+        Operation::GetObjectTagging => {
+            let path = path()?;
+            let found = face.filesystem.stat(caller, StatRequest::of(path.clone())).await;
+            found.map_err(|error| face.refuse_object(&path, &error))?;
+            let mut document = Document::new("Tagging");
+            document.text("TagSet", "");
+            Ok(xml(document.finish("Tagging")))
+        }
         Operation::DeleteObject => {
             unjudged(&request.headers, &["if-match"])?;
             present(call.query.get("versionId"))?;
@@ -72,17 +70,15 @@ async fn put(
     request: S3Request<Body>,
 ) -> Result<Reply, Refusal> {
     let only_if = condition(&request.headers)?;
+    let mut attributes = attributes_of(&request.headers);
+    if let Some(sum) = request.headers.get("content-md5").and_then(|sum| sum.to_str().ok()) {
+        attributes.user.retain(|(name, _)| name != MD5);
+        attributes.user.push((MD5.to_owned(), sum.to_owned()));
+    }
     let fault = Fault::default();
     let sent = upload::of(request, &fault, Judge::Here);
     let upload::RequestBody { length, body, .. } = sent;
-    let request = WriteRequest {
-        path,
-        length,
-        body,
-        attributes: Attributes::default(),
-        only_if,
-        is_bulk: false,
-    };
+    let request = WriteRequest { path, length, body, attributes, only_if, is_bulk: false };
     let status = write(face, caller, request, &fault).await?;
     Ok(tagged(&status))
 }
@@ -95,19 +91,13 @@ pub(super) async fn write(
     fault: &Fault,
 ) -> Result<Status, Refusal> {
     let path = request.path.clone();
-    face.filesystem.write(caller, request).await.map_err(|error| {
-        fault.take().unwrap_or_else(|| match error.kind() {
-            ErrorKind::AlreadyExists | ErrorKind::Stale => {
-                let message = "At least one of the pre-conditions you specified did not hold";
-                Refusal::new(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", message)
-            }
-            _ => refuse(face, &path, &error),
-        })
-    })
+    let written = face.filesystem.write(caller, request).await;
+    written.map_err(|error| fault.take().unwrap_or_else(|| refuse(face, &path, &error)))
 }
 
-fn refuse(face: &Face, path: &Path, error: &Error) -> Refusal {
+pub(super) fn refuse(face: &Face, path: &Path, error: &Error) -> Refusal {
     match error.kind() {
+        ErrorKind::AlreadyExists | ErrorKind::Stale => Refusal::precondition(),
         // A file where a directory should be, or the reverse.
         ErrorKind::NotADirectory | ErrorKind::IsADirectory => {
             Refusal::new(StatusCode::CONFLICT, "OperationAborted", error.message())
@@ -145,38 +135,18 @@ fn present(version: Option<&str>) -> Result<(), Refusal> {
     }
 }
 
-/// The file that a copy is made of.
-pub(super) fn source_path(face: &Face, headers: &HeaderMap) -> Result<Path, Refusal> {
-    let CopySource::Bucket { bucket, key, version_id } = copy_source(headers)? else {
-        return Err(Refusal::not_implemented("An access point is no mount"));
-    };
-    present(version_id.as_deref())?;
-    let key = Key::new(&key).map_err(|error| Refusal::of(&error))?;
-    Ok(Path::new(face.mount_of(&bucket)?, key))
-}
-
-async fn copy(
-    face: &Face,
-    caller: &Caller,
-    record: &MountRecord,
-    to: Path,
-    headers: &HeaderMap,
-) -> Result<Reply, Refusal> {
-    unjudged(headers, &COPY_CONDITIONS)?;
-    let told = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let replaces = ["x-amz-metadata-directive", "x-amz-tagging-directive"];
-    // A directory keeps neither.
-    if record.is_at_s3() && replaces.iter().any(|it| told(*it) == Some("REPLACE")) {
-        let message = "A copy from another store keeps the metadata of its source; change it later";
-        return Err(Refusal::not_implemented(message));
+/// What the headers of a request say of the object. Who may read a file of this machine is not a
+/// client's to say.
+pub(super) fn attributes_of(headers: &HeaderMap) -> Attributes {
+    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let (headers, mut attributes) = (outgoing(headers), Attributes::default());
+    for (name, value) in attributes.headers_mut() {
+        *value = headers.get(name).map(text);
     }
-    let from = source_path(face, headers)?;
-    let copied = face.filesystem.copy_to(caller, from.clone(), to).await;
-    let status = copied.map_err(|error| refuse(face, &from, &error))?;
-    let mut document = Document::new("CopyObjectResult");
-    document.text("ETag", &status.version.to_etag());
-    document.text("LastModified", &instant(modified(&status)));
-    Ok(xml(document.finish("CopyObjectResult")))
+    let user = headers.iter().filter_map(|(name, value)| {
+        Some((name.as_str().strip_prefix("x-amz-meta-")?.to_owned(), text(value)))
+    });
+    Attributes { user: user.filter(|(name, _)| name != "mode").collect(), ..attributes }
 }
 
 async fn remove(face: &Face, caller: &Caller, path: Path) -> Result<(), Refusal> {
@@ -191,8 +161,7 @@ async fn remove_all(
     request: S3Request<Body>,
 ) -> Result<Reply, Refusal> {
     let sent = upload::document(request.input).await?;
-    upload::check_document(&sent, &request.headers)?;
-    let Delete { objects, quiet } = parse(&sent)?;
+    let Delete { objects, quiet } = removal(&sent, &request.headers)?;
     let mut document = Document::new("DeleteResult");
     for object in objects {
         let removed = match Key::new(&object.key) {

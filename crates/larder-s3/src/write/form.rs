@@ -35,16 +35,15 @@ impl S3 for Forms {
         if let Err(refusal) = super::check_is_no_page(&request) {
             return Err(error(refusal.status, &refusal.code, &refusal.message));
         }
-        if request.input.key.contains("${filename}") {
-            let message = "Larder does not see the name of the file; put the whole key in the form";
-            return Err(error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", message));
-        }
         if has_unknown(&request.input) {
             let message = "Larder passes on no conditions, locks or end of an object by a form";
             return Err(error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", message));
         }
         let bucket = request.input.bucket.clone();
         let address = Address::Object { bucket, key: request.input.key.clone() };
+        if address.key().is_empty() {
+            return Err(error(StatusCode::BAD_REQUEST, "InvalidArgument", "The form names no key"));
+        }
         let operation = Operation::PutObject;
         let client = request.extensions.get::<Arc<Call>>().map(|call| call.client.clone());
         let client = client.unwrap_or_default();

@@ -6,7 +6,7 @@ use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use larder_client::{
     MountRecord,
-    write::{ByteStream, Effect, ForwardReply, ForwardRequest, Trailer},
+    write::{ByteStream, Effect, ForwardRequest, Trailer},
 };
 use larder_core::{Error, ErrorKind, Key, MountName, path::KEY_LENGTH_MAX};
 use s3s::{
@@ -16,12 +16,13 @@ use s3s::{
 };
 
 use super::{
-    CheckedHead, direct,
+    CheckedHead, copy, direct,
     names::Names,
+    reply,
     upload::{self, Fault, Judge},
 };
 use crate::{
-    face::{Call, Face, Reply},
+    face::{Call, CheckedRequest, Face, Reply},
     operation::Operation,
     query::Query,
     refusal::Refusal,
@@ -29,7 +30,7 @@ use crate::{
 
 /// Headers of a request that S3 knows, beside those that begin with `x-amz-`. All others are signed
 /// by nobody: whatever stands between Larder and its store may change them.
-const KNOWN: [&str; 11] = [
+const KNOWN: [&str; 13] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -40,7 +41,9 @@ const KNOWN: [&str; 11] = [
     "if-match",
     "if-modified-since",
     "if-none-match",
+    "if-range",
     "if-unmodified-since",
+    "range",
 ];
 /// Those of S3's own that belong to a signature or to the way a body was packed: the store gets
 /// others.
@@ -63,25 +66,13 @@ const OWN_PARAMETERS: [&str; 9] = [
     "x-amz-signedheaders",
     "x-id",
 ];
-/// Headers of a reply that this face makes by itself, or that no longer fit.
-const REPLACED: [&str; 9] = [
-    "connection",
-    "date",
-    "keep-alive",
-    "server",
-    "transfer-encoding",
-    "x-amz-id-2",
-    "x-amz-request-id",
-    "access-control-allow-origin",
-    "vary",
-];
 /// Parameters whose value is a key, or the beginning of one.
 const KEY_PARAMETERS: [&str; 2] = ["prefix", "key-marker"];
+/// Keys that one request removes at most.
+const REMOVED_MAX: usize = 1_000;
+/// A mount may have a shorter name than a bucket.
+const BUCKET_LENGTH_MIN: usize = 3;
 const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
-
-/// Says that a reply is the store's, whatever its code is.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct OfStore;
 
 /// Answers with what the store says.
 pub(super) async fn answer(
@@ -90,9 +81,8 @@ pub(super) async fn answer(
     record: MountRecord,
     request: S3Request<Body>,
 ) -> Result<Reply, Refusal> {
-    let CheckedHead { caller, call, operation } = asked;
-    let host = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let Some(names) = Names::of(&record, host.unwrap_or("localhost")) else {
+    let CheckedHead { call, operation, .. } = asked;
+    let Some(names) = Names::of(&record, base(face, &request.headers)) else {
         return direct::answer(face, asked, record, request).await;
     };
     let key = call.address.key();
@@ -108,11 +98,14 @@ pub(super) async fn answer(
             None if operation == Operation::CopyObject => {
                 return direct::answer(face, asked, record, request).await;
             }
-            None => {
-                return Err(Refusal::not_implemented(
-                    "A part can't be copied from another store; copy the whole object",
-                ));
+            None if operation == Operation::UploadPartCopy => {
+                let source = copy::Source::open(face, asked.caller, &request.headers).await?;
+                let (length, body) = (source.length, source.body);
+                let headers = copy::without_source(&headers);
+                let sent = ChangeBody { length, body, trailer: None, effect: part(call)? };
+                return Ok(copy::as_part(face, send(face, asked, names, headers, sent).await?));
             }
+            None => return Err(no_source()),
         }
     }
     let sent = match operation {
@@ -122,22 +115,56 @@ pub(super) async fn answer(
         }
         _ => ChangeBody::of(call, operation, request, &fault).await?,
     };
-    let ChangeBody { length, body, trailer, effect } = sent;
+    let reply = send(face, asked, names, headers, sent).await;
+    reply.map_err(|refusal| fault.take().unwrap_or(refusal))
+}
+
+/// The same for a request without a body that this face mostly answers by itself.
+pub(crate) async fn ask_store(
+    face: &Face,
+    operation: Operation,
+    checked: &CheckedRequest<'_>,
+) -> Result<Reply, Refusal> {
+    let CheckedRequest { call, headers, caller, signed } = checked;
+    // The store would take them for those of who signs.
+    crate::headers::override_from(&call.query, *signed, &mut HeaderMap::new())?;
+    let names = Names::of(&super::record(face, call, operation)?, base(face, headers));
+    let names = names.ok_or_else(|| Refusal::not_implemented("A directory can't answer this"))?;
+    let sent = ChangeBody::whole(Bytes::new(), effect(call, operation)?);
+    send(face, CheckedHead { caller, call, operation }, names, outgoing(headers), sent).await
+}
+
+async fn send(
+    face: &Face,
+    asked: CheckedHead<'_>,
+    names: Names,
+    headers: HeaderMap,
+    sent: ChangeBody,
+) -> Result<Reply, Refusal> {
+    let CheckedHead { caller, call, operation } = asked;
+    let (ChangeBody { length, body, trailer, effect }, key) = (sent, call.address.key());
+    let mut query = parameters(&call.query, &names);
+    query.retain(|(name, _)| !key.is_empty() || operation.has_parameter(name));
     let forward = ForwardRequest {
-        mount: record.name.clone(),
+        mount: face.mount_of(&names.mount)?,
         name: (!key.is_empty()).then(|| names.to_store(key)),
         method: operation.method(),
-        query: parameters(&call.query, &names),
+        query,
         headers,
         length,
         body,
         trailer,
         effect,
     };
-    match face.filesystem.forward(caller, forward).await {
-        Ok(reply) => Ok(incoming(reply, names)),
-        Err(error) => Err(fault.take().unwrap_or_else(|| refuse(&error, call))),
-    }
+    let reply = face.filesystem.forward(caller, forward).await;
+    reply::incoming(reply.map_err(|error| refuse(&error, call))?, operation, names).await
+}
+
+/// By which name the client reaches this face.
+fn base(face: &Face, headers: &HeaderMap) -> String {
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let scheme = if face.is_encrypted { "https" } else { "http" };
+    format!("{scheme}://{}", host.unwrap_or("localhost"))
 }
 
 /// Has the store make or remove a bucket.
@@ -163,8 +190,18 @@ pub(super) async fn bucket(
         trailer,
         effect,
     };
-    let reply = face.filesystem.change_bucket(forward).await;
-    reply.map(handed_on).map_err(|error| refuse(&error, call))
+    let is_there = operation == Operation::CreateBucket && face.mount_of(bucket).is_ok();
+    match face.filesystem.change_bucket(forward).await {
+        Ok(reply) => Ok(reply::handed_on(reply)),
+        // Who makes a bucket of his own again is told that all is well.
+        Err(error)
+            if is_there && matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) =>
+        {
+            Ok(direct::empty(http::StatusCode::OK))
+        }
+        Err(_) if bucket.len() < BUCKET_LENGTH_MIN => Err(Refusal::no_bucket_name(bucket)),
+        Err(error) => Err(refuse(&error, call)),
+    }
 }
 
 fn refuse(error: &Error, call: &Call) -> Refusal {
@@ -190,33 +227,20 @@ impl ChangeBody {
         request: S3Request<Body>,
         fault: &Fault,
     ) -> Result<Self, Refusal> {
-        let key = || Key::new(call.address.key()).map_err(|error| Refusal::of(&error));
-        let upload = || call.query.get("uploadId").unwrap_or_default().to_owned();
-        let effect = match operation {
-            Operation::CompleteMultipartUpload => {
-                let document = upload::document(request.input).await?;
-                let sent: CompletedMultipartUpload = parse(&document)?;
-                let parts = sent.parts.unwrap_or_default().into_iter().map(|part| {
-                    let etag = part.e_tag.map(|etag| etag.value().to_owned());
-                    let number = part.part_number.and_then(|number| u32::try_from(number).ok());
-                    (number.unwrap_or(0), etag.unwrap_or_default())
-                });
-                let parts: Vec<(u32, String)> = parts.collect();
-                let etag = upload::etag_of(parts.iter().map(|(_, etag)| etag.as_str()));
-                let effect = Effect::Complete { key: key()?, upload: upload(), parts, etag };
-                return Ok(Self::whole(document, effect));
-            }
-            Operation::PutObject => Effect::Write(key()?),
-            Operation::UploadPart => {
-                let number = call.query.get("partNumber").and_then(|number| number.parse().ok());
-                let number = number.unwrap_or(0);
-                Effect::Part { key: key()?, upload: upload(), number }
-            }
-            Operation::AbortMultipartUpload => Effect::Abort { upload: upload() },
-            Operation::CopyObject | Operation::DeleteObject => Effect::Change(vec![key()?]),
-            _ if operation.changes() => Effect::Change(Vec::new()),
-            _ => Effect::None,
-        };
+        if operation == Operation::CompleteMultipartUpload {
+            let document = upload::document(request.input).await?;
+            let sent: CompletedMultipartUpload = parse(&document)?;
+            let parts = sent.parts.unwrap_or_default().into_iter().map(|part| {
+                let etag = part.e_tag.map(|etag| etag.value().to_owned());
+                let number = part.part_number.and_then(|number| u32::try_from(number).ok());
+                (number.unwrap_or(0), etag.unwrap_or_default())
+            });
+            let parts: Vec<(u32, String)> = parts.collect();
+            let etag = upload::etag_of(parts.iter().map(|(_, etag)| etag.as_str()));
+            let effect = Effect::Complete { key: key(call)?, upload: upload_id(call), parts, etag };
+            return Ok(Self::whole(document, effect));
+        }
+        let effect = effect(call, operation)?;
         let upload::RequestBody { length, body, trailer } =
             upload::of(request, fault, Judge::Store);
         Ok(Self { length, body, trailer, effect })
@@ -224,8 +248,7 @@ impl ChangeBody {
 
     /// Keys get the mount's prefix, and with it the document another checksum.
     fn removal(document: &Bytes, names: &Names, headers: &mut HeaderMap) -> Result<Self, Refusal> {
-        let sent: Delete = parse(document)?;
-        upload::check_document(document, headers)?;
+        let sent = removal(document, headers)?;
         let keys = sent.objects.iter().filter_map(|object| Key::new(&object.key).ok());
         let effect = Effect::Change(keys.collect());
         if sent.objects.iter().any(|object| object.key.is_empty()) {
@@ -243,6 +266,40 @@ impl ChangeBody {
     }
 }
 
+/// What a request changes, as far as its head tells.
+fn effect(call: &Call, operation: Operation) -> Result<Effect, Refusal> {
+    Ok(match operation {
+        Operation::PutObject => Effect::Write(key(call)?),
+        Operation::UploadPart => part(call)?,
+        Operation::AbortMultipartUpload => Effect::Abort { upload: upload_id(call) },
+        Operation::CopyObject | Operation::DeleteObject => Effect::Change(vec![key(call)?]),
+        _ if operation.gives_bytes() => Effect::Read(key(call)?),
+        _ if !operation.changes() => Effect::None,
+        _ if operation.is_of_upload() => Effect::Change(Vec::new()),
+        _ => Effect::Label(key(call)?),
+    })
+}
+
+fn part(call: &Call) -> Result<Effect, Refusal> {
+    let number = call.query.get("partNumber").and_then(|number| number.parse().ok());
+    Ok(Effect::Part { key: key(call)?, upload: upload_id(call), number: number.unwrap_or(0) })
+}
+
+fn key(call: &Call) -> Result<Key, Refusal> {
+    Key::new(call.address.key()).map_err(|error| Refusal::of(&error))
+}
+
+fn upload_id(call: &Call) -> String {
+    call.query.get("uploadId").unwrap_or_default().to_owned()
+}
+
+/// What DeleteObjects is to remove.
+pub(super) fn removal(document: &[u8], headers: &HeaderMap) -> Result<Delete, Refusal> {
+    let sent: Delete = parse(document)?;
+    upload::check_document(document, headers)?;
+    if sent.objects.len() > REMOVED_MAX { Err(malformed()) } else { Ok(sent) }
+}
+
 pub(super) fn parse<T: for<'xml> Deserialize<'xml>>(document: &[u8]) -> Result<T, Refusal> {
     let mut reader = Deserializer::new(document);
     T::deserialize(&mut reader).map_err(|_| malformed())
@@ -255,7 +312,7 @@ pub(super) fn malformed() -> Refusal {
 }
 
 /// The headers that the store shall see.
-fn outgoing(headers: &HeaderMap) -> HeaderMap {
+pub(super) fn outgoing(headers: &HeaderMap) -> HeaderMap {
     let is_kept = |name: &str| match name.starts_with("x-amz-") {
         true => !OWN.contains(&name),
         false => KNOWN.contains(&name),
@@ -286,7 +343,7 @@ fn parameters(query: &Query, names: &Names) -> Vec<(String, String)> {
         (name.clone(), if is_key { names.to_store(value) } else { value.clone() })
     });
     let mut kept: Vec<(String, String)> = kept.collect();
-    let is_listing = kept.iter().any(|(name, _)| name == "uploads");
+    let is_listing = kept.iter().any(|(name, _)| name == "uploads" || name == "versions");
     if is_listing && !names.prefix.is_empty() && !kept.iter().any(|(name, _)| name == "prefix") {
         kept.push(("prefix".to_owned(), names.prefix.clone()));
     }
@@ -314,10 +371,13 @@ fn stored_source(
     let CopySource::Bucket { bucket, key, version_id } = source else { return Err(no_source()) };
     let mount = face.mount_of(&bucket)?;
     let record = face.filesystem.mount(&mount).map_err(|error| Refusal::of(&error))?;
-    let source = Names::of(&record, "").filter(|source| source.endpoint == target.endpoint);
+    let source =
+        Names::of(&record, String::new()).filter(|source| source.endpoint == target.endpoint);
     let Some(source) = source else { return Ok(None) };
     let name = percent_encoding::utf8_percent_encode(&source.to_store(&key), PATH).to_string();
-    let version = version_id.map(|id| format!("?versionId={id}")).unwrap_or_default();
+    let version = version_id
+        .map(|id| format!("?versionId={}", percent_encoding::utf8_percent_encode(&id, PATH)))
+        .unwrap_or_default();
     let source = HeaderValue::try_from(format!("/{}/{name}{version}", source.bucket));
     source.map(Some).map_err(|_| no_source())
 }
@@ -330,32 +390,6 @@ const PATH: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b'/');
 
-/// The reply with the names that the client knows.
-fn incoming(reply: ForwardReply, names: Names) -> Reply {
-    let ForwardReply { status, mut headers, body } = reply;
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    let is_document = kind.is_some_and(|kind| kind.contains("xml")) || !status.is_success();
-    let body = if is_document {
-        headers.remove(header::CONTENT_LENGTH);
-        body.map(move |part| part.map(|part| names.to_client(&part))).boxed()
-    } else {
-        body
-    };
-    handed_on(ForwardReply { status, headers, body })
-}
-
-/// The reply as the store gave it.
-fn handed_on(reply: ForwardReply) -> Reply {
-    let ForwardReply { status, mut headers, body } = reply;
-    REPLACED.iter().for_each(|name| drop(headers.remove(*name)));
-    let body = http_body_util::StreamBody::new(body.map(|part| part.map(hyper::body::Frame::data)));
-    let mut answer = Reply::new(s3s::Body::http_body_unsync(body));
-    *answer.status_mut() = status;
-    *answer.headers_mut() = headers;
-    answer.extensions_mut().insert(OfStore);
-    answer
-}
-
 impl Operation {
     /// The method by which the store is asked.
     fn method(self) -> Method {
@@ -367,9 +401,13 @@ impl Operation {
             | Self::PutObjectTagging
             | Self::PutObjectAcl
             | Self::CreateBucket => Method::PUT,
-            Self::DeleteObjects | Self::CreateMultipartUpload | Self::CompleteMultipartUpload => {
-                Method::POST
-            }
+            Self::HeadObject => Method::HEAD,
+            Self::Resource(it) => it.method.parse().unwrap_or_default(),
+            Self::RestoreObject
+            | Self::SelectObjectContent
+            | Self::DeleteObjects
+            | Self::CreateMultipartUpload
+            | Self::CompleteMultipartUpload => Method::POST,
             Self::DeleteObject
             | Self::DeleteObjectTagging
             | Self::AbortMultipartUpload

@@ -4,21 +4,27 @@
 //! Where the store of a mount speaks S3, they are handed on, and it answers: each condition, limit
 //! and checksum is judged where the object is. `forward` does that, and `names` says what the store
 //! calls what the client names. For a directory they are answered by `direct`, and uploads in parts
-//! by `parts`. `upload` reads the bodies, and `form` those of pages in a browser.
+//! by `parts`. `copy` copies between stores, and `reply` brings answers back.
+//! `upload` reads the bodies, and `form` those of pages in a browser.
 
+mod copy;
 mod direct;
+mod filename;
 mod form;
 mod forward;
 mod names;
 mod parts;
+mod reply;
 mod upload;
 
+pub(crate) use filename::with_filename;
 pub(crate) use form::Forms;
-pub(crate) use forward::OfStore;
+pub(crate) use forward::ask_store;
+pub(crate) use reply::OfStore;
 
 use std::sync::Arc;
 
-use http::header;
+use http::{StatusCode, header};
 use larder_client::{Caller, MountRecord};
 use s3s::{Body, S3Request};
 
@@ -28,6 +34,9 @@ use crate::{
     operation::Operation,
     refusal::Refusal,
 };
+
+/// Headers that tell how long a body is.
+const LENGTHS: [&str; 2] = ["content-length", "x-amz-decoded-content-length"];
 
 /// A request that may be answered, without its body.
 #[derive(Clone, Copy)]
@@ -51,8 +60,33 @@ pub(crate) async fn answer(
         return forward::bucket(face, call, operation, request).await;
     }
     let record = record(face, call, operation)?;
+    if matches!(operation, Operation::Resource(_))
+        && operation.changes()
+        && call.address.key().is_empty()
+    {
+        check_may_set(&record, &request)?;
+    }
+    let has_length = LENGTHS.iter().any(|name| request.headers.contains_key(*name));
+    if matches!(operation, Operation::PutObject | Operation::UploadPart) && !has_length {
+        let message = "You must provide the Content-Length HTTP header.";
+        return Err(Refusal::new(StatusCode::LENGTH_REQUIRED, "MissingContentLength", message));
+    }
     let caller = &client::signer(&call.client, &request);
     forward::answer(face, CheckedHead { caller, call, operation }, record, request).await
+}
+
+/// A setting of a bucket can open all of it to everybody, or have all of it expire.
+fn check_may_set<T>(record: &MountRecord, request: &S3Request<T>) -> Result<(), Refusal> {
+    if request.credentials.is_none() {
+        return Err(Refusal::denied("A request that changes a setting of a bucket must be signed"));
+    }
+    if record.bucket.as_ref().is_some_and(|bucket| !bucket.prefix.is_empty()) {
+        return Err(Refusal::denied(format!(
+            "The mount '{}' is a part of its bucket; mount all of that to change its settings",
+            record.name
+        )));
+    }
+    Ok(())
 }
 
 /// A browser sends what a page wants without asking whether the page may, if it looks harmless. So

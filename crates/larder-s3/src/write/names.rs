@@ -13,7 +13,7 @@ use crate::xml::{self, Document};
 /// Elements that hold a key, or the beginning of one.
 const KEYS: [&str; 5] = ["Key", "Prefix", "KeyMarker", "NextKeyMarker", "CommonPrefix"];
 /// Elements that hold the name of the bucket.
-const BUCKETS: [&str; 2] = ["Bucket", "BucketName"];
+const BUCKETS: [&str; 3] = ["Bucket", "BucketName", "Name"];
 
 /// A place in a store, and its name here.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,14 +30,14 @@ pub(super) struct Names {
 
 impl Names {
     /// `None` where the mount's store has no S3 interface.
-    pub(super) fn of(record: &MountRecord, host: &str) -> Option<Self> {
+    pub(super) fn of(record: &MountRecord, base: String) -> Option<Self> {
         let bucket = record.bucket.clone()?;
         Some(Self {
             mount: record.name.to_string(),
             bucket: bucket.name,
             prefix: bucket.prefix,
             endpoint: record.endpoint.clone(),
-            base: format!("http://{host}"),
+            base,
         })
     }
 
@@ -54,7 +54,13 @@ impl Names {
         if (is_same && !text.contains("<Location>")) || text.contains("<TagSet") {
             return document.clone();
         }
-        let strip = |key: &str| key.strip_prefix(&self.prefix).unwrap_or(key).to_owned();
+        let is_encoded = text.contains("<EncodingType>url<");
+        let strip = |key: &str| {
+            let rest = key.strip_prefix(&self.prefix);
+            rest.or_else(|| behind_encoded(key, &self.prefix).filter(|_| is_encoded))
+                .unwrap_or(key)
+                .to_owned()
+        };
         let mut text = text.to_owned();
         for name in KEYS {
             text = xml::replace(&text, name, strip);
@@ -97,6 +103,18 @@ impl Names {
         }
         document.finish("Delete")
     }
+}
+
+/// What follows a prefix in a key that is URL-encoded; stores differ in what they encode.
+fn behind_encoded<'a>(key: &'a str, prefix: &str) -> Option<&'a str> {
+    prefix.bytes().try_fold(key, |rest, wanted| {
+        let (byte, length) = match rest.bytes().next()? {
+            b'%' => (u8::from_str_radix(rest.get(1..3)?, 16).ok()?, 3),
+            b'+' => (b' ', 1),
+            byte => (byte, 1),
+        };
+        rest.get(length..).filter(|_| byte == wanted)
+    })
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 //! [`larder_staging`] until the upload is completed.
 
 use futures::StreamExt;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use larder_client::{
-    Caller, MountRecord, ReadOptions,
+    Caller, MountRecord,
     write::{ByteStream, Precondition, WriteRequest},
 };
-use larder_core::{Attributes, ByteRange, Error, Key, Path, Span};
+use larder_core::{Attributes, Error, Key, Path, Version};
 use larder_staging::{Part, Upload, Uploads};
 use s3s::{
     Body, S3Request,
@@ -18,7 +18,8 @@ use s3s::{
 
 use super::{
     CheckedHead,
-    direct::{condition, empty, source_path, write, xml},
+    copy::{Source, part_copied},
+    direct::{attributes_of, condition, empty, write, xml},
     forward::parse,
     upload::{self, Fault},
 };
@@ -50,9 +51,16 @@ pub(super) async fn answer(
     let key = Key::new(call.address.key()).map_err(|error| Refusal::of(&error))?;
     let path = Path::new(record.name.clone(), key);
     if operation == Operation::CreateMultipartUpload {
-        return begin(uploads, &path).await;
+        return begin(uploads, &path, &attributes_of(&request.headers)).await;
     }
     let id = call.query.get("uploadId").unwrap_or_default();
+    // Who got no answer asks again.
+    if operation == Operation::CompleteMultipartUpload
+        && let Some(version) = uploads.completed(id, &path)
+    {
+        upload::document(request.input).await?;
+        return Ok(completed(&path, &version));
+    }
     let upload = uploads.find(id, &path).await.ok_or_else(no_such_upload)?;
     match operation {
         Operation::UploadPart => {
@@ -67,13 +75,10 @@ pub(super) async fn answer(
             Ok(reply)
         }
         Operation::UploadPartCopy => {
-            let (length, body) = source(face, caller, &request.headers).await?;
+            let Source { length, body, .. } = Source::open(face, caller, &request.headers).await?;
             let part = keep(&upload, number(call)?, length, body).await;
             let etag = part.map_err(|error| failed(&error))?;
-            let mut document = Document::new("CopyPartResult");
-            document.text("ETag", &format!("\"{etag}\""));
-            document.text("LastModified", &instant(face.filesystem.clock().now().to_system_time()));
-            Ok(xml(document.finish("CopyPartResult")))
+            Ok(part_copied(face, &format!("\"{etag}\"")))
         }
         Operation::ListParts => list_parts(&upload).await,
         Operation::CompleteMultipartUpload => {
@@ -94,8 +99,8 @@ fn no_such_upload() -> Refusal {
     Refusal::new(StatusCode::NOT_FOUND, "NoSuchUpload", message)
 }
 
-async fn begin(uploads: &Uploads, path: &Path) -> Result<Reply, Refusal> {
-    let id = uploads.begin(path).await.map_err(|error| failed(&error))?;
+async fn begin(uploads: &Uploads, path: &Path, attributes: &Attributes) -> Result<Reply, Refusal> {
+    let id = uploads.begin(path, attributes).await.map_err(|error| failed(&error))?;
     let mut document = Document::new("InitiateMultipartUploadResult");
     document.text("Bucket", path.mount.as_str());
     document.text("Key", path.key.as_str());
@@ -156,17 +161,25 @@ async fn complete(
         path,
         length,
         body,
-        attributes: Attributes::default(),
+        attributes: upload.attributes().await,
         only_if,
         is_bulk: false,
     };
     let status = write(face, caller, request, &Fault::default()).await?;
+    let reply = completed(&upload.path, &status.version);
+    match &face.uploads {
+        Some(uploads) => uploads.complete(upload, status.version).await,
+        None => upload.remove().await,
+    }
+    Ok(reply)
+}
+
+fn completed(path: &Path, version: &Version) -> Reply {
     let mut document = Document::new("CompleteMultipartUploadResult");
-    document.text("Bucket", upload.path.mount.as_str());
-    document.text("Key", upload.path.key.as_str());
-    document.text("ETag", &status.version.to_etag());
-    upload.remove().await;
-    Ok(xml(document.finish("CompleteMultipartUploadResult")))
+    document.text("Bucket", path.mount.as_str());
+    document.text("Key", path.key.as_str());
+    document.text("ETag", &version.to_etag());
+    xml(document.finish("CompleteMultipartUploadResult"))
 }
 
 /// The parts that make the file, if they lie here and are long enough.
@@ -220,33 +233,6 @@ fn number(call: &Call) -> Result<u32, Refusal> {
         let message = "Part number must be an integer between 1 and 10000, inclusive";
         Refusal::argument("partNumber", told, message)
     })
-}
-
-/// The bytes that a part is copied from.
-async fn source(
-    face: &Face,
-    caller: &Caller,
-    headers: &HeaderMap,
-) -> Result<(u64, ByteStream), Refusal> {
-    let path = source_path(face, headers)?;
-    let range = headers.get("x-amz-copy-source-range").and_then(|range| range.to_str().ok());
-    let span = match range {
-        None => Span::All,
-        Some(told) => {
-            let range = told.strip_prefix("bytes=").and_then(|range| range.split_once('-'));
-            let range = range.and_then(|(first, last)| {
-                Some(ByteRange::new(first.parse().ok()?, last.parse::<u64>().ok()?.checked_add(1)?))
-            });
-            Span::Range(range.ok_or_else(|| {
-                let message = "The range of a copy's source must be of the form bytes=first-last";
-                Refusal::argument("x-amz-copy-source-range", told, message)
-            })?)
-        }
-    };
-    let options = ReadOptions { span, ..ReadOptions::default() };
-    let reading = face.filesystem.read(caller, &path, options).await;
-    let reading = reading.map_err(|error| face.refuse_object(&path, &error))?;
-    Ok((reading.head.range.map_or(0, ByteRange::length), reading.into_stream()))
 }
 
 fn failed(error: &Error) -> Refusal {

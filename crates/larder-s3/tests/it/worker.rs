@@ -325,10 +325,7 @@ pub(crate) fn filesystem(memory: Arc<Memory>) -> Arc<Filesystem> {
         uri: format!("s3://{name}"),
         endpoint: None,
         freshness: Freshness::default(),
-        bucket: Some(larder_protocol::mounts::InBucket {
-            name: name.into(),
-            prefix: String::new(),
-        }),
+        bucket: Some(larder_protocol::mounts::InBucket { name: name.into(), ..Default::default() }),
         is_freshness_chosen: false,
         is_shared: false,
         is_writable: false,

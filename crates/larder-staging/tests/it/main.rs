@@ -73,7 +73,7 @@ async fn the_last_part_of_a_number_counts_and_one_that_was_cut_short_never() {
     let place = tempfile::tempdir().expect("made");
     let uploads = Uploads::open(place.path().join("uploads"));
     let path = "/data/big".parse().expect("legal");
-    let id = uploads.begin(&path).await.expect("begun");
+    let id = uploads.begin(&path, &Default::default()).await.expect("begun");
     let other = "/data/other".parse().expect("legal");
     assert!(uploads.find(&id, &other).await.is_none(), "it is of another file");
     assert!(uploads.find("../uploads", &path).await.is_none());

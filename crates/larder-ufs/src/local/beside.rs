@@ -8,14 +8,14 @@
 
 use std::{collections::BTreeMap, os::fd::AsFd};
 
-use larder_core::{Attributes, Status};
+use larder_core::{Attributes, Posix, Status};
 use rustix::{
     fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstat},
     io::{Errno, Result},
 };
 use serde::{Deserialize, Serialize};
 
-use super::print::Print;
+use super::{former::shown, print::Print};
 
 pub(super) const NAME: &[u8] = b"user.larder";
 /// S3 allows 8 KiB of headers. ext4 has one block for all attributes of a file.
@@ -29,9 +29,13 @@ struct Kept {
     user: Vec<(String, String)>,
 }
 
-/// The status of an open file, attributes included.
+/// The status of an open file, attributes included. Its mode is among them unless it is a usual
+/// one.
 pub(super) fn status(file: impl AsFd, print: &Print) -> Status {
-    Status { attributes: Some(Box::new(read(file, print))), ..print.listed() }
+    let mut attributes = read(file, print);
+    let permissions = Some(print.permissions).filter(|it| shown((*it).into()) != u32::from(*it));
+    Posix { permissions, modified: None }.put_into(&mut attributes);
+    Status { attributes: Some(Box::new(attributes)), ..print.listed() }
 }
 
 pub(super) fn read(file: impl AsFd, print: &Print) -> Attributes {

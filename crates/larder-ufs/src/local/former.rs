@@ -20,7 +20,7 @@ use rustix::{
     path::Arg,
 };
 
-/// What the mount shows of the permissions of each file in a directory, beside who may run it.
+/// The usual permissions of a file, beside who may run it.
 const SHOWN: u32 = 0o644;
 /// The access list of most file systems.
 const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
@@ -116,21 +116,15 @@ impl Former {
     }
 }
 
-/// What is wished for a file with these permissions itself, if anything: whoever sets only the time
-/// of a file on the mount sends along what it shows.
-pub(super) fn wished(now: u32, told: Option<u16>) -> Option<u16> {
-    told.filter(|told| u32::from(*told) != shown(now))
-}
-
-fn shown(permissions: u32) -> u32 {
+pub(super) fn shown(permissions: u32) -> u32 {
     SHOWN | permissions & 0o111
 }
 
-/// The permissions of a file that replaces one with `former`. Only where `told` differs from what
-/// the mount shows has somebody wished something. Who could not read the former file gets no right
+/// The permissions of a file that replaces one with `former`. Only where `told` differs from the
+/// usual ones has somebody wished something. Who could not read the former file gets no right
 /// to the new one.
 fn permissions(former: u32, told: Option<u16>) -> u32 {
-    let Some(told) = told.map(u32::from) else { return former };
+    let Some(told) = told.map(u32::from).filter(|told| *told != former) else { return former };
     let (taken, given) = (shown(former) & !told, told & !shown(former));
     let readers = [0o070, 0o007].into_iter().filter(|who| former & who & 0o444 != 0);
     former & !taken | given & (0o700 | readers.sum::<u32>())

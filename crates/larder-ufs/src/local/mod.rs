@@ -6,7 +6,8 @@
 //!   far as the file system keeps them (`print`). A write that leaves all of them as they were
 //!   can't be noticed; file systems whose clock is coarse make that window wider.
 //! - What is opened lies below the root, which `openat2` sees to (Linux 5.6). A symbolic link is
-//!   followed if its target lies there, however it is spelt; another does not exist.
+//!   followed if its target lies there, however it is spelt; another does not exist. Only
+//!   `links` tells of links themselves.
 //! - A directory that shows nothing is a marker, as the consoles of S3 make them: the key `name/`
 //!   without bytes, in listings and by itself. One that Larder may not read is such a directory.
 //! - Keys that no file system can hold (`a//b`, `/a`, `.` or `..` segments) are not found, and
@@ -25,6 +26,7 @@
 mod beside;
 mod directories;
 mod former;
+mod links;
 mod list;
 mod names;
 mod own;

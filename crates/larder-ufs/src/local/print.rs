@@ -39,7 +39,7 @@ pub struct Print {
     /// `None` where it is left out, or nothing but the modification time.
     changed_ns: Option<i128>,
     /// No part of the version: who changes them moves the change time.
-    execute_bits: u8,
+    pub(super) permissions: u16,
 }
 
 impl Print {
@@ -51,7 +51,6 @@ impl Print {
         let time = |seconds: i64, ns| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
         let modified_ns = time(stat.st_mtime, stat.st_mtime_nsec as i64);
         let changed_ns = time(stat.st_ctime, stat.st_ctime_nsec as i64);
-        let execute_bits = (0..3).map(|who| (stat.st_mode >> (3 * who) & 1) << who).sum::<u32>();
         // The marker of an empty directory has no bytes.
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         Self {
@@ -59,7 +58,7 @@ impl Print {
             length: if is_directory { 0 } else { stat.st_size.try_into().unwrap_or(0) },
             inode: if kind == Kind::Whole { stat.st_ino } else { 0 },
             changed_ns: Some(changed_ns).filter(|it| *it != modified_ns && kind != Kind::Dated),
-            execute_bits: execute_bits as u8,
+            permissions: (stat.st_mode & 0o777) as u16,
         }
     }
 
@@ -72,7 +71,7 @@ impl Print {
         let changed_ns = next().transpose().ok()?.map(|changed| changed as i128);
         let (length, inode) = (length.try_into().ok()?, inode.try_into().ok()?);
         let modified_ns = modified as i128;
-        let print = Self { modified_ns, length, inode, changed_ns, execute_bits: 0 };
+        let print = Self { modified_ns, length, inode, changed_ns, permissions: 0 };
         (print.version() == *version).then_some(print)
     }
 
@@ -117,7 +116,9 @@ impl Print {
             version: self.version(),
             modified,
             attributes: None,
-            execute_bits: self.execute_bits,
+            execute_bits: (0..3)
+                .map(|who| u8::from(self.permissions >> (3 * who) & 1 == 1) << who)
+                .sum(),
         }
     }
 

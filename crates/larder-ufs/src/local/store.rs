@@ -4,7 +4,10 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use larder_core::{Attributes, Clock, Error, Key, Random, Result, Span, Status};
+use larder_core::{
+    Attributes, Clock, Error, Key, Random, Result, Span, Status,
+    link::{Link, NameCall},
+};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::{
@@ -49,6 +52,11 @@ impl LocalStore {
         let root = Arc::new(root);
         let thread_pool = ThreadPool::new(clock.clone());
         Self { root, clock, lister: Arc::default(), thread_pool }
+    }
+
+    /// Does something with a name, and does not follow it.
+    pub(crate) async fn by_name(&self, key: Key, call: NameCall) -> Result<Vec<Link>> {
+        self.blocking(move |root| super::links::call(root, &key, &call)).await
     }
 
     /// Runs `work`, which is mostly short, where it may block.

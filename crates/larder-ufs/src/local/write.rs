@@ -34,7 +34,7 @@ use crate::{NewFile, Over};
 use super::{
     beside,
     directories::{DIRECTORY, TRIES, make_new, make_to_stay, prune},
-    former::{Former, wished},
+    former::Former,
     own::Id,
     place::{Place, split},
     root::{Print, Root, failed, is_legal},
@@ -205,7 +205,8 @@ pub(super) fn copy(
     let stat = fstat(&source.file).map_err(failed_on)?;
     if from == to {
         let Some(labels) = labels else { return Ok(source.status()) };
-        let permissions = wished(stat.st_mode & 0o777, labels.permissions);
+        let permissions =
+            labels.permissions.filter(|told| u32::from(*told) != stat.st_mode & 0o777);
         let stat = set_time(&source.file, labels.modified)
             .and_then(|()| beside::replace(&source.file, attributes))
             .and_then(|()| set_permissions(&source.file, permissions))
@@ -262,14 +263,18 @@ fn set_permissions(file: impl AsFd, told: Option<u16>) -> std::result::Result<()
 }
 
 fn set_time(file: impl AsFd, told: Option<SystemTime>) -> std::result::Result<(), Errno> {
-    let Some(modified) = told else { return Ok(()) };
+    told.map_or(Ok(()), |modified| futimens(file, &times(modified)))
+}
+
+/// This date, and the time of the last access as it is.
+pub(super) fn times(modified: SystemTime) -> Timestamps {
     let at = |seconds: u64| i64::try_from(seconds).unwrap_or(i64::MAX);
     let modified = match modified.duration_since(UNIX_EPOCH) {
         Ok(since) => Timespec { tv_sec: at(since.as_secs()), tv_nsec: since.subsec_nanos().into() },
         Err(before) => Timespec { tv_sec: -at(before.duration().as_secs()), tv_nsec: 0 },
     };
     let unchanged = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
-    futimens(file, &Timestamps { last_access: unchanged, last_modification: modified })
+    Timestamps { last_access: unchanged, last_modification: modified }
 }
 
 /// A file that is to be written.
@@ -376,7 +381,7 @@ impl Target<'_> {
 }
 
 /// Some file systems can't sync a directory, such as shared folders of VirtualBox and older SMB.
-fn sync_directory(directory: impl AsFd) -> std::result::Result<(), Errno> {
+pub(super) fn sync_directory(directory: impl AsFd) -> std::result::Result<(), Errno> {
     match fsync(directory) {
         Err(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
         synced => synced,

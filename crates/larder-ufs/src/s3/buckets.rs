@@ -9,7 +9,7 @@ use crate::{environment::Environment, settings::S3Config};
 use super::{
     client::{Call, Client},
     endpoint::Endpoint,
-    store::Root,
+    store::{Root, S3Store},
     xml,
 };
 
@@ -25,6 +25,18 @@ pub struct Bucket {
     pub name: String,
     /// Where it lies, if the store says so.
     pub region: Option<String>,
+    /// When it was made, in the words of the store.
+    pub created: Option<String>,
+}
+
+impl S3Store {
+    /// When its bucket was made; only the list of all tells.
+    pub(crate) async fn created(&self) -> Result<Option<String>> {
+        let ((settings, environment), client) = (&self.opened_with, &self.client);
+        let all = Box::pin(buckets(settings, environment, client.http.clock().clone()));
+        let mut all = self.meter.count("list", all).await?.into_iter();
+        Ok(all.find(|bucket| bucket.name == client.endpoint.bucket).and_then(|it| it.created))
+    }
 }
 
 /// The buckets of a store, in its order.
@@ -61,7 +73,11 @@ pub async fn buckets(
         let listed = root.all("Buckets").flat_map(|all| all.all("Bucket"));
         buckets.extend(listed.filter_map(|bucket| {
             let region = bucket.text("BucketRegion").map(str::to_owned);
-            Some(Bucket { name: bucket.text("Name")?.to_owned(), region })
+            Some(Bucket {
+                name: bucket.text("Name")?.to_owned(),
+                region,
+                created: bucket.text("CreationDate").map(str::to_owned),
+            })
         }));
         match root.text("ContinuationToken").filter(|next| !next.is_empty() && *next != token) {
             Some(next) => token = next.to_owned(),

@@ -22,7 +22,9 @@ use crate::{
     settings::S3Config,
 };
 
-use super::{credentials::Signer, endpoint::Endpoint, failure::Refusal};
+use super::{
+    credentials::Signer, endpoint::Endpoint, failure::Refusal, write_headers::WriteHeaders,
+};
 
 /// Milliseconds for which a reply of the bucket shows that it is there.
 const BUCKET_SEEN_MAX: u64 = 10_000;
@@ -67,6 +69,7 @@ pub(super) struct Client {
     pub(super) http: HttpClient,
     signer: Signer,
     requester_pays: bool,
+    write_headers: WriteHeaders,
     /// Who asks.
     via: Option<HeaderValue>,
     /// When a request succeeded last, in milliseconds of the clock; 0: none did.
@@ -90,11 +93,13 @@ impl Client {
         let signer = Signer::new(settings, environment, own, clock);
         let via = settings.via.as_deref().and_then(|via| via.parse().ok());
         let (requester_pays, served_at) = (settings.requester_pays, AtomicU64::new(0));
-        Ok(Self { endpoint, http, signer, requester_pays, via, served_at })
+        let write_headers = WriteHeaders::new(&settings.write_headers)?;
+        Ok(Self { endpoint, http, signer, requester_pays, write_headers, via, served_at })
     }
 
     /// Signs and sends, and waits for the head of the reply, whatever its code.
-    pub(super) async fn send(&self, call: Call<'_>) -> Result<Response<Incoming>> {
+    pub(super) async fn send(&self, mut call: Call<'_>) -> Result<Response<Incoming>> {
+        self.write_headers.add_to(&mut call);
         let Call { method, name, query, headers, body, accepts_gzip, wait } = call;
         let uri = self.endpoint.request_uri(name, query)?;
         let puts = method == Method::PUT || method == Method::POST;

@@ -19,7 +19,7 @@ use super::{
     list::date,
     parts::{Origin, Parts},
     store::S3Store,
-    write::{CLASS, Target, headers_of, value},
+    write::{CLASS, Target, headers_of, typed, value},
     xml,
 };
 
@@ -84,7 +84,9 @@ impl S3Store {
     ) -> Result<Status> {
         // The class is that of the source in any case.
         let new = Attributes { storage_class: None, version_id: None, ..attributes.clone() };
-        let attributes = (from.status.attributes.as_deref() != Some(attributes)).then_some(&new);
+        let is_moved = from.key != to || !std::ptr::eq(from.store, self);
+        let is_same = from.status.attributes.as_deref() == Some(&typed(attributes, to));
+        let attributes = (!is_same || !is_moved).then_some(&new);
         let copy = Box::pin(self.copy_original(from, to, attributes, over));
         self.meter.count("copy", copy).await.map(|status| self.shown(status))
     }
@@ -97,7 +99,7 @@ impl S3Store {
         over: Over<'_>,
     ) -> Result<Status> {
         let source = from.status;
-        let copy = attributes_of_copy(attributes, source);
+        let copy = attributes_of_copy(attributes.map(|new| typed(new, to)).as_ref(), source);
         let (name, what) = (self.client.endpoint.name_to_write(to)?, self.client.endpoint.uri(to));
         let target = Target { name: &name, what: &what, query: &[], over };
         match self.copy_whole(from, &target, &copy, attributes.is_some()).await {

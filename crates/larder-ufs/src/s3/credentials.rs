@@ -102,12 +102,14 @@ impl Signer {
         let Some(identity) = &self.0 else { return Ok(()) };
         let credential = identity.credential().await?;
         let spaced = collapse_spaces(&mut parts.headers);
+        let wide = super::unicode::take(&mut parts.headers);
         let signed = RequestSigner::new("s3", region)
             .sign_request(identity.chain.context(), parts, Some(&credential), None)
             .await;
+        super::unicode::put_back(parts, wide, &credential.secret_access_key);
         parts.headers.extend(spaced);
         signed.map_err(|error| {
-            let what = "the request can't be signed; header values must be visible ASCII";
+            let what = "the request can't be signed";
             Error::invalid(what).with_source(error.to_string())
         })
     }

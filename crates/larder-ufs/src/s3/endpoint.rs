@@ -101,7 +101,7 @@ impl Endpoint {
         if key.is_root() {
             return Err("an empty key names the mount itself, not an object".to_owned());
         }
-        let name = format!("{}{key}", self.prefix);
+        let name = format!("{}{}", self.prefix, key.name());
         if name.len() > KEY_LENGTH_MAX {
             let length = name.len();
             return Err(format!(

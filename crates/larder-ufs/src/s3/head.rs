@@ -17,6 +17,17 @@ pub(super) const META: &str = "x-amz-meta-";
 /// The beginning of a checksum's header.
 const CHECKSUM: &str = "x-amz-checksum-";
 
+/// How the headers begin that clients get as the store gave them.
+const PASSED_ON: [&str; 7] = [
+    CHECKSUM,
+    "x-amz-server-side-encryption",
+    "x-amz-tagging-count",
+    "x-amz-object-lock-",
+    "x-amz-expiration",
+    "x-amz-restore",
+    "x-amz-replication-status",
+];
+
 /// Asks for checksums.
 pub(super) const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 
@@ -90,8 +101,7 @@ fn attributes(headers: &HeaderMap) -> Attributes {
         let name = name.as_str().strip_prefix(META)?;
         Some((name.to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned()))
     });
-    let is_passed_on =
-        |name: &str| name.starts_with("x-amz-server-side-encryption") || name.starts_with(CHECKSUM);
+    let is_passed_on = |name: &str| PASSED_ON.iter().any(|beginning| name.starts_with(beginning));
     let passed_on = headers.iter().filter(|(name, _)| is_passed_on(name.as_str()));
     let passed_on = passed_on.map(|(name, value)| {
         (name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned())

@@ -38,8 +38,10 @@ mod read;
 mod resumed;
 mod store;
 mod summed;
+mod unicode;
 mod upload;
 mod write;
+mod write_headers;
 mod xml;
 
 pub use buckets::{Bucket, buckets};

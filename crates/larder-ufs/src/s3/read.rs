@@ -24,8 +24,9 @@ impl S3Store {
     /// HEAD of the whole object.
     pub(super) async fn head(&self, key: &Key) -> Result<Status> {
         let name = self.client.endpoint.name_to_find(key)?;
+        let query = version_of(key);
         let call = || {
-            let mut call = Call::new(Method::HEAD, Some(&name));
+            let mut call = Call::new(Method::HEAD, Some(&name)).query(query.as_slice());
             head::ask_for_checksums(&mut call.headers);
             call
         };
@@ -50,7 +51,7 @@ impl S3Store {
         }
         let name = self.client.endpoint.name_to_find(key)?;
         let text = number.to_string();
-        let query = [("partNumber", text.as_str())];
+        let query = [&[("partNumber", text.as_str())], version_of(key).as_slice()].concat();
         let call = || Call::new(Method::HEAD, Some(&name)).query(&query);
         let reply = self.ask("stat", &name, call).await?;
         match reply.status() {
@@ -120,7 +121,12 @@ impl S3Store {
             }
             Condition::Match(_) | Condition::None => {}
         }
-        let call = || Call { headers: headers.clone(), ..Call::new(Method::GET, Some(&name)) };
+        let query = version_of(key);
+        let call = || Call {
+            headers: headers.clone(),
+            query: query.as_slice(),
+            ..Call::new(Method::GET, Some(&name))
+        };
         let reply = self.ask("read", &name, call).await?;
         match (reply.status(), condition) {
             (StatusCode::OK, _) => self.content(reply, &asked),
@@ -176,6 +182,11 @@ impl S3Store {
         // What is read here is of no interest, and neither is why it broke off.
         let _ = http.collect(reply.into_body(), DRAIN_MAX, http.read_timeout()).await;
     }
+}
+
+/// The parameter that names the version which a key stands for.
+fn version_of(key: &Key) -> Option<(&str, &str)> {
+    key.version_id().map(|id| ("versionId", id))
 }
 
 fn header_value(text: &str) -> Result<HeaderValue> {

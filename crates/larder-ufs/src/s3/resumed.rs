@@ -18,7 +18,7 @@ use super::{
     parts::{PART_SIZE, Parts, SENT_AT_ONCE, Sent, Upload, WAITS},
     store::S3Store,
     summed::Payload,
-    write::{Target, headers_of},
+    write::{Target, headers_of, typed},
     xml,
 };
 
@@ -76,7 +76,7 @@ impl S3Store {
         let (begun, mut there) = match (begun, there) {
             (Some(begun), Some(there)) => (begun, there),
             // It was completed or aborted, perhaps by the store itself after some days.
-            _ => (self.begin(&target, file).await?, BTreeMap::new()),
+            _ => (self.begin(&target, key, file).await?, BTreeMap::new()),
         };
         let parts = Parts::of_size(file.length, begun.part_size);
         let has_all = there.len() as u64 == parts.count();
@@ -121,8 +121,8 @@ impl S3Store {
         Ok(())
     }
 
-    async fn begin(&self, target: &Target<'_>, file: &PartedFile<'_>) -> Result<Begun> {
-        let begun = self.begin_upload(target, headers_of(file.attributes)?, true);
+    async fn begin(&self, target: &Target<'_>, key: &Key, file: &PartedFile<'_>) -> Result<Begun> {
+        let begun = self.begin_upload(target, headers_of(&typed(file.attributes, key))?, true);
         let id = self.meter.count("write", begun).await?;
         let part_size = Parts::new(file.length, PART_SIZE).size();
         let noted = (file.note)(format!("{part_size} {id}")).await;

@@ -56,6 +56,7 @@ pub(crate) struct S3Store {
     pub(super) knows_sums: AtomicBool,
     /// Where uploads are written down that it begins by itself.
     pub(super) journal: journal::Told,
+    pub(super) opened_with: (S3Config, Environment),
     is_executable: bool,
 }
 
@@ -84,6 +85,7 @@ impl S3Store {
             // Amazon's does; others have to show it.
             knows_sums: AtomicBool::new(settings.endpoint.is_none()),
             journal: journal::Told::new(),
+            opened_with: (settings.clone(), environment.clone()),
             is_executable,
         })
     }

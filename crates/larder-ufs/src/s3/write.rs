@@ -56,6 +56,7 @@ impl S3Store {
         let NewFile { length, body, attributes, over } = file;
         let name = self.client.endpoint.name_to_write(key)?;
         let what = self.client.endpoint.uri(key);
+        let attributes = &typed(attributes, key);
         let headers = headers_of(attributes)?;
         let source = Source::new(body, length);
         let target = Target { name: &name, what: &what, query: &[], over };
@@ -151,10 +152,18 @@ pub(super) struct Target<'a> {
 }
 
 pub(super) fn value(text: &str) -> Result<HeaderValue> {
-    let ascii = text.bytes().all(|c| (b' '..=b'~').contains(&c));
-    HeaderValue::from_str(text).ok().filter(|_| ascii).ok_or_else(|| {
-        Error::invalid("metadata of an object must be visible ASCII, because it is sent in headers")
+    HeaderValue::from_str(text).map_err(|_| {
+        Error::invalid("metadata is sent in headers; take its control characters away")
     })
+}
+
+/// The attributes of a new object: one without a type gets that of its name.
+pub(super) fn typed(attributes: &Attributes, key: &Key) -> Attributes {
+    let by_name = || mime_guess::from_path(key.as_str()).first_raw().map(str::to_owned);
+    Attributes {
+        content_type: attributes.content_type.clone().or_else(by_name),
+        ..attributes.clone()
+    }
 }
 
 pub(super) fn headers_of(attributes: &Attributes) -> Result<HeaderMap> {

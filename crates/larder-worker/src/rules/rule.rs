@@ -46,7 +46,7 @@ impl RulePath {
         if *mount != path.mount {
             return false;
         }
-        let below = path.key.as_str().strip_prefix(key.as_str());
+        let below = path.key.name().strip_prefix(key.as_str());
         below.is_some_and(|rest| key.is_root() || rest.is_empty() || rest.starts_with('/'))
     }
 }

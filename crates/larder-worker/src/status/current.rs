@@ -96,7 +96,7 @@ impl Worker {
         if wish.from_store {
             return None;
         }
-        let known = self.known(path)?;
+        let known = self.known(path).filter(|known| !mount.is_relabelled_since(known.checked))?;
         let (verdict, _age) = judge(&known, mount.record.freshness, self.clock.now());
         match (verdict, known.fact) {
             (Verdict::Fresh, Fact::Absent) => Some(Err(no_such_file(path))),

@@ -231,8 +231,10 @@ impl Worker {
         let storage = mount.storage.with(priority);
         let condition = match kept {
             Some(status) => {
+                let is_old =
+                    self.known(path).is_some_and(|it| mount.is_relabelled_since(it.checked));
                 // Without a date the status has to come anyway.
-                if !wish.is_met_by(status) || status.modified == UnixMillis(0) {
+                if is_old || !wish.is_met_by(status) || status.modified == UnixMillis(0) {
                     return storage.stat(&path.key).await.map(StoreAnswer::Status);
                 }
                 Condition::NoneMatch(status.version.clone())

@@ -21,7 +21,13 @@ impl Worker {
             // Many stores pass over the conditions of a copy.
             worker.judge(&mount, to, only_if, Urgency::Bulk).await?;
             let (began, over) = (worker.clock.now(), condition::over(Some(only_if), Urgency::Bulk));
-            let from = Copied { store: &source.storage, key: &from.key, status, attributes };
+            let from = Copied {
+                store: &source.storage,
+                key: &from.key,
+                status,
+                attributes,
+                urgency: Urgency::Bulk,
+            };
             let copied = mount.note(mount.storage.copy_from(from, &to.key, over).await);
             worker.changed_to(&mount, to, copied, began).await
         })

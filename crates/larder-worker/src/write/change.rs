@@ -19,11 +19,16 @@ const TELL_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a change waits for a disk that does not answer.
 const NOTE_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// Versions of one file that a change is told to; others go by the freshness of their mount.
+const VERSIONS_MAX: usize = 10_000;
+
 /// What a changed file is now.
 #[derive(Debug, Clone)]
 pub(crate) enum Now {
     /// Another one, or gone: the store is asked when somebody wants to know.
     Unknown,
+    /// The same bytes, of which the store tells other things.
+    Labelled,
     /// Gone.
     Gone,
     /// This version of so many bytes. The rest is the store's to tell.
@@ -71,21 +76,31 @@ impl Worker {
     pub(crate) fn changed_here(&self, mount: &Mount, key: &Key, now: Now) {
         let path = Path::new(mount.record.name.clone(), key.clone());
         let time = self.clock.now();
+        if key.is_root() {
+            return mount.relabel(time);
+        }
         mount.changes.note(key, time);
-        self.openings.forget(|(opened, _)| *opened == path);
+        self.doubt_versions(&path);
+        self.openings.forget(|(it, _)| it.mount == path.mount && it.key.name() == key.as_str());
         self.list_flights.forget(|(_, request)| {
             request.mount == path.mount && key.as_str().starts_with(&request.prefix)
         });
         let before = self.known(&path);
+        let now = match (now, before.as_ref().map(|known| &known.fact)) {
+            (Now::Labelled, Some(Fact::Present(old))) => {
+                Now::Version(old.version.clone(), old.length)
+            }
+            (now, _) => now,
+        };
         let told = match &now {
             Now::Gone => Some(None),
             Now::Is(status) => Some(Some(Status { attributes: None, ..status.clone() })),
-            Now::Unknown | Now::Version(..) => None,
+            Now::Unknown | Now::Labelled | Now::Version(..) => None,
         };
         self.listings.change(&path, told.as_ref());
         self.planned.forget(&path);
         let (fact, checked) = match now {
-            Now::Unknown | Now::Gone => (None, time),
+            Now::Unknown | Now::Labelled | Now::Gone => (None, time),
             Now::Is(status) => (Some(status), time),
             // Confirmed when somebody asks, so that its pages need not come again.
             Now::Version(version, length) => {
@@ -110,6 +125,22 @@ impl Worker {
         });
         if !is_kept {
             self.forget_known(&path);
+        }
+    }
+
+    /// Any version of a changed file may be the one that was removed, or has other tags now. Their
+    /// pages stay for those that the store confirms.
+    fn doubt_versions(&self, path: &Path) {
+        let found = self.meta.statuses(&path.mount, &format!("{}\0", path.key), None, VERSIONS_MAX);
+        for (key, mut known) in found.unwrap_or_default() {
+            let version = Path::new(path.mount.clone(), key);
+            (known.checked, known.is_doubted) = (UnixMillis(0), true);
+            if let Fact::Present(status) = &mut known.fact {
+                status.attributes = None;
+            }
+            if !self.keep_known(&version, known) {
+                self.forget_known(&version);
+            }
         }
     }
 

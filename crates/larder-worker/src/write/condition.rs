@@ -33,7 +33,7 @@ pub(super) type TakenTurn = Arc<Mutex<Option<OwnedMutexGuard<()>>>>;
 /// What the store is to judge by itself. Versions are for jobs, which can send a file again.
 pub(super) fn over(only_if: Option<&Precondition>, urgency: Urgency) -> Over<'_> {
     match only_if {
-        Some(Precondition::Absent) => Over::Nothing,
+        Some(Precondition::Absent | Precondition::Unique) => Over::Nothing,
         Some(Precondition::Is(version)) if urgency == Urgency::Bulk => Over::Version(version),
         Some(Precondition::Is(_)) | None => Over::Anything,
     }
@@ -77,7 +77,8 @@ impl Worker {
         only_if: &Precondition,
         urgency: Urgency,
     ) -> Result<()> {
-        if *only_if == Precondition::Absent && self.was_just_absent(path) {
+        let is_known = *only_if == Precondition::Absent && self.was_just_absent(path);
+        if is_known || *only_if == Precondition::Unique {
             return Ok(());
         }
         let found = match mount.storage.with(&Priority::new(urgency)).stat(&path.key).await {
@@ -85,7 +86,7 @@ impl Worker {
             found => Some(found?.version),
         };
         match (only_if, found) {
-            (Precondition::Absent, None) => Ok(()),
+            (Precondition::Absent, None) | (Precondition::Unique, _) => Ok(()),
             (Precondition::Absent, Some(_)) => {
                 Err(Error::already_exists(format!("{path} is there")))
             }

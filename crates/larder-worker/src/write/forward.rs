@@ -38,7 +38,7 @@ const QUEUED_MAX: usize = 4;
 impl Worker {
     pub(crate) async fn answer_forward(&self, request: ForwardRequest) -> Result<ForwardReply> {
         let mount = match request.effect {
-            Effect::None => self.mounts.get(&request.mount)?,
+            Effect::None | Effect::Read(_) => self.mounts.get(&request.mount)?,
             _ => self.writable(&request.mount)?,
         };
         let worker = self.shared();
@@ -77,6 +77,7 @@ impl Worker {
         let etag = answer.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.filter(|_| answer.status.is_success());
         match (effect, kept) {
+            (Effect::Read(_), _) if answer.status.is_success() => Ok(reply(answer)),
             (Effect::Write(key), kept) if answer.status.is_success() => {
                 let version = etag.map(Version::from_etag).filter(|it| !it.as_str().is_empty());
                 if let (Some(version), BodyKeeper::File(keeper)) = (&version, kept) {
@@ -179,7 +180,8 @@ enum BodyKeeper {
 /// The files that may be other ones afterwards.
 fn changed_by(effect: &Effect) -> Vec<(Key, Now)> {
     let keys = match effect {
-        Effect::None | Effect::Part { .. } | Effect::Abort { .. } => &[],
+        Effect::Label(key) => return vec![(key.clone(), Now::Labelled)],
+        Effect::None | Effect::Read(_) | Effect::Part { .. } | Effect::Abort { .. } => &[],
         Effect::Write(key) | Effect::Complete { key, .. } => std::slice::from_ref(key),
         Effect::Change(keys) => keys.as_slice(),
     };

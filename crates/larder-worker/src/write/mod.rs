@@ -8,6 +8,7 @@
 //! task: who asked for it may go away, and the store may have done it by then.
 
 mod bulk;
+mod by_name;
 mod change;
 mod condition;
 mod forward;
@@ -26,6 +27,7 @@ use larder_core::{Error, ErrorKind, MountName, Path, Result, Status, UnixMillis}
 use larder_protocol::wire::write::{CopyRequest, Precondition, WriteRequest};
 use larder_ufs::{
     NewFile,
+    mount::Copied,
     priority::{Priority, Urgency},
 };
 
@@ -51,9 +53,8 @@ impl Worker {
             let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
             let (store, began) = (mount.storage.with(&Priority::new(urgency)), worker.clock.now());
             let over = condition::over(only_if.as_ref(), urgency);
-            let only_if =
-                only_if.clone().filter(|only_if| !is_bulk || *only_if != Precondition::Absent);
-            let (body, turn) = worker.judged(&mount, &path, body, only_if);
+            let looks = only_if.clone().filter(|it| !is_bulk || *it != Precondition::Absent);
+            let (body, turn) = worker.judged(&mount, &path, body, looks);
             let file = NewFile { length, body, attributes: &attributes, over };
             let written = mount.note(store.write(&path.key, file).await);
             drop(turn);
@@ -88,7 +89,7 @@ impl Worker {
         let mount = self.writable(&request.from.mount)?;
         let worker = self.shared();
         to_its_end(async move {
-            let CopyRequest { from, to, attributes, only_if } = request;
+            let CopyRequest { from, to, attributes, only_if, source } = request;
             let to = Path::new(from.mount.clone(), to);
             let _place = mount.storage.place_for_change().await;
             let (store, began) = (mount.storage.foreground(), worker.clock.now());
@@ -96,6 +97,21 @@ impl Worker {
                 worker.judge(&mount, &to, only_if, Urgency::Foreground).await?;
             }
             let over = condition::over(only_if.as_ref(), Urgency::Foreground);
+            if let Some(status) = source.as_ref().filter(|_| mount.storage.speaks_s3())
+                && let Some(attributes) = attributes.as_ref().or(status.attributes.as_deref())
+            {
+                let (store, urgency) = (&mount.storage, Urgency::Foreground);
+                let copied = Copied { store, key: &from.key, status, attributes, urgency };
+                match store.copy_from(copied, &to.key, over).await {
+                    // The other way tries again, and renews credentials.
+                    Err(error) if error.kind() != ErrorKind::Stale => {
+                        let same = Precondition::Is(status.version.clone());
+                        worker.judge(&mount, &from, &same, urgency).await?;
+                    }
+                    Err(error) => return worker.changed_to(&mount, &from, Err(error), began).await,
+                    copied => return worker.changed_to(&mount, &to, copied, began).await,
+                }
+            }
             let copied = store.copy(&from.key, &to.key, attributes.as_ref(), over).await;
             worker.changed_to(&mount, &to, mount.note(copied), began).await
         })

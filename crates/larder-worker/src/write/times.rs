@@ -38,7 +38,7 @@ impl Changes {
 
 fn at(state: &RandomState, key: &Key) -> usize {
     // Below the number of times, so it fits.
-    (state.hash_one(key) % TIMES as u64) as usize
+    (state.hash_one(key.name()) % TIMES as u64) as usize
 }
 
 #[cfg(test)]

@@ -147,6 +147,7 @@ written! {
     u64 => "number",
     String => "text",
     Vec<String> => "list of texts",
+    std::collections::BTreeMap<String, String> => "table of texts",
     Listen => "address:port",
     ByteSize => "size",
     HumanDuration => "duration",

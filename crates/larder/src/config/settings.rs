@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Every setting of Larder. The doc comments below are what `larder config docs` prints.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use larder_core::{ByteSize, Priority};
 use larder_fuse::Passthrough;
@@ -47,6 +47,11 @@ settings! {
     S3 {
         /// Where it listens.
         listen: Listen = "127.0.0.1:9710",
+        /// A PEM file with its certificate and those above it: it speaks TLS only. Both files are
+        /// read again when they change.
+        certificate_file: Option<PathBuf>,
+        /// A PEM file with the private key. Not set: it is in the first.
+        key_file: Option<PathBuf>,
         /// More key pairs that requests may be signed with, beside Larder's own in
         /// `STATE/credentials`: AWS credentials files, each profile in them a key.
         credentials_files: Option<Vec<PathBuf>>,
@@ -56,7 +61,7 @@ settings! {
         /// Host names below which a bucket may be named as the first label
         /// (`bucket.s3.example.com`); path style works always.
         base_domains: Option<Vec<String>>,
-        /// Origins whose pages may read in a browser (CORS), such as `https://app.example`,
+        /// Origins whose pages may ask in a browser (CORS), such as `https://app.example`,
         /// `https://*.example` or `*`. Not set: none.
         cors_origins: Option<Vec<String>>,
     }
@@ -77,6 +82,11 @@ settings! {
     Http {
         /// Where it listens.
         listen: Listen = "127.0.0.1:9711",
+        /// A PEM file with its certificate and those above it: it speaks TLS only. Both files are
+        /// read again when they change.
+        certificate_file: Option<PathBuf>,
+        /// A PEM file with the private key. Not set: it is in the first.
+        key_file: Option<PathBuf>,
     }
 }
 
@@ -91,6 +101,12 @@ settings! {
         /// Whether the kernel may read files that lie whole in the cache by itself, without
         /// Larder: `auto` where it can (Linux 6.9, CAP_SYS_ADMIN), or `off`.
         passthrough: Passthrough = "auto",
+        /// Read-only mounts show symbolic links, permissions and times as writable ones do. That
+        /// costs a request for each file that is looked at.
+        metadata: bool = false,
+        /// The mount in which `.Trash-UID` of the mount point lies, where Jupyter and file managers
+        /// put what is deleted. Not set: the writable mount, if there is only one.
+        trash: Option<String>,
     }
 }
 
@@ -119,6 +135,9 @@ settings! {
     Cluster {
         /// Where this node answers others, by an address that they reach. Not set: it is alone.
         listen: Option<Listen>,
+        /// `host:port` by which others reach it, where that is another address, as outside of a
+        /// container. Then `listen` may be `0.0.0.0:9712`.
+        advertise: Option<String>,
         /// `host:port` of nodes to begin with; one is enough, it tells of the others. A name may
         /// have many addresses.
         join: Option<Vec<String>>,
@@ -162,6 +181,10 @@ settings! {
         /// Whether files may be written, replaced and removed, by S3, on the mount point and by
         /// `larder put`, `cp`, `mv` and `rm`.
         writable: bool = false,
+        /// Headers for each object that is made through it, unless its writer says otherwise:
+        /// `x-amz-server-side-encryption*`, `x-amz-acl`, `x-amz-grant-*`, `x-amz-storage-class`,
+        /// `x-amz-tagging`, `x-amz-object-lock-*`, `cache-control`.
+        write_headers: Option<BTreeMap<String, String>>,
         /// How long past its freshness a status may still be used while the store does not
         /// answer. Not set: not at all.
         stale_if_error: Option<HumanDuration>,

@@ -119,7 +119,7 @@ impl Buckets {
         let noted = fs::read_to_string(&self.note).unwrap_or_default();
         let buckets = noted.lines().filter_map(|line| {
             let mut words = line.split(' ').map(str::to_owned);
-            Some(Bucket { name: words.next()?, region: words.next() })
+            Some(Bucket { name: words.next()?, region: words.next(), created: None })
         });
         self.show(buckets.collect());
         Ok(())
@@ -180,7 +180,9 @@ impl Buckets {
     /// bucket of the same name.
     fn show(&mut self, buckets: Vec<Bucket>) {
         let mut there = BTreeMap::new();
-        for Bucket { name, region } in buckets {
+        let mut dates = BTreeMap::new();
+        for Bucket { name, region, created } in buckets {
+            dates.insert(name.clone(), created);
             match MountName::new(&name) {
                 Ok(name) => drop(there.insert(name, region)),
                 Err(error) => tracing::debug!(%error, "a bucket can't be mounted"),
@@ -200,7 +202,10 @@ impl Buckets {
         });
         for (name, region) in there.iter().filter(|(name, _)| !self.shown.contains_key(*name)) {
             match self.open(name, region.clone()) {
-                Ok(store) => {
+                Ok(mut store) => {
+                    if let Some(bucket) = &mut store.record.bucket {
+                        bucket.created = dates.remove(name.as_str()).flatten();
+                    }
                     if let Some(state) = self.note.parent() {
                         keep_journal(&store, state);
                     }

@@ -48,6 +48,19 @@ pub(super) async fn join(
     Ok(joining)
 }
 
+/// # Errors
+/// `Invalid` when no node could reach this one by what it tells them.
+pub(super) fn check(settings: &config::Cluster) -> Result<()> {
+    let Some(told) = &settings.advertise else { return Ok(()) };
+    let is_reached = |it: http::uri::Authority| {
+        it.port_u16().is_some_and(|port| port > 0) && !matches!(it.host(), "" | "0.0.0.0" | "[::]")
+    };
+    if told.parse().is_ok_and(is_reached) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("advertise: write '{told}' as a HOST:PORT that other nodes reach")))
+}
+
 impl Joining {
     /// `None` where no other node is wanted.
     ///
@@ -70,10 +83,10 @@ impl Joining {
             ));
         };
         let address = listen.0;
-        if address.ip().is_unspecified() {
+        if address.ip().is_unspecified() && settings.advertise.is_none() {
             return Err(Error::invalid(format!(
                 "--peer-listen {address}: other nodes are told this address; name one that they \
-                 reach"
+                 reach, here or with --peer-advertise HOST:PORT"
             )));
         }
         let key = match &settings.key_file {
@@ -89,7 +102,11 @@ impl Joining {
         };
         let face = PeerFace::bind(address, key.clone())?;
         let zone = settings.zone.clone().unwrap_or_default();
-        let me = Member { address: face.address()?.to_string(), zone, ..member };
+        let me = Member {
+            address: settings.advertise.clone().unwrap_or(face.address()?.to_string()),
+            zone,
+            ..member
+        };
         let (tls, clock) = (settings.tls, clock.clone());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let instance = Random::new().next();

@@ -18,7 +18,7 @@ use larder_staging::Waiting;
 use tokio::{runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::signals::Signals;
+use super::{signals::Signals, tls::Tls};
 use crate::{
     config::Config,
     credentials,
@@ -54,7 +54,9 @@ impl Faces {
         jobs: &Jobs,
     ) -> Result<Self, Failure> {
         let control = ControlFace::bind(&state.socket()).await?;
+        let tls = Tls::of(config, filesystem.clock())?;
         let http = PublicFace::bind(HttpSettings { listen: config.http.listen.0 }).await?;
+        let http = http.encrypted(tls.http.clone());
         let credentials = state.path("credentials");
         credentials::ensure_own_pair(&credentials)?;
         let cluster_credentials = state.path("cluster-credentials");
@@ -64,11 +66,11 @@ impl Faces {
         let cluster_credentials = secret.map(|_| cluster_credentials);
         let own = [Some(&credentials), cluster_credentials.as_ref()];
         let own: Vec<&PathBuf> = own.into_iter().flatten().collect();
-        let s3 = bind_s3(config, &own, state.path(UPLOADS), filesystem).await?;
+        let s3 = bind_s3(config, &tls, &own, state.path(UPLOADS), filesystem).await?;
         let fuse = mount_fuse(config, state, filesystem).await?;
         let mut addresses = vec![
-            address("s3", format!("http://{}", s3.local_addr())),
-            address("http", format!("http://{}", http.address())),
+            address("s3", url(tls.s3.is_some(), s3.local_addr())),
+            address("http", url(tls.http.is_some(), http.address())),
             address("control", control.path().display().to_string()),
         ];
         addresses.extend(
@@ -141,12 +143,17 @@ async fn named(name: &'static str, face: impl Future<Output = ()>) -> &'static s
     name
 }
 
+fn url(is_encrypted: bool, address: std::net::SocketAddr) -> String {
+    format!("{}://{address}", if is_encrypted { "https" } else { "http" })
+}
+
 fn address(face: &str, address: String) -> FaceAddress {
     FaceAddress { face: face.to_owned(), address }
 }
 
 async fn bind_s3(
     config: &Config,
+    tls: &Tls,
     own: &[&PathBuf],
     uploads: PathBuf,
     filesystem: &Arc<Filesystem>,
@@ -162,6 +169,7 @@ async fn bind_s3(
         base_domains: config.s3.base_domains.clone().unwrap_or_default(),
         cors_origins: config.s3.cors_origins.clone().unwrap_or_default(),
         uploads: Some(uploads),
+        tls: tls.s3.clone(),
         ..larder_s3::Settings::default()
     };
     Ok(S3Face::bind(settings, keys, Arc::clone(filesystem)).await?)
@@ -177,11 +185,13 @@ async fn mount_fuse(
     let filesystem = Arc::clone(filesystem);
     let handle = runtime::Handle::current();
     let (allow_other, passthrough) = (config.fuse.allow_other, config.fuse.passthrough);
+    let (metadata, trash) = (config.fuse.metadata, config.fuse.trash.clone());
     let is_writable = config.mount.iter().any(|mount| mount.writable);
     let staging = is_writable.then(|| state.path(STAGING));
     let mounted = tokio::task::spawn_blocking(move || {
         let usual = larder_fuse::Settings::default();
-        let settings = larder_fuse::Settings { allow_other, passthrough, staging, ..usual };
+        let settings =
+            larder_fuse::Settings { allow_other, passthrough, metadata, trash, staging, ..usual };
         FuseFace::mount(&settings, &mountpoint, filesystem, handle)
     });
     let panicked = |error| Err(Error::internal("mounting panicked").with_source(error));

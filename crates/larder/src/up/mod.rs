@@ -17,6 +17,7 @@ mod probe;
 mod rules;
 mod schedules;
 mod signals;
+mod tls;
 mod worker;
 
 use std::{sync::Arc, time::Duration};

@@ -19,7 +19,7 @@ use larder_ufs::{
 };
 use larder_worker::Store;
 
-use super::{rules, schedules};
+use super::{cluster, rules, schedules, tls::Tls};
 use crate::{
     config::{Config, Mount, Named},
     effective::Effective,
@@ -53,6 +53,8 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         )));
     }
     rules::check(config)?;
+    cluster::check(&config.cluster)?;
+    Tls::of(config, &Clock::system())?;
     schedules::of_config(config)?;
     let seams = Seams::new(Clock::system(), Metrics::new().into(), MemoryBudget::new(0));
     for Store { record, .. } in open_stores(config, &seams)? {
@@ -167,6 +169,7 @@ pub(super) fn s3_config(mount: &Mount) -> S3Config {
         anonymous: mount.anonymous,
         requester_pays: mount.requester_pays,
         executable: mount.executable,
+        write_headers: mount.write_headers.clone().unwrap_or_default(),
         ..S3Config::default()
     }
 }
@@ -209,12 +212,21 @@ pub(super) fn open_store(
     let s3 = S3Config { via: via.clone(), ..s3_config(mount) };
     let at_s3 = speaks_s3(&mount.uri);
     let wrong = |error: Error| error.context(format!("mount {name}"));
-    let endpoint = s3.completed_from(environment).endpoint.filter(|_| at_s3);
+    let S3Config { endpoint, region, .. } = s3.completed_from(environment);
+    let endpoint = endpoint.filter(|_| at_s3);
+    if !at_s3 && mount.write_headers.is_some() {
+        return Err(wrong(Error::invalid("write_headers are for S3 stores; leave them out")));
+    }
     let record = MountRecord {
         name: name.clone(),
         uri: canonical(&mount.uri).map_err(wrong)?,
         endpoint: endpoint.clone(),
-        bucket: bucket_and_prefix(&mount.uri).map(|(name, prefix)| InBucket { name, prefix }),
+        bucket: bucket_and_prefix(&mount.uri).map(|(name, prefix)| InBucket {
+            name,
+            prefix,
+            region,
+            created: None,
+        }),
         freshness: mount.freshness.map_or_else(Freshness::default, |rule| rule.0),
         is_freshness_chosen: mount.freshness.is_some(),
         is_shared: mount.shared || is_reached_by_all(&mount.uri, endpoint.as_deref()),

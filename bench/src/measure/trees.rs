@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The usual jobs with a tree of small files on the mount, beside rclone's mount of the same store,
+//! which is 20 ms away.
+//!
+//! rclone runs without its cache of writes, so that its store too has a file at `close`.
+
+use std::{fs, path::Path, process::Command, time::Duration};
+
+use anyhow::{Result, ensure};
+use larder_core::Clock;
+
+use super::{data::Set, plan::Plan, scene::FAR};
+use crate::{
+    process::{
+        child::Server,
+        gateway::Gateway,
+        larder::{Larder, Place, Settings, Store, is_mounted, isolate},
+        store_proxy::StoreProxy,
+    },
+    report::row::{Bound, Row},
+};
+
+const FILES: Set = Set { size: 4 << 10, count: 1_000 };
+/// By name: what is done in a mount, and the directory of its bucket that has the tree then.
+const JOBS: [(&str, &str, &str); 4] = [
+    ("rsync -a", r#"rsync -a "$TREE/" a"#, "a"),
+    ("tar x", r#"mkdir t && tar -cC "$TREE" . | tar -xC t"#, "t"),
+    ("mv of the directory", "mv a b", "b"),
+    ("rm -r", "rm -r t", "b"),
+];
+
+/// Runs the bench.
+pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
+    let scratch = plan.scratch_folder()?;
+    let (folder, tree) = (scratch.path(), scratch.path().join("tree"));
+    FILES.write(&tree)?;
+    let gateway = Gateway::start(&folder.join("store"))?;
+    let buckets = ["ours", "theirs"].map(|name| gateway.bucket(name));
+    buckets.iter().try_for_each(fs::create_dir)?;
+    let proxy = StoreProxy::start(gateway.address, folder)?;
+    proxy.set_pace(&FAR)?;
+    let store = Store { address: proxy.listen, keys: Gateway::keys() };
+    let _rclone = rclone(&store, folder)?;
+    let settings = Settings {
+        program: &plan.larder,
+        folder: folder.join("larder"),
+        mount: ("ours", "s3://ours".into()),
+        store: Some(store),
+        fuse: Some(folder.join("mount")),
+        memory_group: None,
+    };
+    let arguments = vec!["--writable=ours".to_owned()];
+    let _larder = Larder::start_at(&settings, &Place { arguments, ..Place::default() })?;
+    let mut rows = Vec::new();
+    for (name, script, copy) in JOBS {
+        let run = |mount: &str, bucket: &Path| {
+            let (clock, before, mut shell) =
+                (Clock::system(), proxy.passed()?.requests, Command::new("sh"));
+            shell.args(["-c", script]).env("TREE", &tree).current_dir(folder.join(mount));
+            ensure!(shell.status()?.success(), "{name} failed in {mount}");
+            let seconds = clock.elapsed().as_secs_f64();
+            let same =
+                Command::new("diff").arg("-rq").args([&tree, &bucket.join(copy)]).status()?;
+            ensure!(same.success(), "after {name} in {mount} the store has another tree");
+            Ok([seconds, (proxy.passed()?.requests - before) as f64 / FILES.count as f64])
+        };
+        let (ours, theirs) = (run("mount/ours", &buckets[0])?, run("theirs", &buckets[1])?);
+        for (at, (figure, goal)) in
+            [("seconds", Some(Bound::AtMost(1.5))), ("requests / file", None)]
+                .into_iter()
+                .enumerate()
+        {
+            let (case, larder, reference) = (name.to_owned(), vec![ours[at]], vec![theirs[at]]);
+            rows.push(Row { bench: "trees", case, figure, larder, reference, bound: None, goal });
+        }
+    }
+    Ok(rows)
+}
+
+fn rclone(store: &Store, folder: &Path) -> Result<Server> {
+    let (mut command, mount) = (Command::new("rclone"), folder.join("theirs"));
+    fs::create_dir(&mount)?;
+    isolate(&mut command, Some(store));
+    let remote = format!(":s3,provider=Other,env_auth,endpoint='http://{}':theirs", store.address);
+    command.args(["mount", "--config=", &remote]).arg(&mount);
+    let mut server = Server::start("rclone", &mut command, folder)?;
+    server.wait(Duration::from_secs(20), || is_mounted(&mount).then_some(()))?;
+    Ok(server)
+}

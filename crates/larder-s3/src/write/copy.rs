@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Copies that no store can make by itself: the bytes are read here, through the cache.
+
+use http::{HeaderMap, HeaderName, header};
+use larder_client::{
+    Caller, ReadOptions,
+    write::{ByteStream, CopyRequest, WriteRequest},
+};
+use larder_core::{Attributes, ByteRange, Key, Path, Span, Status};
+use s3s::dto::CopySource;
+
+use super::{
+    direct::{self, attributes_of, refuse, xml},
+    forward::copy_source,
+    upload::Fault,
+};
+use crate::{
+    condition::{self, Judgement, modified},
+    face::{Face, Reply},
+    list::instant,
+    object::of_version,
+    refusal::Refusal,
+    xml::Document,
+};
+
+/// How headers about the source begin.
+const SOURCE: &str = "x-amz-copy-source";
+const RANGE: &str = "x-amz-copy-source-range";
+
+/// What a request wants copied.
+pub(super) struct Source {
+    status: Status,
+    pub(super) length: u64,
+    pub(super) body: ByteStream,
+}
+
+impl Source {
+    /// Begins to read it, if its conditions hold.
+    pub(super) async fn open(
+        face: &Face,
+        caller: &Caller,
+        headers: &HeaderMap,
+    ) -> Result<Self, Refusal> {
+        let (path, range) = (source_path(face, headers)?, range(headers)?);
+        let span = range.map_or(Span::All, Span::Range);
+        let options = ReadOptions { span, attributes: true, ..ReadOptions::default() };
+        let reading = face.filesystem.read(caller, &path, options).await;
+        let reading = reading.map_err(|error| face.refuse_object(&path, &error))?;
+        let status = reading.head.status.clone();
+        if !matches!(condition::judge(&conditions(headers), &status), Judgement::Proceed) {
+            return Err(Refusal::precondition());
+        }
+        if range.is_some_and(|range| range.end > status.length) {
+            let message =
+                format!("The range lies beyond the source, which has {} bytes", status.length);
+            return Err(Refusal::bad_request("InvalidRange", message));
+        }
+        let length = reading.head.range.map_or(0, ByteRange::length);
+        Ok(Self { status, length, body: reading.into_stream() })
+    }
+}
+
+/// Answers CopyObject.
+pub(super) async fn object(
+    face: &Face,
+    caller: &Caller,
+    to: Path,
+    headers: &HeaderMap,
+) -> Result<Reply, Refusal> {
+    let (from, only_if) = (source_path(face, headers)?, direct::condition(headers)?);
+    let replaces = |name| headers.get(name).is_some_and(|value| value == "REPLACE");
+    let new = replaces("x-amz-metadata-directive").then(|| attributes_of(headers));
+    let status = if from.mount == to.mount && conditions(headers).is_empty() {
+        let request =
+            CopyRequest { attributes: new, only_if, ..CopyRequest::of(from.clone(), to.key) };
+        face.filesystem.copy(caller, request).await.map_err(|error| refuse(face, &from, &error))?
+    } else {
+        let Source { status, length, body } = Source::open(face, caller, headers).await?;
+        let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
+        let attributes = Attributes {
+            storage_class: text("x-amz-storage-class"),
+            tags: text("x-amz-tagging").filter(|_| replaces("x-amz-tagging-directive")),
+            ..new.unwrap_or_else(|| *status.attributes.unwrap_or_default())
+        };
+        let request = WriteRequest { path: to, length, body, attributes, only_if, is_bulk: false };
+        direct::write(face, caller, request, &Fault::default()).await?
+    };
+    let mut document = Document::new("CopyObjectResult");
+    document.text("ETag", &status.version.to_etag());
+    document.text("LastModified", &instant(modified(&status)));
+    Ok(xml(document.finish("CopyObjectResult")))
+}
+
+/// The answer to UploadPart as that to UploadPartCopy.
+pub(super) fn as_part(face: &Face, reply: Reply) -> Reply {
+    let etag = reply.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
+    let Some(etag) = etag.filter(|_| reply.status().is_success()) else { return reply };
+    part_copied(face, etag)
+}
+
+pub(super) fn part_copied(face: &Face, etag: &str) -> Reply {
+    let mut document = Document::new("CopyPartResult");
+    document.text("ETag", etag);
+    document.text("LastModified", &instant(face.filesystem.clock().now().to_system_time()));
+    xml(document.finish("CopyPartResult"))
+}
+
+/// The headers that are about the copy.
+pub(super) fn without_source(headers: &HeaderMap) -> HeaderMap {
+    let kept = headers.iter().filter(|(name, _)| !name.as_str().starts_with(SOURCE));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The conditions on the source, as a GET has them.
+fn conditions(headers: &HeaderMap) -> HeaderMap {
+    let named = headers.iter().filter_map(|(name, value)| {
+        let name = name.as_str().strip_prefix(SOURCE)?.strip_prefix('-')?;
+        Some((HeaderName::try_from(name).ok().filter(|_| name.starts_with("if-"))?, value.clone()))
+    });
+    named.collect()
+}
+
+fn source_path(face: &Face, headers: &HeaderMap) -> Result<Path, Refusal> {
+    let CopySource::Bucket { bucket, key, version_id } = copy_source(headers)? else {
+        return Err(Refusal::not_implemented("An access point is no mount"));
+    };
+    let key = Key::new(&key).map_err(|error| Refusal::of(&error))?;
+    let version = version_id.as_deref().filter(|id| !id.is_empty());
+    of_version(face, Path::new(face.mount_of(&bucket)?, key), version)
+}
+
+fn range(headers: &HeaderMap) -> Result<Option<ByteRange>, Refusal> {
+    let Some(told) = headers.get(RANGE) else { return Ok(None) };
+    let told = told.to_str().unwrap_or_default();
+    let range = told.strip_prefix("bytes=").and_then(|range| range.split_once('-'));
+    let range = range.and_then(|(first, last)| {
+        Some(ByteRange::new(first.parse().ok()?, last.parse::<u64>().ok()?.checked_add(1)?))
+    });
+    let message = "The range of a copy's source must be of the form bytes=first-last";
+    range
+        .filter(|it| !it.is_empty())
+        .map(Some)
+        .ok_or_else(|| Refusal::argument(RANGE, told, message))
+}

@@ -1,0 +1,62 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Links and renames in a directory, and what they change for those who know only keys.
+
+use larder_core::{
+    Key, Path, Result,
+    link::{Link, NameCall},
+};
+use larder_ufs::{ListRequest, ListStart};
+
+use super::{Now, has_changed, to_its_end};
+use crate::{Worker, mount::Mount};
+
+/// Keys that are listed, and told to others, at once.
+const PAGE: u32 = 500;
+
+impl Worker {
+    pub(crate) async fn answer_by_name(&self, path: Path, call: NameCall) -> Result<Vec<Link>> {
+        if !call.changes() {
+            return self.mounts.get(&path.mount)?.storage.by_name(path.key, call).await;
+        }
+        let (mount, worker) = (self.writable(&path.mount)?, self.shared());
+        to_its_end(async move {
+            let done = mount.storage.by_name(path.key.clone(), call.clone()).await;
+            if has_changed(&done) {
+                let mut names = vec![path.key];
+                if let NameCall::HardLink(from) | NameCall::Rename { from, .. } = &call {
+                    names.push(from.clone());
+                }
+                worker.changed_behind(&mount, &names, &["", "/"]).await;
+                if matches!(call, NameCall::Rename { .. }) {
+                    worker.changed_below(&mount, &names).await;
+                }
+            }
+            done
+        })
+        .await
+    }
+
+    /// All files below the first name have come from the second.
+    async fn changed_below(&self, mount: &Mount, names: &[Key]) {
+        let prefix = format!("{}/", names[0]);
+        let mut request = ListRequest { prefix, max: PAGE, ..ListRequest::default() };
+        // What can't be listed is learnt by the mount's freshness.
+        while let Ok(page) = mount.storage.foreground().list(&request).await {
+            let ends: Vec<&str> =
+                page.entries.iter().map(|it| &it.key.as_str()[names[0].as_str().len()..]).collect();
+            self.changed_behind(mount, names, &ends).await;
+            let Some(token) = page.next else { return };
+            request.start = ListStart::Token(token);
+        }
+    }
+
+    /// The keys that are made of each name and each end are other ones.
+    async fn changed_behind(&self, mount: &Mount, names: &[Key], ends: &[&str]) {
+        let mut files = Vec::new();
+        for name in names {
+            let keys = ends.iter().filter_map(|end| Key::new(&format!("{name}{end}")).ok());
+            files.extend(keys.map(|key| (key, Now::Unknown)));
+        }
+        self.changed(mount, &files).await;
+    }
+}
