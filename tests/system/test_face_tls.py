@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The S3 and HTTP faces behind certificates of their own."""
 
+import http.client
 import configparser
 import os
 import shutil
@@ -46,7 +47,9 @@ def test_a_renewed_certificate_is_served_without_a_start(secured, tmp_path, monk
     until(lambda: is_ready("first"))
     # Whoever connects and says nothing holds nobody up.
     with socket.create_connection(("127.0.0.1", secured.http_port)), socket.create_connection(("127.0.0.1", secured.s3_port)):
-        assert is_ready("first") and serves("first") and not secured.ready()
+        assert is_ready("first") and serves("first")
+    with pytest.raises((OSError, http.client.BadStatusLine)):
+        urllib.request.urlopen(f"http://127.0.0.1:{secured.http_port}/readyz", timeout=10)
     assert "https://" in secured.log.read_text()
     shutil.copy(tmp_path / "second.pem", tmp_path / "face.pem")
     until(lambda: is_ready("first") and "former certificate stays" in secured.log.read_text())

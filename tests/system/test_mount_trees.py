@@ -46,6 +46,13 @@ def test_trees_with_links_arrive_whole(either, tmp_path):
     assert sh("rm -r cp rsync tar; ls -A", either.fuse / "lake") == ""
 
 
+def test_a_file_keeps_its_number_while_it_is_closed(either):
+    for at in range(60):
+        with open(either.fuse / "lake" / str(at), "x") as file:
+            number = os.fstat(file.fileno()).st_ino
+        assert os.lstat(file.name).st_ino == number, "tar relies on it"
+
+
 def test_a_python_environment(either):
     script = "/usr/bin/python3 -m venv --without-pip env; env/bin/python -c 'import sys; print(sys.prefix)'"
     assert sh(script, either.fuse / "lake") == f"{either.fuse}/lake/env\n"
@@ -79,7 +86,7 @@ def test_hard_links_are_those_of_the_store(either, tmp_path):
     assert deltalake.DeltaTable(tmp_path / "files/table").version() == 1
 
 
-def test_s3fs_and_larder_read_the_links_of_each_other(origin, bucket, lake, tmp_path):
+def test_s3fs_and_larder_read_the_links_of_each_other(origin, bucket, mounted, lake, tmp_path):
     theirs = tmp_path / "s3fs"
     theirs.mkdir()
     (lake / "ours").symlink_to("../a b")
@@ -91,6 +98,7 @@ def test_s3fs_and_larder_read_the_links_of_each_other(origin, bucket, lake, tmp_
             assert os.readlink(theirs / "ours") == "../a b"
         finally:
             s3fs.terminate()
+    mounted.cli("free", "--recursive", "/lake/")  # its listing is fresh for a minute
     assert {it.name: it.is_symlink() for it in os.scandir(lake)} == {"ours": True, "theirs": True}
     assert os.readlink(lake / "theirs") == "/ü"
 

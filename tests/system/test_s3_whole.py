@@ -36,7 +36,7 @@ def test_an_old_version_is_cached_for_all_nodes_until_it_is_deleted(origin, buck
     assert [it["Key"] for it in nodes[0].s3.list_objects_v2(Bucket="lake")["Contents"]] == ["a"]
     nodes[0].s3.delete_object(**old)
     for node in nodes:
-        assert code(node.s3.get_object, **old) == "NoSuchVersion"
+        assert code(node.s3.get_object, **old) == code(origin.s3.get_object, **{**old, "Bucket": bucket})
 
 
 def test_a_mount_reaches_no_further_than_its_prefix(origin, bucket, make_larder):

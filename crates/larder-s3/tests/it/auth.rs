@@ -58,7 +58,7 @@ async fn presigned_urls_expire() {
     assert_eq!(presigned(&past, "600").await.status, 200);
     for wrong in ["604801", "0", "-1", "soon"] {
         let code = "AuthorizationQueryParametersError".to_owned();
-        assert_eq!(presigned(&good, wrong).await.refusal(), (400, code), "{wrong}");
+        assert_eq!(presigned(&good, wrong).await.refusal(), (403, code), "{wrong}");
     }
     let wrong = Signer { secret: "another", ..good };
     assert_eq!(presigned(&wrong, "60").await.refusal(), (403, "SignatureDoesNotMatch".into()));

@@ -23,7 +23,7 @@ async fn pages_of_named_origins_may_read() {
     assert_eq!(reply.status, 200);
     assert_eq!(reply.header("access-control-allow-origin"), APP);
     assert_eq!(reply.header("access-control-allow-headers"), "range,authorization");
-    for refused in [ask("https://other.example", "GET"), ask(APP, "PUT")] {
+    for refused in [ask("https://other.example", "GET"), ask(APP, "PATCH")] {
         let reply = refused.send_unsigned(stage.address).await;
         assert_eq!(reply.refusal(), (403, "AccessForbidden".into()));
     }

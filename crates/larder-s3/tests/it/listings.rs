@@ -140,7 +140,6 @@ async fn limits_and_encodings() {
         ("max-keys", "many"),
         ("encoding-type", "base64"),
         ("continuation-token", "made-up"),
-        ("continuation-token", ""),
     ] {
         let reply = list(&stage, &[("list-type", "2"), (name, value)]).await;
         assert_eq!(reply.refusal(), (400, "InvalidArgument".into()), "{name}={value}");

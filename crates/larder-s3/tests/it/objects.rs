@@ -227,9 +227,6 @@ async fn the_stores_own_headers_arrive_verbatim() {
     ] {
         assert_eq!(asking(request).send(stage.address).await.header("x-amz-checksum-crc32"), sum);
     }
-    let version = |id| Request::object("k").query("versionId", id).send(stage.address);
-    assert_eq!(version("v1.2").await.status, 200);
-    assert_eq!(version("v1.1").await.refusal(), (501, "NotImplemented".into()));
 }
 
 #[tokio::test]

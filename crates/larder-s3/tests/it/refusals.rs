@@ -54,7 +54,7 @@ async fn what_is_not_served_is_not_implemented() {
         ("GET", "/lake", "versions"),
         ("GET", "/lake", "policy"),
         ("GET", "/lake", "uploads"),
-        ("PUT", "/lake", "versioning"),
+        ("GET", "/lake", "session"),
     ] {
         let mut request = Request::new(method, path);
         if !query.is_empty() {
@@ -68,7 +68,7 @@ async fn what_is_not_served_is_not_implemented() {
         .send(stage.address)
         .await;
     assert_eq!(encrypted.status, 501);
-    assert_eq!(stage.counted("Other", "NotImplemented"), 3);
+    assert_eq!(stage.counted("Other", "NotImplemented"), 1);
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn a_mount_is_read_only_unless_it_is_said() {
     for (method, path, query) in [
         ("PUT", "/lake/k", ""),
         ("DELETE", "/lake/k", ""),
-        ("POST", "/lake", "delete"),
+        ("POST", "/lake", "delete"), ("PUT", "/lake", "versioning"),
         ("POST", "/lake/k", "uploads"),
         ("PUT", "/lake/k", "tagging"),
     ] {

@@ -117,10 +117,10 @@ async fn what_only_sets_a_time_sets_no_rights() {
     fs::write(&path, "x").expect("a file");
     fs::set_permissions(&path, PermissionsExt::from_mode(0o600)).expect("its own");
     let store = open(directory.path());
-    for (told, expected) in [(0o644, 0o600), (0o640, 0o640), (0o755, 0o755)] {
+    for (told, expected) in [(None, 0o600), (Some(0o644), 0o644), (Some(0o755), 0o755)] {
         let mut attributes = Attributes::default();
         let modified = Some(std::time::UNIX_EPOCH);
-        Posix { permissions: Some(told), modified }.put_into(&mut attributes);
+        Posix { permissions: told, modified }.put_into(&mut attributes);
         store
             .copy(&key("f"), &key("f"), Some(&attributes), Over::Anything)
             .await
