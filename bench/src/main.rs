@@ -13,7 +13,7 @@ use larder_bench::{
         access_log, amplification, cluster, fuse_read, jobs, memory, miss, mount, noise, pages,
         parquet,
         plan::{Effort, Plan, RealOrigin},
-        s3_get, small_files, stat, steps, store_proxy, streams, trees, walk, write,
+        rights, s3_get, small_files, stat, steps, store_proxy, streams, trees, walk, write,
     },
     policy,
     process::larder::Store,
@@ -58,6 +58,8 @@ enum What {
     S3Get,
     /// The same with the access log against without.
     AccessLog,
+    /// The same by a key with a policy against the owner.
+    Rights,
     /// Reads of a resident file by FUSE against the original.
     FuseRead,
     /// Small operations on the mount against s3fs.
@@ -128,13 +130,14 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 20] = [
+const BENCHES: [(What, Measure); 21] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
     (What::Pages, pages::measure),
     (What::S3Get, s3_get::measure),
     (What::AccessLog, access_log::measure),
+    (What::Rights, rights::measure),
     (What::FuseRead, fuse_read::measure),
     (What::Mount, mount::measure),
     (What::Miss, miss::measure),

@@ -110,6 +110,13 @@ class Origin:
             if keys:
                 self.s3.delete_objects(Bucket=bucket, Delete={"Objects": keys, "Quiet": True})
 
+    def add_user(self, name):
+        """The pair of another user, who may nothing in the buckets of the first."""
+        command = ["radosgw-admin", "-c", self.directory / "ceph/ceph.conf", "user", "create"]
+        told = subprocess.check_output([*command, "--uid", name, "--display-name", name])
+        key = json.loads(told)["keys"][0]
+        return {"AccessKeyId": key["access_key"], "SecretAccessKey": key["secret_key"]}
+
     def temporary_keys(self):
         """A set of keys with a session token, valid for 15 minutes."""
         if self.tokens is None:

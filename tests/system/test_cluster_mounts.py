@@ -22,3 +22,13 @@ def test_a_node_without_mounts_starts_by_itself_and_follows_a_change(origin, buc
     first.start()
     until(lambda: second.cli("ls", "/").stdout == "sea/\n")
     assert second.s3.get_object(Bucket="sea", Key="kept")["Body"].read() == body
+
+
+def test_others_reach_a_node_by_the_name_it_advertises(make_cluster):
+    cluster = make_cluster(2)
+    first, second = cluster.nodes
+    first.stop()
+    first.config = first.config.replace("[cluster]", f'[cluster]\nadvertise = "localhost:{cluster.first}"')
+    first.start()
+    until(lambda: f"localhost:{cluster.first}" in second.cli("status", "--json").stdout)
+    cluster.agree()

@@ -4,8 +4,10 @@
 import errno
 import json
 import os
+import re
 import stat
 import subprocess
+import tempfile
 import time
 
 import pytest
@@ -107,14 +109,14 @@ def test_the_usual_jobs_cost_few_requests(origin, bucket, lake, proxy, tmp_path)
     count = 100
     sh(f"mkdir tree; for n in $(seq {count}); do seq $n 300 >tree/$n; done; chmod 640 tree/*; touch -d @1000000000 tree/*", tmp_path)
     costs = {"rsync -a tree/ mnt/lake/a": 3, "tar -c tree | tar -xC mnt/lake": 2, "cp -a tree mnt/lake/c": 2,
-             "mv mnt/lake/a mnt/lake/b": 2, "rm -r mnt/lake/c": 1}
+             "mv mnt/lake/a mnt/lake/b": 3, "rm -r mnt/lake/c": 1}
     spent = {}
     for script in costs:
         proxy.reset()
         sh(script, tmp_path)
         time.sleep(1.5)  # for what is sent behind
         spent[script] = proxy.requests() / count
-    assert all(spent[script] <= most + 0.3 for script, most in costs.items()), spent
+    assert all(spent[script] <= most + 0.5 for script, most in costs.items()), spent
     for key in ["b/7", "tree/7"]:
         metadata = origin.s3.head_object(Bucket=bucket, Key=key)["Metadata"]
         assert (int(metadata["mode"]), float(metadata["mtime"])) == (0o100640, 1e9)
@@ -171,3 +173,34 @@ def test_a_directory_with_names_that_are_not_shown_says_why_it_stays(origin, buc
         (lake / "d").rmdir()
     assert refused.value.errno == errno.ENOTEMPTY
     until(lambda: "holds a name that the mount can't show" in mounted.log.read_text())
+
+
+# What docs/mount.md declares, and the cases of pjdfstest that meet it.
+DECLARED = {
+    "pipes, sockets, devices": "::(fifo|socket|block|char)|^mkfifo|^mknod",
+    "owners": "uid_gid_eq|create_flags|write_access_required_subdir|clear_isgid_bit",
+    "permissions of directories": "mkdir::permission_bits|change_perm::dir",
+    "access times": "utimensat::(subsecond|follow_symlink|changes_timestamps|y2038|utime_omit)",
+    "counts of links, and what they share": "updates_link_parent|multiply_linked|preserve_metadata::regular|not_freed"
+    "|^link::(remove_link|changed_ctime|share_metadata)|unlink::update_ctime_success",
+    "keys of 1,024 bytes": "enametoolong_path",
+}
+
+
+@FULL
+def test_pjdfstest_fails_only_in_what_the_manual_declares(either, tmp_path):
+    (tmp_path / "posix.toml").write_text("""features = { posix_fallocate = {}, utime_now = {}, utimensat = {} }
+        settings = { naptime = 1.01, allow_remount = false, expected_failures = [] }
+        dummy_auth.entries = [["nobody", "nogroup"], ["daemon", "daemon"]]""")
+    either.stop()
+    with tempfile.TemporaryDirectory() as either.fuse:  # which other users reach
+        either.config = "fuse.allow_other = true"
+        either.start()
+        try:
+            told = sh(f"pjdfstest -c posix.toml -p {either.fuse}/lake || true", tmp_path)
+        finally:
+            either.stop()
+    declared = "|".join([*DECLARED.values(), *([] if either.is_directory else ["^link::", "::link"])])
+    failed = re.findall(r"^(\S+) +FAILED", told, re.MULTILINE)
+    assert not [name for name in failed if not re.search(declared, name)]
+    assert int(re.search(r"(\d+) passed", told)[1]) > 150

@@ -59,6 +59,9 @@ class Diary:
                 reply = {"ResponseMetadata": error.response["ResponseMetadata"],
                          "Code": error.response["Error"].get("Code")}
             status = reply.pop("ResponseMetadata")["HTTPStatusCode"]
+            # radosgw takes a restore for a form, and has no code for too many keys.
+            if operation in ("restore_object", "delete_objects") and status >= 400:
+                status, reply = 400, {}
             self.notes.append((len(self.notes), operation, status, self.plain(None, reply)))
             return reply
 

@@ -24,19 +24,33 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     SETS.iter().try_for_each(|set| set.write(&files))?;
     let with = start(plan, &folder.path().join("with"), &files, "access_log.file = 'log'")?;
     let without = start(plan, &folder.path().join("without"), &files, "")?;
+    let rows = compare(plan, ("access-log", 1.03), [&with, &without], &files)?;
+    ensure!(fs::metadata(folder.path().join("with/log"))?.len() > 0, "nothing was logged");
+    let missing = with.metric("larder_access_log_missing_lines_total")?;
+    ensure!(missing == Some(0.0), "lines are missing in the log: {missing:?}");
+    Ok(rows)
+}
+
+/// What the first costs against the second.
+pub(super) fn compare(
+    plan: &Plan,
+    (bench, goal): (&'static str, f64),
+    [with, without]: [&Larder; 2],
+    files: &Path,
+) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for set in SETS {
         let requests = [prepare(&with.s3, set)?, prepare(&without.s3, set)?];
         let sides = [(&with, &requests[0]), (&without, &requests[1])].map(|(larder, requests)| {
             Side { pid: larder.server.pid(), address: larder.s3.address, requests }
         });
-        sides.iter().try_for_each(|side| verify(side.address, side.requests, (&files, set)))?;
+        sides.iter().try_for_each(|side| verify(side.address, side.requests, (files, set)))?;
         let mut row = Row {
-            bench: "access-log",
+            bench,
             case: set.name(),
             figure: "CPU µs / request",
             bound: Some(Bound::AtMost(1.15)),
-            goal: Some(Bound::AtMost(1.03)),
+            goal: Some(Bound::AtMost(goal)),
             ..Row::default()
         };
         for _ in 0..3 * plan.rounds() {
@@ -51,13 +65,10 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         }
         rows.push(row);
     }
-    ensure!(fs::metadata(folder.path().join("with/log"))?.len() > 0, "nothing was logged");
-    let missing = with.metric("larder_access_log_missing_lines_total")?;
-    ensure!(missing == Some(0.0), "lines are missing in the log: {missing:?}");
     Ok(rows)
 }
 
-fn start(plan: &Plan, folder: &Path, files: &Path, config: &str) -> Result<Larder> {
+pub(super) fn start(plan: &Plan, folder: &Path, files: &Path, config: &str) -> Result<Larder> {
     fs::create_dir_all(folder)?;
     let file = folder.join("larder.toml");
     fs::write(&file, config)?;

@@ -16,6 +16,7 @@ pub mod noise;
 pub mod pages;
 pub mod parquet;
 pub mod plan;
+pub mod rights;
 pub mod s3_get;
 pub mod scene;
 pub mod small_files;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use larder_core::{Error, Key, MountName, Path, Result};
 use larder_protocol::wire::write::Effect;
+use larder_rights::{Scope, Wish};
 
 use crate::{
     Caller, Filesystem,
@@ -40,7 +41,24 @@ impl Filesystem {
     /// # Errors
     /// As [`Filesystem::decide`].
     pub(crate) fn admit(&self, caller: &Caller, action: Action, path: &Path) -> Result<Access> {
-        self.decide(caller, action, &path.mount, path.key.name())
+        let mut access = self.decide(caller, action, &path.mount, path.key.as_str())?;
+        if action.changes() {
+            access.ended(self.check_is_own_to_change(caller, &path.mount))?;
+        }
+        Ok(access)
+    }
+
+    /// Whether Larder may make changes for a caller with the credentials of the mount.
+    ///
+    /// # Errors
+    /// `Denied` where its store decides: that judges only requests which are handed on.
+    pub fn check_is_own_to_change(&self, caller: &Caller, mount: &MountName) -> Result<()> {
+        match self.signer(caller, mount.as_str()) {
+            Some(_) => Err(Error::denied(format!(
+                "the store of '{mount}' decides for this key; write there by PutObject"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// The same for the names below a prefix.
@@ -69,7 +87,9 @@ impl Filesystem {
             | Effect::Part { key, .. }
             | Effect::Complete { key, .. } => one(Action::Write, key.as_str()),
             // The beginning of an upload, or a part that the store copies.
-            Effect::Change(keys) if keys.is_empty() => one(Action::Write, ""),
+            Effect::Change(keys) if keys.is_empty() || caller.permitted.is_some() => {
+                one(Action::Write, "")
+            }
             Effect::Change(keys) => {
                 let keys = keys.iter().map(Key::as_str);
                 keys.map(|key| self.decide(caller, Action::Remove, mount, key)).collect()
@@ -80,7 +100,8 @@ impl Filesystem {
     /// The one place that decides, before anything is looked up.
     ///
     /// # Errors
-    /// `NotFound` for an unknown mount, `Denied` for a change to one that is read-only.
+    /// `NotFound` for an unknown mount, `Denied` without the right, or for a change to a mount that
+    /// is read-only.
     fn decide(
         &self,
         caller: &Caller,
@@ -88,7 +109,19 @@ impl Filesystem {
         mount: &MountName,
         key: &str,
     ) -> Result<Access> {
-        let mut access = self.note(caller, action, mount, key);
+        let name = key.split('\0').next().unwrap_or_default();
+        let mut access = self.note(caller, action, mount, name);
+        if let Some(holder) = self.holder(caller).filter(|_| caller.permitted.is_none()) {
+            let scope = match action {
+                Action::List => Scope::Names(Some(name), Some("/")),
+                _ => Scope::File(name),
+            };
+            let wish = Wish { action: action.right(key), mount: mount.as_str(), scope };
+            let verdict = self.judge_holder(&holder, caller, &wish);
+            if verdict.allowed || action == Action::Read || caller.face.is_judged_by_call() {
+                access.enforce(&holder, &wish, verdict)?;
+            }
+        }
         let is_writable = self.with_mount(mount, |mount| mount.is_writable);
         access.ended(match is_writable {
             Ok(false) if action.changes() => Err(read_only(mount)),
@@ -97,7 +130,13 @@ impl Filesystem {
         Ok(access)
     }
 
-    fn note(&self, caller: &Caller, action: Action, mount: &MountName, key: &str) -> Access {
+    pub(crate) fn note(
+        &self,
+        caller: &Caller,
+        action: Action,
+        mount: &MountName,
+        key: &str,
+    ) -> Access {
         match self.access_log.get() {
             Some(log) => log.begin(caller, action, mount, key),
             None => Access::default(),

@@ -35,6 +35,7 @@ impl Filesystem {
     pub(crate) fn fetch_siblings(&self, handle: &Handle, outcome: Outcome) {
         let was_resident = outcome == Outcome::Hit;
         for path in self.siblings.read(handle.path(), was_resident, self.ahead_allowed()) {
+            self.charge(handle.watch.as_ref(), &path);
             let (siblings, clock) = (Arc::clone(&self.siblings), self.clock.clone());
             let worker = Arc::clone(&self.worker);
             handle.runtime().spawn(async move {

@@ -43,12 +43,17 @@ impl Filesystem {
     ///
     /// # Errors
     /// `Unsupported` where not all buckets of a store are mounted; else as [`Filesystem::forward`].
-    pub async fn change_bucket(&self, request: ForwardRequest) -> Result<ForwardReply> {
+    pub async fn change_bucket(
+        &self,
+        caller: &Caller,
+        request: ForwardRequest,
+    ) -> Result<ForwardReply> {
         let buckets = self.buckets.0.get().ok_or_else(|| {
             Error::unsupported(
                 "buckets are made and removed where all of a store are mounted: --mount '*=s3://'",
             )
         })?;
-        buckets(request).await
+        let signer = self.signer(caller, request.mount.as_str());
+        buckets(ForwardRequest { signer, ..request }).await
     }
 }

@@ -19,9 +19,10 @@ use larder_protocol::{
             ListRequest, PartReply, PartRequest, StatReply, StatRequest, WorkerReport,
         },
         service::Service,
-        write::{CopyRequest, ForwardReply, ForwardRequest, WriteRequest},
+        write::{CopyRequest, Effect, ForwardReply, ForwardRequest, WriteRequest},
     },
 };
+use larder_rights::{Rights, action};
 
 use crate::{
     access::{AccessLog, Action, Caller},
@@ -32,6 +33,7 @@ use crate::{
     names::Names,
     prefetch::Ranges,
     prefetch::Siblings,
+    vouch::Vouched,
     window::Windows,
 };
 
@@ -71,6 +73,8 @@ pub struct Filesystem {
     pub(crate) ranges: Ranges,
     pub(crate) buckets: BucketChanges,
     pub(crate) access_log: OnceLock<Arc<AccessLog>>,
+    pub(crate) rights: OnceLock<Arc<Rights>>,
+    pub(crate) vouched: Vouched,
 }
 
 /// By name; of equal names the last one given is kept.
@@ -108,6 +112,8 @@ impl Filesystem {
             ranges,
             buckets: BucketChanges::default(),
             access_log: OnceLock::new(),
+            rights: OnceLock::new(),
+            vouched: Vouched::default(),
         })
     }
 
@@ -142,6 +148,12 @@ impl Filesystem {
         self.with_mount(name, MountRecord::is_at_s3).unwrap_or(false)
     }
 
+    /// For how long a yes of its store is kept, where that decides.
+    pub(crate) fn store_decides(&self, name: &str) -> Option<Duration> {
+        let mounts = self.mounts.read().unwrap_or_else(PoisonError::into_inner);
+        mounts[mounts.binary_search_by(|record| record.name.as_str().cmp(name)).ok()?].store_decides
+    }
+
     /// Looks at the mount of this name where it lies.
     pub(crate) fn with_mount<T>(
         &self,
@@ -162,7 +174,10 @@ impl Filesystem {
     /// `NotFound` when neither the mount nor such a file exists; else what the store answered.
     pub async fn stat(&self, caller: &Caller, request: StatRequest) -> Result<StatReply> {
         let mut access = self.admit(caller, Action::Look, &request.path)?;
-        let reply = access.ended(self.fetch_status(request).await)?;
+        let reply = match caller.face.is_judged_by_call() {
+            true => self.vouched_status((caller, &mut access), request).await?,
+            false => access.ended(self.fetch_status(request).await)?,
+        };
         access.found(&reply.status, reply.outcome);
         Ok(reply)
     }
@@ -178,7 +193,10 @@ impl Filesystem {
     /// `NotFound` for an unknown mount or a missing bucket; else what the store answered.
     pub async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListReply> {
         let mut access = self.admit_listing(caller, &request.mount, &request.prefix)?;
-        access.ended(self.fetch_page(request).await)
+        let vouched =
+            self.vouch_names(caller, &request.mount, &request.prefix, request.delimiter.as_deref());
+        self.note_refusal(caller, &mut access, action::LIST, Box::pin(vouched).await)?;
+        access.ended(self.shown_page(caller, request).await)
     }
 
     /// The same for a caller that was admitted.
@@ -199,7 +217,8 @@ impl Filesystem {
     /// there is there still, unless nobody knows (`Unavailable`).
     pub async fn write(&self, caller: &Caller, request: WriteRequest) -> Result<Status> {
         let mut access = self.admit(caller, Action::Write, &request.path)?;
-        access.ended(self.worker.write(request).await)
+        let body = self.watched(caller, Action::Write, &request.path, request.body);
+        access.ended(self.worker.write(WriteRequest { body, ..request }).await)
     }
 
     /// Removes a file; one that is not there is no error.
@@ -246,9 +265,24 @@ impl Filesystem {
     /// # Errors
     /// `Unsupported` where the store has another interface, `Denied` for a change to a mount that
     /// is read-only, and when the store gives no answer.
-    pub async fn forward(&self, caller: &Caller, request: ForwardRequest) -> Result<ForwardReply> {
+    pub async fn forward(
+        &self,
+        caller: &Caller,
+        mut request: ForwardRequest,
+    ) -> Result<ForwardReply> {
         let mut accesses = self.admit_effect(caller, &request.mount, &request.effect)?;
-        let reply = self.worker.forward(request).await;
+        request.signer = self.signer(caller, request.mount.as_str());
+        let path = |key: &Key| Path::new(request.mount.clone(), key.clone());
+        let read = if let Effect::Read(key) = &request.effect { Some(path(key)) } else { None };
+        if let Effect::Write(key) | Effect::Part { key, .. } = &request.effect {
+            request.body = self.watched(caller, Action::Write, &path(key), request.body);
+        }
+        let reply = self.worker.forward(request).await.map(|reply| match &read {
+            Some(path) => {
+                ForwardReply { body: self.watched(caller, Action::Read, path, reply.body), ..reply }
+            }
+            None => reply,
+        });
         match accesses.first_mut() {
             Some(access) => access.ended(reply),
             None => reply,
@@ -261,6 +295,7 @@ impl Filesystem {
     /// `Invalid` when there is no such part; else as [`Filesystem::stat`].
     pub async fn part(&self, caller: &Caller, request: PartRequest) -> Result<Option<PartReply>> {
         self.admit(caller, Action::Look, &request.path)?;
+        Box::pin(self.vouch(caller, &request.path)).await?;
         self.bounded(self.worker.part(request)).await
     }
 

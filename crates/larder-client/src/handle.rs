@@ -30,6 +30,7 @@ use crate::{
     prefetch::{SequentialReads, Stepper},
     read::next_chunk,
     rot::Suspicion,
+    watch::Watch,
     window::{self, Window},
 };
 
@@ -51,6 +52,7 @@ pub struct Handle {
     reads: Mutex<Reads>,
     /// Of who opened it, until he closes it.
     access: Access,
+    pub(crate) watch: Option<Watch>,
 }
 
 /// What a handle remembers of its reads.
@@ -173,8 +175,10 @@ impl Filesystem {
     /// # Errors
     /// As [`Filesystem::stat`].
     pub async fn open(&self, caller: &Caller, path: &Path) -> Result<Handle> {
+        let watch = self.watch(caller, Action::Read, path);
         let mut access = self.admit(caller, Action::Read, path)?;
-        let reply = access.ended(self.fetch_status(StatRequest::of(path.clone())).await)?;
+        let reply =
+            self.vouched_status((caller, &mut access), StatRequest::of(path.clone())).await?;
         access.found(&reply.status, reply.outcome);
         let status = reply.status;
         let file = self.file_id(path)?;
@@ -191,6 +195,7 @@ impl Filesystem {
             worker: Arc::clone(&self.worker),
             reads: Mutex::default(),
             access,
+            watch,
         })
     }
 
@@ -222,6 +227,9 @@ impl Filesystem {
         let Some(range) = handle.resolve(offset, into.len()) else { return Ok(0) };
         let into = &mut into[..slice_length(range)];
         handle.access.gave(range.length());
+        if let Some(watch) = &handle.watch {
+            watch.pass(self.rights(), &self.clock, &handle.path, range.length()).await?;
+        }
         match self.read_again(handle, range, into) {
             Some(ahead) => self.read_anew(handle, range, ahead, into).await,
             None => Ok(into.len()),
@@ -267,6 +275,7 @@ impl Filesystem {
         into: &mut [u8],
     ) -> Result<usize> {
         handle.tell_repeated();
+        self.charge(handle.watch.as_ref(), &handle.path);
         self.fill(handle, range, ahead.min(self.ahead_allowed()), into).await?;
         Ok(into.len())
     }
@@ -308,6 +317,10 @@ impl Filesystem {
         offset: u64,
         into: &mut [u8],
     ) -> Option<usize> {
+        // The other way waits for its turn, and tells why it ends.
+        if handle.watch.as_ref().is_some_and(|it| it.is_paced() || it.is_outdated(self.rights())) {
+            return None;
+        }
         let Some(mut range) = handle.resolve(offset, into.len()) else { return Some(0) };
         let (asked, into) = (range, &mut into[..slice_length(range)]);
         let request = ReadRequest { only_resident: true, ..handle.request(range, 0, Vec::new()) };

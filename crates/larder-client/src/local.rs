@@ -129,6 +129,9 @@ impl Filesystem {
     /// is one on this machine and it was found good. Asks no store. Its first poll may take a
     /// tenth of a millisecond.
     pub async fn local_file(&self, handle: &Handle) -> Option<LocalFile> {
+        if handle.watch.as_ref().is_some_and(|it| it.is_paced()) {
+            return None;
+        }
         match self.find_local(handle).await {
             Ok(found) => found,
             Err(error) => {

@@ -34,6 +34,7 @@ use crate::{
     part::Run,
     prefetch::ActiveRead,
     rot::Suspicion,
+    watch::Watch,
 };
 
 /// How often a read is begun again because the object was overwritten under it.
@@ -130,13 +131,30 @@ impl Filesystem {
         path: &Path,
         options: ReadOptions,
     ) -> Result<Reading> {
+        // First: then no change of rights can come between the decision and the watch.
+        let watch = self.watch(caller, Action::Read, path);
         let mut access = self.admit(caller, Action::Read, path)?;
-        let mut reading = access.ended(self.read_version(path, options).await)?;
+        self.charge(watch.as_ref(), path);
+        // Bytes that are sent from where they lie can't wait for their turn.
+        let options = ReadOptions {
+            to_socket: options.to_socket && !watch.as_ref().is_some_and(Watch::is_paced),
+            ..options
+        };
+        let mut reading = if watch.as_ref().is_some_and(|it| it.store_decides) {
+            let find = || self.read_version(path, options.clone());
+            Box::pin(self.vouched((caller, &mut access), path, find, |it| &it.head.status.version))
+                .await?
+        } else {
+            access.ended(self.read_version(path, options).await)?
+        };
         access.found(&reading.head.status, reading.head.outcome);
         if let Some(BodyBytes::Bytes(first)) = &reading.first {
             access.gave(first.len() as u64);
         }
-        reading.reader.access = access;
+        (reading.reader.access, reading.reader.watch) = (access, watch);
+        if !matches!(reading.first, Some(BodyBytes::Mapped(_))) {
+            reading.reader.pass().await?;
+        }
         Ok(reading)
     }
 
@@ -214,6 +232,8 @@ impl Filesystem {
             for_neighbour: options.for_neighbour,
             _active: active,
             access: Access::default(),
+            watch: None,
+            counted: range.start,
         };
         let first = match options.for_neighbour {
             true => None,
@@ -239,13 +259,25 @@ pub(crate) struct BodyReader {
     /// Among the range reads of the file, until the end.
     _active: Option<ActiveRead>,
     access: Access,
+    watch: Option<Watch>,
+    /// Up to here the watch has counted.
+    counted: u64,
 }
 
 impl BodyReader {
     /// Waits for the next bytes, with a bound.
     pub(crate) async fn next_in_time(&mut self) -> Result<Option<BodyBytes>> {
         let filesystem = Arc::clone(&self.filesystem);
+        self.pass().await?;
         filesystem.bounded(self.next()).await
+    }
+
+    /// Has the watch let the next piece pass, and count it beforehand.
+    async fn pass(&mut self) -> Result<()> {
+        let Some(watch) = &self.watch else { return Ok(()) };
+        let end = self.rest.end.min(self.rest.start + BUFFER_SIZE as u64);
+        let bytes = end.saturating_sub(std::mem::replace(&mut self.counted, end));
+        watch.pass(self.filesystem.rights(), &self.filesystem.clock, &self.path, bytes).await
     }
 
     /// The next bytes, `None` behind the last.

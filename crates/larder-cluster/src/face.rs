@@ -24,7 +24,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::GracefulShutdown,
 };
-use larder_client::{Caller, Filesystem, ReadOptions, Summed};
+use larder_client::{Caller, Filesystem, ReadOptions, Summed, rights::Register};
 use larder_core::{ByteRange, Error, ErrorKind, Path, Result, Span, Status, UnixMillis};
 use larder_protocol::wire::{
     job::Hears,
@@ -43,7 +43,9 @@ use crate::{
     frame::frames,
     key::ClusterKey,
     nodes::Nodes,
-    speak::{ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REQUEST_MAX, Whose},
+    speak::{
+        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, Whose,
+    },
     tls::Tls,
 };
 
@@ -88,6 +90,8 @@ pub struct Larder {
     pub answers: Arc<dyn Answers>,
     /// Who hears of work that all nodes share.
     pub jobs: Arc<dyn Hears>,
+    /// Keys and purges.
+    pub register: Arc<Register>,
     /// The mounts, for nodes that name none; empty: this one does not tell.
     pub mounts: String,
     /// Whether this node has them from others.
@@ -208,7 +212,7 @@ impl Backend {
         let proof = request.headers().get(PROOF).and_then(|proof| proof.to_str().ok());
         let (proof, path) = (proof.unwrap_or_default().to_owned(), request.uri().path().to_owned());
         if request.method() != Method::POST
-            || !matches!(path.as_str(), HELLO | PIECE | ASK | MOUNTS | JOBS)
+            || !matches!(path.as_str(), HELLO | PIECE | ASK | MOUNTS | JOBS | REGISTER)
         {
             return refusal(
                 StatusCode::NOT_FOUND,
@@ -227,6 +231,7 @@ impl Backend {
             PIECE => self.piece(&body),
             MOUNTS => self.mounts(&body),
             JOBS => self.jobs(&body),
+            REGISTER => self.register(&body).await,
             _ => self.ask(&body).await,
         };
         let mut response = answered.unwrap_or_else(|error| refusal(code(&error), error.message()));
@@ -254,11 +259,15 @@ impl Backend {
         written(&())
     }
 
+    async fn register(&self, body: &[u8]) -> Result<Response<Body>> {
+        let answer = self.readers.spawn(Arc::clone(&self.larder.register).answer(parse(body)?));
+        written(&answer.await.map_err(abandoned)??)
+    }
+
     async fn ask(&self, body: &[u8]) -> Result<Response<Body>> {
         let asked: Asked = parse(body)?;
         let answers = Arc::clone(&self.larder.answers);
         let answer = self.readers.spawn(async move { answers.answer(asked).await });
-        let abandoned = |error| Error::internal("an answer was abandoned").with_source(error);
         written(&answer.await.map_err(abandoned)??)
     }
 
@@ -342,6 +351,10 @@ struct Wanted {
     is_kept: bool,
     /// What came of it before was wrong, so it is compared here too.
     doubted: bool,
+}
+
+fn abandoned(error: tokio::task::JoinError) -> Error {
+    Error::internal("an answer was abandoned").with_source(error)
 }
 
 fn written(answer: &impl serde::Serialize) -> Result<Response<Body>> {

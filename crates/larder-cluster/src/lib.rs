@@ -3,7 +3,7 @@
 //!
 //! Each node knows the others by asking them: a node that is told one address learns the rest
 //! (`members`). Whoever misses a piece asks its owner, which fetches it once for all ([`PeerFace`]
-//! answers). Both speak HTTP/1.1 with four requests (`speak`). Each request and each reply proves
+//! answers). Both speak HTTP/1.1 with a few requests (`speak`). Each request and each reply proves
 //! that its sender has the cluster's key ([`ClusterKey`]), and each part of a body carries its
 //! checksum (`frame`). Where that is set, all of it is encrypted (`tls`).
 //!
@@ -19,6 +19,7 @@ mod members;
 mod mounts;
 mod nodes;
 mod pulse;
+mod register;
 mod report;
 mod rings;
 #[cfg(test)]

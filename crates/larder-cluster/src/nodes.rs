@@ -299,7 +299,7 @@ impl Nodes {
         is_known
     }
 
-    fn line(&self, node: WorkerId) -> Result<Line> {
+    pub(crate) fn line(&self, node: WorkerId) -> Result<Line> {
         let members = self.members();
         let other = members.others.get(&node);
         let other = other.ok_or_else(|| Error::unavailable("the node has left"))?;
@@ -326,7 +326,7 @@ impl Nodes {
     }
 
     /// Waits as long as the node lives.
-    async fn while_alive<T>(
+    pub(crate) async fn while_alive<T>(
         &self,
         line: &Line,
         answer: impl Future<Output = Result<T>>,

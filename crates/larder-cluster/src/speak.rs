@@ -17,6 +17,8 @@ pub(crate) const ASK: &str = "/v1/ask";
 pub(crate) const MOUNTS: &str = "/v1/mounts";
 /// Where it is told of work that all nodes share.
 pub(crate) const JOBS: &str = "/v1/jobs";
+/// Where it is told of keys and purges, and asked for them.
+pub(crate) const REGISTER: &str = "/v1/register";
 /// The header of proofs.
 pub(crate) const PROOF: &str = "larder-proof";
 /// The header that says how many bytes are kept from the start of the range on.

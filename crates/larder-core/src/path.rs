@@ -135,6 +135,15 @@ impl Path {
     pub fn new(mount: MountName, key: Key) -> Self {
         Self { mount, key }
     }
+
+    /// Whether `other` is this file, a version of it, or lies below it as a directory.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        let own = self.key.as_str();
+        let is_directory = own.is_empty() || own.ends_with('/');
+        let rest = other.key.name().strip_prefix(own).filter(|_| self.mount == other.mount);
+        rest.is_some_and(|rest| is_directory || rest.is_empty() || rest.starts_with('/'))
+    }
 }
 
 impl FromStr for Path {

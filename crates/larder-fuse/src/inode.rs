@@ -220,8 +220,11 @@ impl InodeTable {
             self.known.fetch_add(1, Ordering::Relaxed);
             return true;
         };
-// It became a version while it was looked up, and is the same file to programs.
-if matches!(inode, Inode::Draft(draft) if draft.number == number && draft.is_retired()) { known.lookups += 1; return true; }
+        // It became a version while it was looked up, and is the same file to programs.
+        if matches!(inode, Inode::Draft(draft) if draft.number == number && draft.is_retired()) {
+            known.lookups += 1;
+            return true;
+        }
         if !known.inode.same(inode) {
             return false;
         }

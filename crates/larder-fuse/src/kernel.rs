@@ -15,12 +15,11 @@ use std::{
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
-    WriteFlags,
+    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use larder_staging::{BytesIn, OpenFor};
+use larder_staging::BytesIn;
 use rustix::fs::OFlags;
 
 use crate::{
@@ -30,7 +29,7 @@ use crate::{
     changes::{Namesake, NewLabels},
     fact::{PREFIX, sized},
     inode::Inode,
-    kernel_writes::{Room, WrittenBytes, permissions},
+    kernel_writes::{Room, WrittenBytes, empty, permissions},
     listing::Listing,
     program::Program,
     tree::{Bypass, NAME_LENGTH_MAX, Name, Tree},
@@ -45,6 +44,7 @@ const OPENDIR: Operation = Operation("opendir");
 const READDIR: Operation = Operation("readdir");
 const READDIRPLUS: Operation = Operation("readdirplus");
 const GETXATTR: Operation = Operation("getxattr");
+const ACCESS: Operation = Operation("access");
 const WRITE: Operation = Operation("write");
 
 /// Answers the kernel.
@@ -75,7 +75,7 @@ impl Filesystem for Kernel {
         let tree = Arc::clone(&self.tree);
         let name = name.to_owned();
         let work = async move {
-            let resolved = tree.lookup(Name { parent: parent.0, name: &name }).await?;
+            let resolved = tree.lookup_shown(Name { parent: parent.0, name: &name }).await?;
             Ok((tree, resolved))
         };
         let call = LOOKUP.by(Program::of(req));
@@ -103,10 +103,10 @@ impl Filesystem for Kernel {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let is_read = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let program = Program::of(req);
-        let access = if is_read { OpenFor::Read } else { OpenFor::Write };
-        let Some(reply) = self.open_written(program, (ino, access), reply) else { return };
+        let Some(reply) = self.open_written(program, (ino, flags.acc_mode()), reply) else {
+            return;
+        };
         // With O_DIRECT the kernel would go to the disk each time, and refuse odd offsets.
         let direct = OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT);
         let bypass = if direct { Bypass::Unwanted } else { Bypass::Wanted };
@@ -292,12 +292,10 @@ impl Filesystem for Kernel {
         sized(reply, size, &[]);
     }
 
-    /// Asked for only if the kernel does not check permissions itself, which it does.
-    fn access(&self, _: &Request, _: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        if mask.contains(AccessFlags::W_OK) {
-            return reply.error(self.read_only());
-        }
-        reply.ok();
+    /// Asked for only where keys stand for users; else the kernel checks permissions itself.
+    fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let permitted = self.tree.permit_inode(Program::of(req), ino.0, mask);
+        empty(reply)(self.executor.conclude(ACCESS, permitted));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {

@@ -10,8 +10,8 @@ use std::{
 };
 
 use fuser::{
-    FileHandle, FopenFlags, Generation, INodeNo, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, TimeOrNow,
+    AccessFlags, FileHandle, FopenFlags, Generation, INodeNo, OpenAccMode, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, TimeOrNow,
 };
 use larder_client::write::Precondition;
 use larder_core::{Error, PAGE_SIZE, Result};
@@ -25,6 +25,7 @@ use crate::{
     errno::{Code, exactly},
     inode::Inode,
     kernel::Kernel,
+    permit::Deed,
     program::Program,
     tree::{NAME_LENGTH_MAX, Name, Tree},
 };
@@ -69,9 +70,14 @@ impl Kernel {
     pub(crate) fn open_written(
         &self,
         program: Program,
-        (ino, access): (INodeNo, OpenFor),
+        (ino, mode): (INodeNo, OpenAccMode),
         reply: ReplyOpen,
     ) -> Option<ReplyOpen> {
+        if let Err(error) = self.tree.permit_open(program, ino.0, mode) {
+            reply.error(self.executor.conclude::<()>(OPEN, Err(error)).err()?.errno);
+            return None;
+        }
+        let access = if mode == OpenAccMode::O_RDONLY { OpenFor::Read } else { OpenFor::Write };
         let opened = self.tree.inode(ino.0).map(|inode| match &*inode {
             Inode::Draft(draft) => self.tree.open_draft(draft, access, program).ok(),
             _ => None,
@@ -204,6 +210,7 @@ impl Kernel {
         let access = OpenFor::Write;
         let tree = Arc::clone(&self.tree);
         let work = async move {
+            tree.permit(Deed::Make, name(&own)).await?;
             let draft = tree.create(name(&own), permissions(mode), namesake).await?;
             let number = tree.open_draft(&draft, access, opener)?;
             tree.going.is_in(opener);
@@ -233,6 +240,7 @@ impl Kernel {
         let tree = Arc::clone(&self.tree);
         let reply = entry(&self.tree, reply);
         let work = async move {
+            tree.permit(Deed::Make, name(&own)).await?;
             let draft = tree.create(name(&own), permissions(mode), Namesake::Refused).await?;
             if let Err(error) = tree.save(&draft, Whose::Programs).await {
                 tree.forget_draft(&draft);
@@ -252,7 +260,10 @@ impl Kernel {
     ) {
         let tree = Arc::clone(&self.tree);
         let reply = entry(&self.tree, reply);
-        let work = async move { tree.make_directory(name(&own), permissions(mode)).await };
+        let work = async move {
+            tree.permit(Deed::MakeDirectory, name(&own)).await?;
+            tree.make_directory(name(&own), permissions(mode)).await
+        };
         self.executor.answer_change(MKDIR.by(program), work, reply);
     }
 
@@ -263,7 +274,10 @@ impl Kernel {
         reply: ReplyEntry,
     ) {
         let tree = Arc::clone(&self.tree);
-        let work = async move { tree.make_link(name(&own), target).await };
+        let work = async move {
+            tree.permit(Deed::Link, name(&own)).await?;
+            tree.make_link(name(&own), target).await
+        };
         self.executor.answer_change(SYMLINK.by(program), work, entry(&self.tree, reply));
     }
 
@@ -274,7 +288,10 @@ impl Kernel {
         reply: ReplyEntry,
     ) {
         let tree = Arc::clone(&self.tree);
-        let work = async move { tree.make_hard_link(ino.0, name(&own)).await };
+        let work = async move {
+            tree.permit(Deed::Link, name(&own)).await?;
+            tree.make_hard_link(ino.0, name(&own)).await
+        };
         self.executor.answer_change(LINK.by(program), work, entry(&self.tree, reply));
     }
 
@@ -297,6 +314,8 @@ impl Kernel {
         let tree = Arc::clone(&self.tree);
         let operation = if is_directory { RMDIR } else { UNLINK };
         let work = async move {
+            let deed = if is_directory { Deed::RemoveDirectory } else { Deed::Remove };
+            tree.permit(deed, name(&own)).await?;
             match is_directory {
                 true => tree.remove_directory(name(&own)).await,
                 false => tree.remove(name(&own)).await,
@@ -317,7 +336,10 @@ impl Kernel {
         }
         let only_if = (!flags.is_empty()).then_some(Precondition::Absent);
         let tree = Arc::clone(&self.tree);
-        let work = async move { tree.rename(name(&old), name(&new), only_if).await };
+        let work = async move {
+            tree.permit_rename(name(&old), name(&new)).await?;
+            tree.rename(name(&old), name(&new), only_if).await
+        };
         self.executor.answer_change(RENAME.by(program), work, empty(reply));
     }
 
@@ -328,7 +350,10 @@ impl Kernel {
         reply: ReplyAttr,
     ) {
         let tree = Arc::clone(&self.tree);
-        let work = async move { tree.set(ino.0, wish).await };
+        let work = async move {
+            tree.permit_inode(program, ino.0, AccessFlags::W_OK)?;
+            tree.set(ino.0, wish).await
+        };
         self.executor.answer_change(SETATTR.by(program), work, |result| match result {
             Ok(attributes) => reply.attr(&WRITTEN_BELIEVED, &attributes),
             Err(code) => reply.error(code.errno),
@@ -381,7 +406,7 @@ fn flags(access: OpenFor) -> FopenFlags {
     }
 }
 
-fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<(), Code>) + Send + 'static {
+pub(crate) fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<(), Code>) + Send + 'static {
     |result| match result {
         Ok(()) => reply.ok(),
         Err(code) => reply.error(code.errno),

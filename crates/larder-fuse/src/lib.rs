@@ -62,6 +62,7 @@ mod namespace;
 mod open_file;
 mod open_table;
 mod passthrough;
+mod permit;
 mod places;
 mod program;
 mod prune;

@@ -102,8 +102,12 @@ impl Listing {
             None => {
                 let mut beside = BTreeMap::new();
                 if let Some(directory) = &self.directory {
+                    tree.permit_listing(directory).await?;
                     beside.extend(tree.links_in(directory).await);
                     beside.extend(tree.beside(directory));
+                    beside.retain(|name, it| {
+                        tree.shows_name(Some(directory), name, matches!(it, Inode::Directory(_)))
+                    });
                 }
                 let beside: Arc<[_]> = beside.into_iter().collect();
                 let start = DOTS + beside.len() as u64;
@@ -130,13 +134,16 @@ impl Listing {
     ) -> Result<Window> {
         let filesystem = tree.namespace.filesystem();
         let fetched = filesystem.clock().elapsed();
-        let page = match &self.directory {
+        let mut page = match &self.directory {
             Some(directory) => {
                 let page = filesystem.entries(&asker(), directory, token).await?;
                 tree.with_links(directory, page).await
             }
             None => mounts(filesystem),
         };
+        page.entries.retain(|it| {
+            tree.shows_name(self.directory(), &it.name, matches!(it.node, Node::Directory))
+        });
         Ok(Window { beside, start, page, fetched })
     }
 }

@@ -87,7 +87,8 @@ impl FuseFace {
         let tree = Arc::clone(&kernel.tree);
         let left = tree.drafts.as_ref().map(|drafts| drafts.take_up()).transpose()?;
         let executor = Arc::clone(&kernel.executor);
-        let session = Session::new(kernel, &mountpoint, &config(settings));
+        let config = config(settings, kernel.tree.namespace.filesystem());
+        let session = Session::new(kernel, &mountpoint, &config);
         let mut session = session.map_err(|error| refused(&mountpoint, error))?;
         tree.prune.open(session.as_fd());
         let told = Arc::downgrade(&tree);
@@ -268,17 +269,20 @@ fn ways(settings: &Settings) -> Ways {
     ways
 }
 
-fn config(settings: &Settings) -> Config {
+fn config(settings: &Settings, filesystem: &Filesystem) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
         if settings.staging.is_some() { MountOption::RW } else { MountOption::RO },
         MountOption::NoSuid,
         MountOption::NoDev,
-        MountOption::DefaultPermissions,
         MountOption::FSName(SUBTYPE.into()),
         // By this name, since a direct mount passes only such options on to the kernel.
         MountOption::CUSTOM(format!("subtype={SUBTYPE}")),
     ];
+    // Else policies decide, and not the bits of files that all have one owner.
+    if !filesystem.rights().tells_users_apart() {
+        config.mount_options.push(MountOption::DefaultPermissions);
+    }
     config.acl = if settings.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(usize::from(settings.threads.get()));
     config

@@ -111,6 +111,7 @@ impl Namespace {
         let Inode::File(path, status) = inode else {
             return Err(Error::is_a_directory("a directory can't be opened as a file"));
         };
+        self.filesystem.take_turn(&asker()).await?;
         let handle = self.filesystem.open(&asker(), path).await?;
         if handle.status().version == status.version {
             return Ok(handle);

@@ -55,8 +55,11 @@ impl Program {
 
     /// Does `work` as its user.
     pub(crate) fn asks<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        let caller = Caller::new(FaceKind::Mount, Principal::User(self.user));
-        ASKER.scope(caller, work)
+        ASKER.scope(self.caller(), work)
+    }
+
+    pub(crate) fn caller(self) -> Caller {
+        Caller::new(FaceKind::Mount, Principal::User(self.user))
     }
 
     /// Ends when it is being killed.

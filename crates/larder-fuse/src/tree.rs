@@ -432,7 +432,7 @@ impl Entries {
             Inode::File(path, _) if self.tree.shows(path) => Duration::ZERO,
             inode => self.tree.namespace.believed(self.freshness, inode, self.age),
         };
-        let name = listed.name.clone();
+        let (name, believed) = (listed.name.clone(), self.tree.believed_by_all(believed));
         Some(Entry { name, behind, attributes, believed, inode: Some(inode) })
     }
 }

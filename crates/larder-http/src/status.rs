@@ -6,6 +6,7 @@ use std::sync::Arc;
 use larder_client::{
     Filesystem,
     message::{DiskReport, MountReport},
+    rights::Register,
 };
 use larder_control::{FaceAddress, StatusDocument};
 use larder_core::Result;
@@ -23,6 +24,8 @@ pub struct Facts {
     pub waiting: Arc<Waiting>,
     /// Work that outlasts a request.
     pub jobs: Jobs,
+    /// Keys and purges.
+    pub register: Arc<Register>,
     /// What still has to happen.
     pub readiness: Readiness,
     /// Where each face answers.

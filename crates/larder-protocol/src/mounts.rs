@@ -32,6 +32,9 @@ pub struct MountRecord {
     /// Whether files may be written, replaced and removed through it.
     #[serde(default)]
     pub is_writable: bool,
+    /// The store decides for named keys, and its yes is kept for so long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_decides: Option<Duration>,
     /// What the store charges, where somebody said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prices: Option<Prices>,
@@ -135,6 +138,7 @@ mod tests {
             freshness: Freshness::default(),
             bucket: None,
             is_freshness_chosen: false,
+            store_decides: None,
             is_shared: false,
             is_writable: false,
             stale_if_error: None,

@@ -12,7 +12,7 @@ use http::{
 };
 use http_body::Body as _;
 use hyper::body::Incoming;
-use larder_client::{Principal, access::SentReply};
+use larder_client::access::SentReply;
 use s3s::{Body, service::S3Service};
 
 use crate::{
@@ -80,7 +80,7 @@ impl Answerer {
                 self.face.cors.preflight(&parts.headers).map_err(Arc::new)
             }
             (Ok(()), Some((operation, checked))) => {
-                self.face.answer(operation, &checked).await.map_err(Arc::new)
+                self.face.answer(operation, checked).await.map_err(Arc::new)
             }
             (Ok(()), None) => {
                 parts.extensions.extend(call.clone().map(with_call).unwrap_or_default());
@@ -97,6 +97,7 @@ impl Answerer {
         let unread = unread && (refused.is_some() || !is_forwarded);
         let mut reply = match result {
             Ok(reply) => reply,
+            Err(refusal) if operation == Some(Operation::Sts) => crate::sts::refuse(&refusal),
             Err(refusal) => to_reply(&refusal, &method, uri.path(), &id),
         };
         reply.headers_mut().insert(REQUEST_ID, id);
@@ -118,9 +119,7 @@ impl Answerer {
         body: Incoming,
     ) -> Result<Reply, Arc<Refusal>> {
         let (service, body) = match operation {
-            Some(Operation::PostObject) => {
-                (&self.forms, write::with_filename(&parts.headers, body))
-            }
+            Some(Operation::PostObject) => (&self.forms, write::with_filename(&parts, body)),
             Some(operation) if operation.is_forwarded() => (&self.service, Body::from(body)),
             _ => (&self.service, Body::empty()),
         };
@@ -154,7 +153,7 @@ impl Answerer {
         let request = Signable { method, path, query, fields: headers, empty };
         let signer = self.signatures.signer(&request, self.face.filesystem.clock().now())?;
         let (call, signed) = (call?, Signed::Yes);
-        let caller = call.client.caller(Principal::Key(signer));
+        let caller = call.client.caller(signer);
         Some((operation, CheckedRequest { call, headers, signed, caller }))
     }
 }
@@ -237,10 +236,13 @@ fn check_as_s3_does(headers: &HeaderMap, query: &Query) -> Result<(), Refusal> {
     };
     let Some(signed) = signed else { return Ok(()) };
     let signed = signed.split([',', ' ']).next().unwrap_or("");
-    if signed.split(';').any(|name| name == "host") {
+    let is_signed = |wanted| signed.split(';').any(|name| name == wanted);
+    // Else a URL for one upload would read all that its signer may.
+    let source = Some("x-amz-copy-source").filter(|name| headers.contains_key(*name));
+    let Some(name) = ["host"].into_iter().chain(source).find(|it| !is_signed(*it)) else {
         return Ok(());
-    }
-    let message = "The host header must be one of the signed headers";
+    };
+    let message = format!("The {name} header must be one of the signed headers");
     Err(Refusal::new(StatusCode::FORBIDDEN, "AccessDenied", message))
 }
 

@@ -3,22 +3,16 @@
 //! it was made. Where it does not say, the answer is made of the mount's record: clients ask these
 //! before they read what is cached.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
-
 use futures::future::join_all;
-use http::{HeaderName, header};
+use http::HeaderName;
 use http_body_util::BodyExt;
 use larder_client::MountRecord;
-use larder_core::{ErrorKind, MountName};
-use tokio::{sync::OnceCell, time::timeout};
+use larder_core::ErrorKind;
 
 use crate::{
     face::{CheckedRequest, Face, Reply},
     headers::Heading,
+    list::{to_reply, write_owner},
     operation::Operation,
     refusal::Refusal,
     write::{self, ask_store},
@@ -30,33 +24,8 @@ const REGION: &str = "us-east-1";
 const REGION_HEADER: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 /// The same for its date: clients want one that does not move.
 const CREATED: &str = "1970-01-01T00:00:00.000Z";
-/// How long a store may take to tell either.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Buckets of one answer at most, as at S3.
 const BUCKETS_MAX: usize = 10_000;
-
-/// What stores have answered; `None` inside: that they do not tell.
-#[derive(Debug, Default)]
-pub(crate) struct Told(Mutex<HashMap<(MountName, &'static str), Answer>>);
-
-type Answer = Arc<OnceCell<Option<String>>>;
-
-impl Told {
-    /// `asked` gives `None` where the store gave no answer; then the next client asks again.
-    async fn once(
-        &self,
-        record: &MountRecord,
-        operation: Operation,
-        asked: impl Future<Output = Option<Option<String>>>,
-    ) -> Option<String> {
-        let key = (record.name.clone(), operation.name());
-        let answer = Arc::clone(
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default(),
-        );
-        let told = answer.get_or_try_init(|| async { asked.await.ok_or(()) });
-        timeout(ANSWER_WAIT_MAX, told).await.ok()?.ok()?.clone()
-    }
-}
 
 /// Answers ListBuckets.
 pub(crate) async fn list(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
@@ -74,7 +43,11 @@ pub(crate) async fn list(face: &Face, checked: &CheckedRequest<'_>) -> Result<Re
     let prefix = query.get("prefix").unwrap_or("");
     let after = query.get("continuation-token").unwrap_or("");
     let mounts = face.filesystem.mounts();
-    let is_wanted = |name: &str| name.starts_with(prefix) && name > after;
+    let is_wanted = |name: &str| {
+        name.starts_with(prefix)
+            && name > after
+            && face.filesystem.shows_mount(&checked.caller, name)
+    };
     let mut page: Vec<&MountRecord> =
         mounts.iter().filter(|it| is_wanted(it.name.as_str())).collect();
     let has_more = page.len() > max;
@@ -147,20 +120,4 @@ pub(crate) async fn location(face: &Face, checked: &CheckedRequest<'_>) -> Resul
 
 fn region(record: &MountRecord) -> &str {
     record.bucket.as_ref().and_then(|bucket| bucket.region.as_deref()).unwrap_or(REGION)
-}
-
-/// The owner of everything.
-pub(crate) fn write_owner(document: &mut Document) {
-    document.open("Owner");
-    document.text("ID", "larder");
-    document.text("DisplayName", "larder");
-    document.close("Owner");
-}
-
-/// A reply that is a document.
-pub(crate) fn to_reply(document: String) -> Reply {
-    let mut reply = Reply::new(s3s::Body::from(document));
-    let value = http::HeaderValue::from_static("application/xml");
-    reply.headers_mut().insert(header::CONTENT_TYPE, value);
-    reply
 }

@@ -17,9 +17,16 @@ use larder_client::{
     access::{Entry, Request, SentReply},
 };
 
+use larder_core::KeyPair;
 use s3s::S3Request;
 
-use crate::{address::Address, face::Face, operation::Operation};
+use crate::{
+    address::Address,
+    face::{Call, Face},
+    keys::TOKEN,
+    operation::Operation,
+    refusal::Refusal,
+};
 
 /// Parts of names of parameters whose values open something, in small letters.
 const SECRETS: [&str; 4] = ["signature", "token", "policy", "customer-key"];
@@ -73,14 +80,31 @@ impl Client {
             entry.signed_by(&principal);
         }
         let (address, entry) = (self.address, self.entry.clone());
-        Caller { face: FaceKind::S3, principal, address, entry }
+        Caller { face: FaceKind::S3, principal, address, entry, permitted: None }
     }
 }
 
 /// The caller who signed a request, as s3s found.
-pub(crate) fn signer<T>(client: &Client, request: &S3Request<T>) -> Caller {
-    let signer = request.credentials.as_ref().map(|credentials| credentials.access_key.as_str());
-    client.caller(signer.map_or(Principal::Anonymous, |key| Principal::Key(key.into())))
+pub(crate) fn signer<T>(
+    face: &Face,
+    call: &Call,
+    request: &S3Request<T>,
+) -> Result<Caller, Refusal> {
+    let Some(pair) = pair_of(request) else { return Ok(call.client.caller(Principal::Anonymous)) };
+    let token = request.headers.get(TOKEN).and_then(|token| token.to_str().ok());
+    let token = token
+        .or(call.query.get("X-Amz-Security-Token"))
+        .or(call.form_token.get().map(String::as_str));
+    Ok(call.client.caller(face.keys.principal(&pair, token, face.filesystem.clock().now())?))
+}
+
+/// The pair that signed.
+pub(crate) fn pair_of<T>(request: &S3Request<T>) -> Option<KeyPair> {
+    let it = request.credentials.as_ref()?;
+    Some(KeyPair {
+        access_key_id: it.access_key.as_str().into(),
+        secret_access_key: it.secret_key.expose().into(),
+    })
 }
 
 /// Path and query without the values that would let somebody else in.

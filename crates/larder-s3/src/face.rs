@@ -1,25 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What all requests share, and what one request is made of.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
-use larder_client::{Caller, Filesystem};
+use larder_client::{Caller, Filesystem, rights::Issuer};
 use larder_core::{Error, ErrorKind, Freshness, MountName, Path, Random, metric::FaceLabels};
 use larder_staging::Uploads;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::{
     address::{Address, Domains},
-    bucket,
     client::Client,
     cors::Cors,
     headers::Signed,
-    list, object,
+    keys::Keys,
     operation::{self, Operation},
     query::Query,
     refusal::Refusal,
     settings::Settings,
+    told::Told,
 };
 
 /// A reply on its way to hyper.
@@ -32,6 +35,8 @@ const OTHER: &str = "Other";
 #[derive(Debug)]
 pub(crate) struct Face {
     pub(crate) filesystem: Arc<Filesystem>,
+    pub(crate) keys: Keys,
+    pub(crate) issuers: Arc<[Issuer]>,
     pub(crate) domains: Domains,
     /// The name by which the own cluster asks its stores.
     pub(crate) via: Option<String>,
@@ -40,7 +45,7 @@ pub(crate) struct Face {
     /// Parts for stores that know none.
     pub(crate) uploads: Option<Uploads>,
     /// What stores have said of their buckets.
-    pub(crate) buckets: bucket::Told,
+    pub(crate) buckets: Told,
     /// Whether clients come by TLS.
     pub(crate) is_encrypted: bool,
     /// Counters of requests that went well, looked up once instead of at each request.
@@ -56,6 +61,8 @@ pub(crate) struct Call {
     /// `None` for what is not served here.
     pub(crate) operation: Option<Operation>,
     pub(crate) client: Client,
+    /// The session token in a form, once that is read.
+    pub(crate) form_token: OnceLock<String>,
 }
 
 /// A request that may be answered.
@@ -78,18 +85,27 @@ impl Call {
         let address = Address::of(uri.path(), host, domains)?;
         let query = Query::parse(uri.query());
         let copies = headers.contains_key("x-amz-copy-source");
-        let kind = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-        let is_form = kind.is_some_and(|kind| kind.starts_with(b"multipart/form-data"));
         let operation = match (method, &address) {
-            (&Method::POST, Address::Bucket(_)) if is_form => Some(Operation::PostObject),
+            (&Method::POST, Address::Bucket(_)) if is_form(headers) => Some(Operation::PostObject),
             _ => Operation::of(method, &address, &query, copies),
         };
-        Some(Self { address, query, operation, client: Client::default() })
+        Some(Self {
+            address,
+            query,
+            operation,
+            client: Client::default(),
+            form_token: OnceLock::new(),
+        })
     }
 }
 
 impl Face {
-    pub(crate) fn new(filesystem: Arc<Filesystem>, domains: Domains, settings: &Settings) -> Self {
+    pub(crate) fn new(
+        filesystem: Arc<Filesystem>,
+        keys: Keys,
+        domains: Domains,
+        settings: &Settings,
+    ) -> Self {
         let (via, cors) = (settings.via.clone(), Cors::new(&settings.cors_origins));
         let requests = &filesystem.metrics().face_requests;
         let served = operation::ALL
@@ -102,33 +118,16 @@ impl Face {
         let uploads = settings.uploads.clone().map(Uploads::open);
         Self {
             filesystem,
+            keys,
+            issuers: Arc::clone(&settings.issuers),
             domains,
             via,
             cors,
             uploads,
-            buckets: bucket::Told::default(),
+            buckets: Told::default(),
             is_encrypted: settings.tls.is_some(),
             served,
             ids: Random::new(),
-        }
-    }
-
-    /// Answers a request of an operation that is served here.
-    pub(crate) async fn answer(
-        &self,
-        operation: Operation,
-        checked: &CheckedRequest<'_>,
-    ) -> Result<Reply, Refusal> {
-        match operation {
-            Operation::ListBuckets => Box::pin(bucket::list(self, checked)).await,
-            Operation::HeadBucket => bucket::head(self, checked),
-            Operation::GetBucketLocation => Box::pin(bucket::location(self, checked)).await,
-            Operation::ListObjects => list::first_version(self, checked).await,
-            Operation::ListObjectsV2 => list::second_version(self, checked).await,
-            Operation::HeadObject | Operation::GetObject => {
-                object::answer(self, operation, checked).await
-            }
-            _ => Err(Refusal::not_implemented("This request is answered by the store alone")),
         }
     }
 
@@ -196,6 +195,12 @@ impl Face {
             }
         }
     }
+}
+
+/// Whether s3s reads the body of a POST as a form, and takes the signature from there.
+pub(crate) fn is_form(headers: &HeaderMap) -> bool {
+    let mut kinds = headers.get_all(header::CONTENT_TYPE).iter();
+    kinds.any(|kind| kind.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data"))
 }
 
 fn labels(operation: &'static str, code: String) -> FaceLabels {

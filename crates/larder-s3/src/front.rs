@@ -120,7 +120,7 @@ impl Recogniser<'_> {
         let principal = if is_idle && self.signatures.needs_none(&request) {
             Principal::Anonymous
         } else {
-            Principal::Key(self.signatures.signer(&request, self.now)?)
+            self.signatures.signer(&request, self.now)?
         };
         Some(PlainRead { length: 0, resource, address, range, checksums, principal })
     }

@@ -20,11 +20,12 @@ use s3s::{
 use crate::{
     address::MountNames,
     client,
-    face::{Call, CheckedRequest, Face, Reply},
+    face::{Call, CheckedRequest, Face, Reply, is_form},
     headers::Signed,
     keys::Keys,
     operation::Operation,
     refusal::Refusal,
+    sts,
     write::{self, Forms},
 };
 
@@ -87,7 +88,14 @@ impl S3Route for Served {
     }
 
     async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
-        self.anonymous.check(request.credentials.is_some())
+        if request.method == Method::POST && is_form(&request.headers) {
+            let message = "The signature of a form is good for its upload alone";
+            return Err(S3Error::with_message(S3ErrorCode::AccessDenied, message));
+        }
+        // An issuer's token stands for a signature.
+        let call = request.extensions.get::<Arc<Call>>();
+        let is_sts = call.is_some_and(|call| call.operation == Some(Operation::Sts));
+        self.anonymous.check(is_sts || request.credentials.is_some())
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
@@ -95,14 +103,21 @@ impl S3Route for Served {
         let Some((call, operation)) = call.and_then(|call| Some((call, call.operation?))) else {
             return Err(S3Error::new(S3ErrorCode::NotImplemented));
         };
+        if operation == Operation::Sts {
+            let call = Arc::clone(call);
+            return Ok(respond(sts::answer(&self.face, &call, request).await));
+        }
         if operation.is_forwarded() {
             let call = Arc::clone(call);
             return Ok(respond(write::answer(&self.face, &call, operation, request).await));
         }
         let signed = if request.credentials.is_some() { Signed::Yes } else { Signed::No };
-        let caller = client::signer(&call.client, &request);
+        let caller = match client::signer(&self.face, call, &request) {
+            Ok(caller) => caller,
+            Err(refusal) => return Ok(respond(Err(refusal))),
+        };
         let checked = CheckedRequest { call, headers: &request.headers, signed, caller };
-        Ok(respond(self.face.answer(operation, &checked).await))
+        Ok(respond(self.face.answer(operation, checked).await))
     }
 }
 

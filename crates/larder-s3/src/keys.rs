@@ -1,22 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The key pairs that may sign requests.
 //!
-//! A secret is held in a type that is wiped when dropped and that prints nothing of itself;
-//! s3s takes a copy for the length of one request and wipes it too.
+//! Those that are inserted here are the *owners*, which may everything. Named keys come and go
+//! while the face runs, and temporary ones are made of either.
 
-use std::{collections::HashMap, fmt};
+use std::{collections::HashMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
-use larder_core::{Error, Result};
+use http::StatusCode;
+use larder_client::{
+    Principal,
+    rights::{
+        Rights,
+        session::{self, Session},
+    },
+};
+use larder_core::{Error, KeyPair, Result, UnixMillis};
 use s3s::{
     S3Error, S3ErrorCode, S3Result,
     auth::{S3Auth, SecretKey},
 };
 
+use crate::refusal::{Refusal, sentence};
+
+/// The header with the token of a temporary key.
+pub(crate) const TOKEN: &str = "x-amz-security-token";
+
 /// Access keys and their secrets.
 #[derive(Clone, Default)]
 pub struct Keys {
-    secrets: HashMap<String, SecretKey>,
+    secrets: HashMap<Arc<str>, Arc<str>>,
+    pub(crate) rights: Arc<Rights>,
 }
 
 impl Keys {
@@ -40,18 +54,79 @@ impl Keys {
         if secret.is_empty() {
             return Err(Error::invalid(format!("the secret of access key {access_key} is empty")));
         }
-        self.secrets.insert(access_key.to_owned(), SecretKey::from(secret));
+        self.secrets.insert(access_key.into(), secret.into());
         Ok(())
     }
 
-    pub(crate) fn secret(&self, access_key: &str) -> Option<&SecretKey> {
-        self.secrets.get(access_key)
+    /// These, and the named ones.
+    pub(crate) fn with(self, rights: &Arc<Rights>) -> Self {
+        rights.set_owners(self.secrets.keys().cloned().collect());
+        Self { rights: Arc::clone(rights), ..self }
+    }
+
+    /// The lasting pair behind an access key, and whether it has a name.
+    fn parent(&self, access_key: &str) -> Option<(KeyPair, bool)> {
+        let lasting = session::parent_of(access_key).unwrap_or(access_key);
+        self.rights.pair(lasting).map(|pair| (pair, true)).or_else(|| {
+            let (id, secret) = self.secrets.get_key_value(lasting)?;
+            Some((KeyPair { access_key_id: id.clone(), secret_access_key: secret.clone() }, false))
+        })
+    }
+
+    /// What an access key signs with.
+    pub(crate) fn pair(&self, access_key: &str) -> Option<KeyPair> {
+        Some(own_pair(&self.parent(access_key)?.0, access_key))
+    }
+
+    /// Who has signed with a pair, which may be gone since that was checked.
+    pub(crate) fn principal(
+        &self,
+        pair: &KeyPair,
+        token: Option<&str>,
+        now: UnixMillis,
+    ) -> Result<Principal, Refusal> {
+        let unknown = || {
+            Refusal::new(
+                StatusCode::FORBIDDEN,
+                "InvalidAccessKeyId",
+                sentence("InvalidAccessKeyId"),
+            )
+        };
+        let id = &pair.access_key_id;
+        let (parent, is_named) =
+            self.parent(id).filter(|(it, _)| own_pair(it, id) == *pair).ok_or_else(unknown)?;
+        let session = session::parent_of(id).map(|_| {
+            let opened = token.and_then(|token| Session::open(&parent, id, token));
+            opened.ok_or_else(|| {
+                Refusal::bad_request(
+                    "InvalidToken",
+                    "Send the session token that came with this key",
+                )
+            })
+        });
+        if !is_named && session.is_none() {
+            return Ok(Principal::Key(id.clone()));
+        }
+        let holder = self.rights.of_signer(is_named.then_some(parent), session.transpose()?);
+        match holder.map_err(|error| Refusal::of(&error))? {
+            holder if !holder.is_expired(now) => Ok(Principal::Holder(id.clone(), holder)),
+            holder if holder.session().is_none() => Err(unknown()),
+            _ => Err(Refusal::bad_request("ExpiredToken", "The provided token has expired.")),
+        }
     }
 
     /// Whether nobody can sign.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.secrets.is_empty()
+    }
+}
+
+fn own_pair(parent: &KeyPair, access_key: &str) -> KeyPair {
+    if *parent.access_key_id == *access_key {
+        parent.clone()
+    } else {
+        session::pair(parent, access_key)
     }
 }
 
@@ -64,7 +139,7 @@ impl fmt::Debug for Keys {
 #[async_trait]
 impl S3Auth for Keys {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let secret = self.secret(access_key).cloned();
+        let secret = self.pair(access_key).map(|it| SecretKey::from(&*it.secret_access_key));
         secret.ok_or_else(|| S3Error::new(S3ErrorCode::InvalidAccessKeyId))
     }
 }

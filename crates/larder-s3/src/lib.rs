@@ -35,7 +35,7 @@
 //! `server` accepts connections, `places` bounds them, `connection` serves one, `socket` ends waits
 //! on a client that takes or sends nothing. `front` looks at what a client sent: a plain read is
 //! answered by `plain` at once, anything else goes through hyper (`by_hyper`), where `answer`
-//! frames each request, `gate` lets s3s check the signature and `face` picks the operation;
+//! frames each request, `gate` lets s3s check the signature and `reads` picks the operation;
 //! `object`, `list` and `bucket` answer; `refusal` holds the one mapping of errors.
 //!
 //! s3s logs headers of requests on its own (with signatures at debug) and opens spans at info for
@@ -64,12 +64,17 @@ mod places;
 mod plain;
 mod query;
 mod range;
+mod reads;
 mod refusal;
 mod resource;
+mod rights;
 mod server;
 mod settings;
 mod signature;
 mod socket;
+mod source;
+mod sts;
+mod told;
 mod write;
 mod xml;
 

@@ -16,7 +16,7 @@ use time::{
 };
 
 use crate::{
-    bucket, condition,
+    condition,
     face::{CheckedRequest, Face, Reply},
     query::Query,
     refusal::Refusal,
@@ -74,7 +74,7 @@ pub(crate) async fn first_version(
         document.text("NextMarker", &wish.encoding.apply(last));
     }
     wish.write_rest(&mut document, page, Owner::Told);
-    Ok(with_age(bucket::to_reply(document.finish("ListBucketResult")), &reply))
+    Ok(with_age(to_reply(document.finish("ListBucketResult")), &reply))
 }
 
 /// Answers ListObjectsV2.
@@ -108,7 +108,7 @@ pub(crate) async fn second_version(
     document.value("KeyCount", page.entries.len() + page.prefixes.len());
     let told = query.get("fetch-owner") == Some("true");
     wish.write_rest(&mut document, page, if told { Owner::Told } else { Owner::Silent });
-    Ok(with_age(bucket::to_reply(document.finish("ListBucketResult")), &reply))
+    Ok(with_age(to_reply(document.finish("ListBucketResult")), &reply))
 }
 
 impl<'a> ListWish<'a> {
@@ -185,7 +185,7 @@ impl<'a> ListWish<'a> {
         document.text("ETag", &entry.status.version.to_etag());
         document.value("Size", entry.status.length);
         if owner == Owner::Told {
-            bucket::write_owner(document);
+            write_owner(document);
         }
         document.text("StorageClass", entry.storage_class.as_deref().unwrap_or("STANDARD"));
         document.close("Contents");
@@ -251,6 +251,22 @@ fn with_age(mut reply: Reply, listing: &ListReply) -> Reply {
 /// A time as S3's documents have it.
 pub(crate) fn instant(time: SystemTime) -> String {
     OffsetDateTime::from(time).format(INSTANT).unwrap_or_default()
+}
+
+/// The owner of everything.
+pub(crate) fn write_owner(document: &mut Document) {
+    document.open("Owner");
+    document.text("ID", "larder");
+    document.text("DisplayName", "larder");
+    document.close("Owner");
+}
+
+/// A reply that is a document.
+pub(crate) fn to_reply(document: String) -> Reply {
+    let mut reply = Reply::new(s3s::Body::from(document));
+    let value = http::HeaderValue::from_static("application/xml");
+    reply.headers_mut().insert(header::CONTENT_TYPE, value);
+    reply
 }
 
 #[cfg(test)]

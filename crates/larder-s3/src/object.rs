@@ -19,11 +19,9 @@ use crate::{
     condition::{self, Judgement},
     face::{CheckedRequest, Face, Reply},
     headers::{self, Checksums, Heading},
-    operation::Operation,
     query::Query,
     range,
     refusal::Refusal,
-    write,
 };
 
 const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
@@ -31,10 +29,6 @@ const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
 const PARTS_MAX: u32 = 10_000;
 /// How often a part is looked up again because the object was overwritten in between.
 const PART_RETRIES_MAX: u32 = 3;
-/// Headers of a request for an object that only its owner's key can decrypt.
-const CUSTOMER_KEY: HeaderName =
-    HeaderName::from_static("x-amz-server-side-encryption-customer-algorithm");
-
 /// What a request wants of an object.
 struct ObjectWish {
     path: Path,
@@ -59,37 +53,12 @@ struct Part {
     status: Status,
 }
 
-/// Answers either from the cache. The store does for an object that its owner's key encrypts, of
-/// which no byte may lie here, and says in its own words why a version can't be had.
-pub(crate) async fn answer(
-    face: &Face,
-    operation: Operation,
-    checked: &CheckedRequest<'_>,
-) -> Result<Reply, Refusal> {
-    if checked.headers.contains_key(CUSTOMER_KEY) {
-        return Box::pin(write::ask_store(face, operation, checked)).await;
-    }
-    let answer = match operation {
-        Operation::HeadObject => head(face, checked).await,
-        _ => get(face, checked).await,
-    };
-    match answer {
-        Err(refusal)
-            if checked.call.query.has("versionId")
-                && matches!(refusal.status.as_u16(), 400 | 404) =>
-        {
-            Box::pin(write::ask_store(face, operation, checked)).await.or(Err(refusal))
-        }
-        answer => answer,
-    }
-}
-
 /// The path by which a version is read. The one version of a file in a directory is `null`.
 pub(crate) fn of_version(face: &Face, path: Path, id: Option<&str>) -> Result<Path, Refusal> {
     let Some(id) = id else { return Ok(path) };
     let record = face.filesystem.mount(&path.mount);
     let key = match record.map_err(|error| face.refuse_object(&path, &error))?.is_at_s3() {
-        true => path.key.of_version(id).ok(),
+        true => path.key.of_version(id).ok().filter(|_| !id.contains(char::is_control)),
         false => Some(path.key).filter(|_| id == "null"),
     };
     let wrong = || Refusal::argument("versionId", id, "Invalid version id specified");
@@ -97,7 +66,7 @@ pub(crate) fn of_version(face: &Face, path: Path, id: Option<&str>) -> Result<Pa
 }
 
 /// Answers HeadObject.
-async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
+pub(crate) async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
     let wish = ObjectWish::of(face, checked)?;
     // First, for the store tells the status with it.
     let part = match wish.part {
@@ -135,7 +104,7 @@ async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusa
 }
 
 /// Answers GetObject.
-async fn get(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
+pub(crate) async fn get(face: &Face, checked: &CheckedRequest<'_>) -> Result<Reply, Refusal> {
     let wish = ObjectWish::of(face, checked)?;
     if let Some(number) = wish.part {
         return get_part(face, checked, &wish.path, number).await;
@@ -192,6 +161,7 @@ pub(crate) async fn get_plain(
     range: Option<&(String, Span)>,
 ) -> Result<Plain, Refusal> {
     let path = path_of(address)?;
+    face.filesystem.take_turn(caller).await.map_err(|error| Refusal::of(&error))?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
     let options = ReadOptions {
         span,

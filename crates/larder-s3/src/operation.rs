@@ -47,6 +47,8 @@ pub(crate) enum Operation {
     SelectObjectContent,
     GetObjectTorrent,
     Resource(&'static Resource),
+    /// Any of those for temporary keys.
+    Sts,
 }
 
 /// Who answers an operation, and what that changes.
@@ -115,7 +117,7 @@ const BUCKET_RESOURCES: [&str; 9] = [
 ];
 
 /// Parameters that make a request for an object one for something else about it.
-const OBJECT_RESOURCES: [&str; 14] = [
+pub(crate) const OBJECT_RESOURCES: [&str; 14] = [
     "acl",
     "annotation",
     "attributes",
@@ -142,6 +144,7 @@ impl Operation {
     ) -> Option<Self> {
         match (method, address) {
             (&Method::GET, Address::Root) => Some(Self::ListBuckets),
+            (&Method::POST, Address::Root) => Some(Self::Sts),
             (&Method::HEAD, Address::Bucket(_)) => Some(Self::HeadBucket),
             (_, Address::Bucket(_)) if OF_BUCKETS.iter().any(|it| query.has(it.parameter)) => {
                 Resource::among(OF_BUCKETS, method, query).map(Self::Resource)
@@ -237,6 +240,7 @@ impl Operation {
             Self::ListObjectVersions => {
                 (StoreRead, "ListObjectVersions", "REST.GET.BUCKETVERSIONS")
             }
+            Self::Sts => (StoreRead, "Sts", "REST.POST.SERVICE"),
             Self::RestoreObject => (Change, "RestoreObject", "REST.POST.RESTORE"),
             Self::SelectObjectContent => (StoreRead, "SelectObjectContent", "REST.POST.SELECT"),
             Self::GetObjectTorrent => (StoreRead, "GetObjectTorrent", "REST.GET.TORRENT"),

@@ -73,7 +73,8 @@ impl S3Face {
         let is_mounted =
             move |name: &str| mounts.mounts().iter().any(|mount| mount.name.as_str() == name);
         let domains = Domains::new(&settings.base_domains).with_own(own_names(), is_mounted);
-        let face = Arc::new(Face::new(filesystem, domains, &settings));
+        let keys = keys.with(filesystem.rights());
+        let face = Arc::new(Face::new(filesystem, keys.clone(), domains, &settings));
         let anonymous = if settings.anonymous { Anonymous::Allowed } else { Anonymous::Refused };
         let signatures = Arc::new(Signatures::new(keys.clone(), settings.anonymous));
         let service =

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use larder_client::rights::Issuer;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::ServerConfig;
 
@@ -34,6 +35,9 @@ pub struct Settings {
     /// With this it speaks TLS only.
     #[serde(skip)]
     pub tls: Option<Arc<ServerConfig>>,
+    /// Whose tokens are taken for temporary keys.
+    #[serde(skip)]
+    pub issuers: Arc<[Issuer]>,
     /// Connections served at once; more wait in the listener's queue.
     pub connections_max: usize,
     /// Milliseconds a connection may stay silent between requests, and a request head may take.
@@ -52,6 +56,7 @@ impl Default for Settings {
             via: None,
             uploads: None,
             tls: None,
+            issuers: Arc::new([]),
             connections_max: 4096,
             idle_timeout_ms: 60_000,
             write_stall_ms: 60_000,

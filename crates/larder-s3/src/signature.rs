@@ -13,25 +13,26 @@
 //! Source: AWS General Reference, Signature Version 4, "Authenticating Requests: Using the
 //! Authorization Header" and "Using Query Parameters".
 
-use std::{
-    collections::VecDeque,
-    fmt,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{fmt, sync::Arc};
 
-use larder_core::UnixMillis;
+use larder_client::Principal;
+use larder_core::{KeyPair, UnixMillis};
+use quick_cache::sync::Cache;
 use ring::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256},
 };
 use time::{Date, Month, Time, UtcDateTime};
 
-use crate::{fields::Fields, keys::Keys};
+use crate::{
+    fields::Fields,
+    keys::{Keys, TOKEN},
+};
 
 /// How far the clocks of two machines may be apart, in seconds; as at S3.
 const SKEW_MAX: u64 = 15 * 60;
 /// Signing keys that are kept: one for each access key, day and region.
-const SIGNERS_MAX: usize = 64;
+const SIGNERS_MAX: usize = 8_192;
 /// What requests without a body say of it: the hash of nothing, or that they do not.
 const PAYLOADS: [&str; 2] =
     ["e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", "UNSIGNED-PAYLOAD"];
@@ -50,7 +51,7 @@ pub(crate) struct Signatures {
     keys: Keys,
     /// Whether a request without a signature is as good.
     anonymous: bool,
-    signers: RwLock<VecDeque<Signer>>,
+    signers: Cache<String, Arc<Signer>>,
 }
 
 /// Everything of a request that its signature covers or that makes it a plain read.
@@ -67,15 +68,18 @@ pub(crate) struct Signable<'a, F> {
 
 /// What a key signs with on one day in one region.
 struct Signer {
-    access_key: Arc<str>,
-    date: String,
-    region: String,
+    principal: Principal,
+    token: Option<String>,
+    /// Of the named keys, when it was looked up.
+    edition: u64,
     key: hmac::Key,
 }
 
 /// An `Authorization` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Authorization<'a> {
+    /// Access key and scope.
+    credential: &'a str,
     access_key: &'a str,
     /// Day, region, service and the word at the end: what stands behind the access key.
     scope: &'a str,
@@ -87,15 +91,15 @@ struct Authorization<'a> {
 
 impl Signatures {
     pub(crate) fn new(keys: Keys, anonymous: bool) -> Self {
-        Self { keys, anonymous, signers: RwLock::default() }
+        Self { keys, anonymous, signers: Cache::new(SIGNERS_MAX) }
     }
 
-    /// The access key that signed a plain read. `None` says nothing.
+    /// Who signed a plain read. `None` says nothing.
     pub(crate) fn signer(
         &self,
         request: &Signable<'_, impl Fields>,
         now: UnixMillis,
-    ) -> Option<Arc<str>> {
+    ) -> Option<Principal> {
         if is_presigned(request.query) {
             return self.judge_presigned(request, now);
         }
@@ -110,7 +114,7 @@ impl Signatures {
         self.anonymous && is_clear && named.iter().all(|name| request.fields.count(name) == 0)
     }
 
-    fn judge(&self, request: &Signable<'_, impl Fields>, now: UnixMillis) -> Option<Arc<str>> {
+    fn judge(&self, request: &Signable<'_, impl Fields>, now: UnixMillis) -> Option<Principal> {
         if !request.empty || !matches!(request.method, "GET" | "HEAD") {
             return None;
         }
@@ -126,14 +130,14 @@ impl Signatures {
         }
         let canonical = canonical(request, authorization.signed_headers, payload)?;
         let text = string_to_sign(instant, authorization.scope, &canonical);
-        self.verify(&authorization, text.as_bytes())
+        self.verify(&authorization, text.as_bytes(), request.fields.one(TOKEN), now)
     }
 
     fn judge_presigned(
         &self,
         request: &Signable<'_, impl Fields>,
         now: UnixMillis,
-    ) -> Option<Arc<str>> {
+    ) -> Option<Principal> {
         if !request.empty || !matches!(request.method, "GET" | "HEAD") {
             return None;
         }
@@ -152,57 +156,43 @@ impl Signatures {
         }
         let canonical = canonical(request, authorization.signed_headers, PAYLOADS[1])?;
         let text = string_to_sign(instant, authorization.scope, &canonical);
-        self.verify(&authorization, text.as_bytes())
+        self.verify(&authorization, text.as_bytes(), request.fields.one(TOKEN), now)
     }
 
-    fn verify(&self, authorization: &Authorization<'_>, text: &[u8]) -> Option<Arc<str>> {
-        let signers = self.signers.read().unwrap_or_else(PoisonError::into_inner);
-        let known = signers.iter().find(|signer| signer.is_for(authorization));
-        let known = known.map(|signer| (signer.key.clone(), Arc::clone(&signer.access_key)));
-        drop(signers);
-        if let Some((key, access_key)) = known {
-            return hmac::verify(&key, text, &authorization.signature).ok().map(|()| access_key);
+    fn verify(
+        &self,
+        authorization: &Authorization<'_>,
+        text: &[u8],
+        token: Option<&str>,
+        now: UnixMillis,
+    ) -> Option<Principal> {
+        let edition = self.keys.rights.edition();
+        let known = self.signers.get(authorization.credential);
+        if let Some(known) =
+            known.filter(|it| it.edition == edition && it.token.as_deref() == token)
+        {
+            hmac::verify(&known.key, text, &authorization.signature).ok()?;
+            let is_over =
+                matches!(&known.principal, Principal::Holder(_, it) if it.is_expired(now));
+            return (!is_over).then(|| known.principal.clone());
         }
-        let key = self.derive(authorization)?;
+        let pair = self.keys.pair(authorization.access_key)?;
+        let key = derive(&pair, authorization);
         hmac::verify(&key, text, &authorization.signature).ok()?;
         // Kept only once it proved good: strangers can't fill the place with days and regions.
-        let access_key = Arc::from(authorization.access_key);
-        self.keep(authorization, Arc::clone(&access_key), key);
-        Some(access_key)
-    }
-
-    fn derive(&self, authorization: &Authorization<'_>) -> Option<hmac::Key> {
-        let secret = self.keys.secret(authorization.access_key)?;
-        let first = signing(&[b"AWS4", secret.expose().as_bytes()].concat(), authorization.date);
-        let region = signing(first.as_ref(), authorization.region);
-        let service = signing(region.as_ref(), "s3");
-        let key = signing(service.as_ref(), "aws4_request");
-        Some(hmac::Key::new(HMAC_SHA256, key.as_ref()))
-    }
-
-    fn keep(&self, authorization: &Authorization<'_>, access_key: Arc<str>, key: hmac::Key) {
-        let mut signers = self.signers.write().unwrap_or_else(PoisonError::into_inner);
-        if signers.iter().any(|signer| signer.is_for(authorization)) {
-            return;
-        }
-        if signers.len() == SIGNERS_MAX {
-            signers.pop_back();
-        }
-        signers.push_front(Signer {
-            access_key,
-            date: authorization.date.to_owned(),
-            region: authorization.region.to_owned(),
-            key,
-        });
+        let principal = self.keys.principal(&pair, token, now).ok()?;
+        let signer =
+            Signer { principal: principal.clone(), token: token.map(str::to_owned), edition, key };
+        self.signers.insert(authorization.credential.to_owned(), Arc::new(signer));
+        Some(principal)
     }
 }
 
-impl Signer {
-    fn is_for(&self, authorization: &Authorization<'_>) -> bool {
-        *self.access_key == *authorization.access_key
-            && self.date == authorization.date
-            && self.region == authorization.region
-    }
+fn derive(pair: &KeyPair, authorization: &Authorization<'_>) -> hmac::Key {
+    let first = signing(&[b"AWS4", pair.secret_access_key.as_bytes()].concat(), authorization.date);
+    let region = signing(first.as_ref(), authorization.region);
+    let service = signing(region.as_ref(), "s3");
+    hmac::Key::new(HMAC_SHA256, signing(service.as_ref(), "aws4_request").as_ref())
 }
 
 impl fmt::Debug for Signatures {
@@ -229,7 +219,15 @@ impl<'a> Authorization<'a> {
         let (date, region) = (words.next()?, words.next()?);
         let rest = (words.next()?, words.next()?, words.next());
         let sound = rest == ("s3", "aws4_request", None) && date.len() == 8 && !region.is_empty();
-        sound.then_some(Self { access_key, scope, date, region, signed_headers, signature })
+        sound.then_some(Self {
+            credential,
+            access_key,
+            scope,
+            date,
+            region,
+            signed_headers,
+            signature,
+        })
     }
 }
 
@@ -476,7 +474,7 @@ mod tests {
             let fields = Lines(&lines);
             let request = Signable { method, path, query, fields: &fields, empty };
             assert_eq!(first, signatures.signer(&request, self.now).is_some(), "as it came in");
-            let kept = signatures.signers.read().expect("not poisoned").len();
+            let kept = signatures.signers.len();
             assert_eq!(kept, usize::from(first), "kept once it proved good");
             first
         }

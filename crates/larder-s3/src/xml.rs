@@ -26,6 +26,11 @@ impl Document {
         Self(text)
     }
 
+    /// Begins an element without a name space, which may become a part of another document.
+    pub(crate) fn bare(root: &str) -> Self {
+        Self(format!("<{root}>"))
+    }
+
     /// Begins an error document, which has no name space.
     pub(crate) fn error() -> Self {
         Self("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error>".into())

@@ -32,6 +32,7 @@ mod journal;
 mod kept;
 mod lack;
 mod moving;
+mod purge;
 mod recover;
 mod save;
 mod staging;

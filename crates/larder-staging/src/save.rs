@@ -328,10 +328,11 @@ impl Staging {
     ///
     /// # Errors
     /// When the store gives no bytes, or the staging disk does not take them.
-    pub fn copy_of(&self, file: &Stored) -> Result<Staged> {
-        let staged = self.create()?;
+    pub fn copy_of(&self, file: &Stored) -> Result<Arc<Staged>> {
+        let staged = Arc::new(self.create()?);
         staged.remove();
         copy(&self.filesystem, file, &staged, file.handle.status().length, &Wanted::default())?;
+        self.copies.add(file.handle.path(), &staged);
         Ok(staged)
     }
 }

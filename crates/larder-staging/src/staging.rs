@@ -15,7 +15,10 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path as LocalPath, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::SystemTime,
 };
 
@@ -41,6 +44,7 @@ pub struct Staging {
     pub(crate) filesystem: Arc<Filesystem>,
     random: Random,
     system: String,
+    pub(crate) copies: crate::purge::Copies,
 }
 
 /// What the bytes beside it are.
@@ -77,6 +81,8 @@ pub(crate) enum Completeness {
 pub struct Staged {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
+    /// Its bytes are gone, or going.
+    pub(crate) is_purged: AtomicBool,
 }
 
 impl Staging {
@@ -88,7 +94,13 @@ impl Staging {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         made.map_err(|error| failed(&directory, error))?;
         let system = fs::read_to_string(SYSTEM).unwrap_or_default().trim().to_owned();
-        Ok(Self { directory, filesystem, random: Random::new(), system })
+        Ok(Self {
+            directory,
+            filesystem,
+            random: Random::new(),
+            system,
+            copies: Default::default(),
+        })
     }
 
     pub(crate) fn now(&self) -> SystemTime {
@@ -106,7 +118,7 @@ impl Staging {
         let mut new = OpenOptions::new();
         new.read(true).write(true).create_new(true).mode(0o600);
         let file = new.open(&path).map_err(|error| failed(&path, error))?;
-        Ok(Staged { file, path })
+        Ok(Staged { file, path, is_purged: false.into() })
     }
 
     pub(crate) fn new_path(&self) -> PathBuf {
@@ -158,7 +170,9 @@ impl Staging {
             let record = text.and_then(|text| serde_json::from_slice(&text).ok());
             let file = OpenOptions::new().read(true).write(true).open(&path);
             match (file, record) {
-                (Ok(file), Some(record)) => left.push((Staged { file, path }, record)),
+                (Ok(file), Some(record)) => {
+                    left.push((Staged { file, path, is_purged: false.into() }, record))
+                }
                 (Err(error), _) => return Err(failed(&path, error)),
                 (Ok(_), None) => remove(&path),
             }
@@ -201,6 +215,9 @@ impl Staged {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.failed(error)),
             }
+        }
+        if self.is_purged.load(Ordering::SeqCst) {
+            return Err(Error::stale("the file was purged"));
         }
         Ok(done)
     }

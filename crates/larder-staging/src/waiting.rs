@@ -23,10 +23,10 @@ const LOOK_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The places where something can wait.
 #[derive(Debug)]
 pub struct Waiting {
-    staging: PathBuf,
-    uploads: PathBuf,
+    pub(crate) staging: PathBuf,
+    pub(crate) uploads: PathBuf,
     /// Files of the mount, if there is one that can be written.
-    drafts: Option<Arc<Drafts>>,
+    pub(crate) drafts: Option<Arc<Drafts>>,
     looking: Arc<Mutex<()>>,
 }
 

@@ -25,6 +25,7 @@ mod s3;
 mod settings;
 pub mod under_storage;
 
+pub use http::Web;
 pub use local::Print;
 pub use under_storage::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, Over,

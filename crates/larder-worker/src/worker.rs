@@ -230,6 +230,10 @@ impl Service for Worker {
         self.answer_load(request).await
     }
 
+    fn charge(&self, path: Path, key: &str) {
+        self.charge_to(&path, Some(key));
+    }
+
     async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
         self.answer_free(request).await
     }

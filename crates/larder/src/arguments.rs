@@ -80,7 +80,13 @@ pub(crate) enum Command {
     /// Hand over what this node holds to the others of its cluster, then end it.
     Leave,
     /// What the cache holds of one file and why, without asking the store.
-    Explain(OnePath),
+    Explain(Explain),
+    /// Named keys, and what each may.
+    #[command(subcommand)]
+    Keys(crate::key_arguments::KeysCommand),
+    /// Remove all that any node holds of a file or a directory, and give a receipt. The store keeps
+    /// its files.
+    Purge(OnePath),
     /// Check, show or document the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -151,6 +157,19 @@ pub(crate) struct Overrides {
 pub(crate) struct OnePath {
     /// `/mount/key`.
     pub(crate) path: String,
+}
+
+/// Arguments of `explain`.
+#[derive(Debug, Args)]
+pub(crate) struct Explain {
+    /// `/mount/key`.
+    pub(crate) path: String,
+    /// Say instead what this named key may do there, and which statement decides.
+    #[arg(long = "as", value_name = "KEY")]
+    pub(crate) key: Option<String>,
+    /// The address from which that key asks.
+    #[arg(long, value_name = "IP", requires = "key")]
+    pub(crate) from: Option<String>,
 }
 
 /// Arguments of `load`.

@@ -5,7 +5,7 @@
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use larder_cluster::ClusterKey;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, KeyPair, Result};
 use larder_s3::Keys;
 
 use crate::state::{random_bytes, write_private};
@@ -55,6 +55,18 @@ fn write_pair(path: &Path, bytes: &[u8]) -> Result<()> {
 /// # Errors
 /// `Invalid` with a sentence that names file and line, `Denied` when it may not be read.
 pub(crate) fn add_file(keys: &mut Keys, path: &Path) -> Result<()> {
+    read(path)?.into_iter().try_for_each(|pair| keys.insert(&pair.access_key, pair.secret))
+}
+
+/// The one pair of such a file.
+pub(crate) fn only_pair(path: &Path) -> Result<KeyPair> {
+    let one: Result<[Pair; 1], _> = read(path)?.try_into();
+    let [pair] =
+        one.map_err(|_| Error::invalid(format!("{} must have one profile", path.display())))?;
+    Ok(KeyPair { access_key_id: pair.access_key.into(), secret_access_key: pair.secret.into() })
+}
+
+fn read(path: &Path) -> Result<Vec<Pair>> {
     let shown = path.display();
     let unreadable = |error: io::Error| {
         let denied = error.kind() == io::ErrorKind::PermissionDenied;
@@ -69,10 +81,7 @@ pub(crate) fn add_file(keys: &mut Keys, path: &Path) -> Result<()> {
         tracing::warn!(file = %shown, "other users can read this credentials file; chmod 600 it");
     }
     let text = fs::read_to_string(path).map_err(unreadable)?;
-    for pair in parse(&text).map_err(|error| error.context(shown))? {
-        keys.insert(&pair.access_key, pair.secret)?;
-    }
-    Ok(())
+    parse(&text).map_err(|error| error.context(shown))
 }
 
 /// One profile. No `Debug`: it holds a secret.

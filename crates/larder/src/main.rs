@@ -12,6 +12,7 @@ mod credentials;
 mod effective;
 mod exit;
 mod file_list;
+mod key_arguments;
 mod logging;
 mod machine;
 mod output;

@@ -9,13 +9,14 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// What a crate of the workspace may use of the workspace.
-const ARROWS: [(&str, &[&str]); 17] = [
+const ARROWS: [(&str, &[&str]); 18] = [
     ("larder-core", &[]),
     ("larder-ufs", &["larder-core"]),
     ("larder-pages", &["larder-core"]),
     ("larder-meta", &["larder-core"]),
     ("larder-protocol", &["larder-core"]),
-    ("larder-client", &["larder-core", "larder-protocol", "larder-ufs"]),
+    ("larder-rights", &["larder-core"]),
+    ("larder-client", &["larder-core", "larder-protocol", "larder-rights", "larder-ufs"]),
     ("larder-staging", &["larder-core", "larder-client"]),
     (
         "larder-worker",
@@ -42,6 +43,7 @@ const ROOMS: &[&str] = &[
     "larder-pages",
     "larder-meta",
     "larder-protocol",
+    "larder-rights",
     "larder-client",
     "larder-staging",
     "larder-worker",

@@ -3,6 +3,8 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
+use larder_rights::Holder;
+
 use super::Entry;
 
 /// Who asks. Each face makes one for a request and hands it to each call that serves it.
@@ -16,6 +18,8 @@ pub struct Caller {
     pub address: Option<IpAddr>,
     /// The request by HTTP that the access log tells of, where it is on.
     pub entry: Option<Arc<Entry>>,
+    /// The action as which the whole request was permitted: its calls are not judged again.
+    pub permitted: Option<&'static str>,
 }
 
 /// A face of Larder.
@@ -38,8 +42,10 @@ pub enum FaceKind {
 pub enum Principal {
     /// Nobody said who he is.
     Anonymous,
-    /// The access key that signed.
+    /// The access key that signed, which may everything.
     Key(Arc<str>),
+    /// One that may not, and what it may.
+    Holder(Arc<str>, Arc<Holder>),
     /// A user of this machine.
     User(u32),
 }
@@ -48,7 +54,7 @@ impl Caller {
     /// A caller of which no more is known.
     #[must_use]
     pub fn new(face: FaceKind, principal: Principal) -> Self {
-        Self { face, principal, address: None, entry: None }
+        Self { face, principal, address: None, entry: None, permitted: None }
     }
 
     /// Larder itself.
@@ -65,6 +71,12 @@ impl Caller {
 }
 
 impl FaceKind {
+    /// Whether each call is the caller's own. The mount makes many for one operation, which it has
+    /// had permitted.
+    pub(crate) fn is_judged_by_call(self) -> bool {
+        self != Self::Mount
+    }
+
     /// Its word in the access log, as `REST` is the word of S3's own.
     pub(super) fn word(self) -> &'static str {
         match self {
@@ -82,7 +94,7 @@ impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Anonymous => f.write_str("-"),
-            Self::Key(key) => f.write_str(key),
+            Self::Key(key) | Self::Holder(key, _) => f.write_str(key),
             Self::User(uid) => write!(f, "uid:{uid}"),
         }
     }

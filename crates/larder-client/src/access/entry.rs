@@ -9,7 +9,7 @@ use std::{
 
 use larder_core::ErrorKind;
 
-use super::{AccessLog, Action, FoundVersion, Noted, Principal, line::Line};
+use super::{AccessLog, Action, Decision, FoundVersion, Noted, Principal, line::Line};
 
 /// Bytes of a request's fields that need no second allocation.
 const FIELDS_USUAL: usize = 512;
@@ -64,6 +64,7 @@ pub struct Entry {
 #[derive(Debug, Default)]
 struct Seen {
     found: Option<FoundVersion>,
+    decision: Option<Decision>,
     error: Option<(ErrorKind, String)>,
 }
 
@@ -116,6 +117,7 @@ impl Entry {
             line.number("bytes_sent", reply.sent);
             line.took(took);
             line.found(seen.found.as_ref());
+            line.decision(seen.decision.as_ref());
             if let Some((_, error)) = &seen.error {
                 line.text("error", error);
             }
@@ -130,6 +132,14 @@ impl Entry {
             return;
         }
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        // A further right that the request needs, such as that to read the source of a copy.
+        if let (Some(first), Some(next)) = (&seen.decision, &noted.decision)
+            && first.action != next.action
+        {
+            self.log.write(|line| line.access(noted, "REST"));
+            noted.decision.take_if(|it| it.verdict.allowed);
+        }
+        seen.decision = noted.decision.take().or_else(|| seen.decision.take());
         seen.found = noted.found.take().or_else(|| seen.found.take());
         seen.error = noted.error.take();
     }

@@ -7,7 +7,7 @@
 
 use std::{io::Write, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
-use super::{FoundVersion, Noted, Principal};
+use super::{Decision, FoundVersion, Noted, Principal};
 
 /// Fields of a JSON object, each behind a comma.
 pub(super) struct Line<'a>(pub(super) &'a mut Vec<u8>);
@@ -23,6 +23,7 @@ impl Line<'_> {
         self.number("bytes_sent", noted.given.load(Ordering::Relaxed));
         self.took(noted.log.clock().elapsed().saturating_sub(noted.begun));
         self.found(noted.found.as_ref());
+        self.decision(noted.decision.as_ref());
         if let Some((kind, error)) = &noted.error {
             self.text("error_code", kind.as_str());
             self.text("error", error);
@@ -31,7 +32,7 @@ impl Line<'_> {
 
     pub(super) fn requester(&mut self, principal: &Principal) {
         match principal {
-            Principal::Key(key) => self.text("requester", key),
+            Principal::Key(key) | Principal::Holder(key, _) => self.text("requester", key),
             other => self.text("requester", &other.to_string()),
         }
     }
@@ -41,6 +42,17 @@ impl Line<'_> {
         self.name("remote_ip");
         // Writing to memory does not fail.
         let _ = write!(self.0, "\"{address}\"");
+    }
+
+    pub(super) fn decision(&mut self, decision: Option<&Decision>) {
+        let Some(Decision { holder, action, verdict }) = decision else { return };
+        self.text("key_name", holder.name());
+        if let Some(session) = holder.session() {
+            self.text("session", &session.name);
+        }
+        self.text("action", action);
+        self.text("decision", if verdict.allowed { "allow" } else { "deny" });
+        self.text("statement", verdict.statement.as_deref().unwrap_or("-"));
     }
 
     /// In milliseconds.

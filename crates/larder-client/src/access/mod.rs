@@ -25,6 +25,7 @@ use std::{
 
 use larder_core::{ErrorKind, MountName, Result, Status, Version};
 use larder_protocol::wire::message::Outcome;
+use larder_rights::{Holder, Verdict, action};
 
 pub use caller::{Caller, FaceKind, Principal};
 pub use entry::{Entry, Request, SentReply};
@@ -53,6 +54,17 @@ impl Action {
         matches!(self, Self::Write | Self::Remove | Self::Copy)
     }
 
+    /// The right that it needs for a key, which may be that of a version.
+    pub(crate) fn right(self, key: &str) -> &'static str {
+        match self {
+            Self::Look | Self::Read if key.contains('\0') => action::GET_VERSION,
+            Self::Look | Self::Read => action::GET,
+            Self::List => action::LIST,
+            Self::Write | Self::Copy => action::PUT,
+            Self::Remove => action::DELETE,
+        }
+    }
+
     /// How S3's access logs call it, behind the word of the face.
     fn words(self) -> &'static str {
         match self {
@@ -70,6 +82,14 @@ impl Action {
 #[derive(Debug, Default)]
 pub(crate) struct Access(Option<Box<Noted>>);
 
+/// What a policy said.
+#[derive(Debug)]
+pub(crate) struct Decision {
+    pub(crate) holder: Arc<Holder>,
+    pub(crate) action: String,
+    pub(crate) verdict: Verdict,
+}
+
 /// What the access log is told of a call.
 #[derive(Debug)]
 struct Noted {
@@ -82,6 +102,7 @@ struct Noted {
     begun: Duration,
     given: AtomicU64,
     found: Option<FoundVersion>,
+    decision: Option<Decision>,
     error: Option<(ErrorKind, String)>,
 }
 
@@ -114,6 +135,7 @@ impl AccessLog {
             begun: self.clock().elapsed(),
             given: AtomicU64::new(0),
             found: None,
+            decision: None,
             error: None,
         })))
     }
@@ -126,6 +148,14 @@ impl Access {
             noted.error = Some((error.kind(), error.to_string()));
         }
         result
+    }
+
+    /// Notes what a policy said.
+    pub(crate) fn decided(&mut self, holder: &Arc<Holder>, action: &str, verdict: Verdict) {
+        if let Some(noted) = &mut self.0 {
+            noted.decision =
+                Some(Decision { holder: Arc::clone(holder), action: action.to_owned(), verdict });
+        }
     }
 
     /// Notes which version was found.

@@ -114,6 +114,6 @@ impl Tree {
         let (staging, stored) = (Arc::clone(&drafts.staging), Arc::clone(&file.stored));
         let work = move || staging.copy_of(&stored);
         let ended = |error| Error::internal("a copy was cut short").with_source(error);
-        spawn_blocking(work).await.map_err(ended)?.map(Arc::new)
+        spawn_blocking(work).await.map_err(ended)?
     }
 }

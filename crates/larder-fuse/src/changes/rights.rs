@@ -90,6 +90,7 @@ impl Tree {
             length: 0,
             body: stream::empty().boxed(),
             trailer: None,
+            signer: None,
             effect: Effect::None,
         };
         filesystem.forward(&asker(), request).await

@@ -349,6 +349,7 @@ fn filesystem_within(memory: u64, store: &Arc<Store>, freshness: Freshness) -> A
         freshness,
         bucket: None,
         is_freshness_chosen: false,
+        store_decides: None,
         is_shared: false,
         is_writable: false,
         stale_if_error: None,

@@ -4,6 +4,7 @@
 
 mod change;
 mod jobs;
+mod rights;
 mod routes;
 mod socket;
 

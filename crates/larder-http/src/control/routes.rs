@@ -27,7 +27,7 @@ use larder_control::{FreeBody, StatAnswer, StatusDocument};
 use larder_core::{ByteRange, Error, Path, Span};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{change, jobs};
+use super::{change, jobs, rights};
 use crate::{Facts, problem::Refused, status::gather};
 
 /// Entries of a listing page at most, as S3 has it.
@@ -69,6 +69,7 @@ pub(super) fn router(facts: Facts) -> Router {
         .route("/v1/cache", post(cache))
         .merge(change::router())
         .merge(jobs::router())
+        .merge(rights::router())
         .fallback(async || Refused::from(Error::not_found("the control API has no such route")))
         .with_state(facts)
 }

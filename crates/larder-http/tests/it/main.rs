@@ -31,6 +31,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
         freshness: Default::default(),
         bucket: None,
         is_freshness_chosen: false,
+        store_decides: None,
         is_shared: false,
         is_writable: false,
         stale_if_error: None,
@@ -55,7 +56,20 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
     });
     let (jobs, readiness) = (jobs.expect("there are none"), readiness.clone());
     let faces = vec![s3, control];
-    Facts { filesystem, waiting, jobs, readiness, faces, version: "1.2.3" }
+    let register = larder_client::rights::Register::open(
+        directory.join("register"),
+        String::new(),
+        Clock::system(),
+    );
+    Facts {
+        register: register.expect("there is none"),
+        filesystem,
+        waiting,
+        jobs,
+        readiness,
+        faces,
+        version: "1.2.3",
+    }
 }
 
 /// Where a request goes.

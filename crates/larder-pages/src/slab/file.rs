@@ -104,6 +104,15 @@ pub(super) fn clear_entries(file: &File, slots: &Range<u32>) -> io::Result<()> {
     file.write_all_at(&zeros, SizeClass::entry_offset(slots.start))
 }
 
+/// Makes zeros of a slot that shares a block: fallocate(2) does so with parts of blocks.
+pub(super) fn wipe(file: &File, class: SizeClass, slot: u32) -> io::Result<()> {
+    let (start, length) = (class.slot_offset(slot), class.slot_bytes());
+    if length.is_multiple_of(BLOCK) {
+        return Ok(());
+    }
+    backing::punch_bytes(file, start..start + length)
+}
+
 /// Gives these blocks back to the file system.
 pub(super) fn punch(file: &File, blocks: &Range<u32>) -> io::Result<()> {
     backing::punch_bytes(file, u64::from(blocks.start) * BLOCK..u64::from(blocks.end) * BLOCK)

@@ -64,6 +64,10 @@ impl Shelf {
                 Err(error) if Trouble::of(&error) == Trouble::Full => Ok(()),
                 cleared => cleared,
             },
+            Step::Wipe => match file::wipe(&slab, freeing.file.header.class, freeing.slots.start) {
+                Err(error) if Trouble::of(&error) == Trouble::Full => Ok(()),
+                wiped => wiped,
+            },
             Step::Punch(blocks) => file::punch(&slab, blocks),
             Step::Unlink => Ok(()),
         }

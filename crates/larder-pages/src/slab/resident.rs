@@ -85,6 +85,8 @@ pub(crate) struct Freeing {
 pub(crate) enum Step {
     /// The entries of these slots name nothing any more.
     Clear(Range<u32>),
+    /// The bytes of the slot are zeros: its blocks may stay for others.
+    Wipe,
     /// These blocks take no room any more.
     Punch(Range<u32>),
     /// The slab goes.
@@ -312,12 +314,15 @@ impl Catalogue {
                     self.work_done(at);
                     return None;
                 }
+                if slots.len() == 1 {
+                    return Some(Freeing { file, slots, step: Step::Wipe });
+                }
             }
             Step::Punch(blocks) => {
                 let bytes = self.smalls.uncharge(at, blocks.clone());
                 self.give_back(file.directory, bytes);
             }
-            Step::Unlink => {}
+            Step::Wipe | Step::Unlink => {}
         }
         self.smalls.vacate(at, slots.clone());
         let slab = self.smalls.slab(at);

@@ -79,6 +79,9 @@ pub struct PieceRequest {
     /// What came of it before had another checksum than it should.
     #[serde(default)]
     pub doubted: bool,
+    /// The key against whose share of the cache it counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<String>,
 }
 
 /// Bytes on their way from a node.
@@ -115,6 +118,9 @@ pub enum Question {
         span: Span,
         /// Attributes are needed.
         attributes: bool,
+        /// The key against whose share of the cache it counts.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        share: Option<String>,
     },
     /// Which version of a file it keeps the beginning of, as far as it knows.
     Kept {

@@ -34,6 +34,9 @@ pub trait Service: Send + Sync + Debug {
     async fn leaf(&self, request: LeafRequest) -> Result<Option<StatReply>>;
     /// Bytes of one version of a file.
     async fn read(&self, request: ReadRequest) -> Result<ReadReply>;
+    /// What comes in of this file for a while counts against the share of a key.
+    fn charge(&self, _path: Path, _key: &str) {}
+
     /// Counts reads that the client answered by itself. Waits for nothing.
     fn note(&self, reads: RepeatedReads);
     /// A local file that is an exact copy of one version, as one extent at its start, if the

@@ -145,6 +145,8 @@ pub struct ForwardRequest {
     pub trailer: Option<Trailer>,
     /// What it changes if it succeeds.
     pub effect: Effect,
+    /// Who signs it, where that is not the mount.
+    pub signer: Option<larder_core::KeyPair>,
 }
 
 /// A checksum that is known when the body has come.

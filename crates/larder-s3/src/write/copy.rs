@@ -11,7 +11,6 @@ use s3s::dto::CopySource;
 
 use super::{
     direct::{self, attributes_of, refuse, xml},
-    forward::copy_source,
     upload::Fault,
 };
 use crate::{
@@ -20,6 +19,7 @@ use crate::{
     list::instant,
     object::of_version,
     refusal::Refusal,
+    source::copy_source,
     xml::Document,
 };
 
@@ -44,7 +44,8 @@ impl Source {
         let (path, range) = (source_path(face, headers)?, range(headers)?);
         let span = range.map_or(Span::All, Span::Range);
         let options = ReadOptions { span, attributes: true, ..ReadOptions::default() };
-        let reading = face.filesystem.read(caller, &path, options).await;
+        let reader = Caller { permitted: None, ..caller.clone() };
+        let reading = face.filesystem.read(&reader, &path, options).await;
         let reading = reading.map_err(|error| face.refuse_object(&path, &error))?;
         let status = reading.head.status.clone();
         if !matches!(condition::judge(&conditions(headers), &status), Judgement::Proceed) {

@@ -45,9 +45,16 @@ impl S3 for Forms {
             return Err(error(StatusCode::BAD_REQUEST, "InvalidArgument", "The form names no key"));
         }
         let operation = Operation::PutObject;
-        let client = request.extensions.get::<Arc<Call>>().map(|call| call.client.clone());
-        let client = client.unwrap_or_default();
-        let call = Call { address, query: Query::default(), operation: Some(operation), client };
+        let first = request.extensions.get::<Arc<Call>>();
+        let (client, form_token) =
+            first.map(|it| (it.client.clone(), it.form_token.clone())).unwrap_or_default();
+        let call = Call {
+            address,
+            query: Query::default(),
+            operation: Some(operation),
+            client,
+            form_token,
+        };
         let headers = headers_of(&request.input);
         let mut put = request.map_input(|input| {
             input.body.map_or_else(Body::empty, |body| Body::from(DynByteStream::from(body)))

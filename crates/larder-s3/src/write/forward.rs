@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use larder_client::{
     MountRecord,
     write::{ByteStream, Effect, ForwardRequest, Trailer},
@@ -26,6 +26,7 @@ use crate::{
     operation::Operation,
     query::Query,
     refusal::Refusal,
+    source::{COPY_SOURCE, copy_source, no_source},
 };
 
 /// Headers of a request that S3 knows, beside those that begin with `x-amz-`. All others are signed
@@ -72,7 +73,6 @@ const KEY_PARAMETERS: [&str; 2] = ["prefix", "key-marker"];
 const REMOVED_MAX: usize = 1_000;
 /// A mount may have a shorter name than a bucket.
 const BUCKET_LENGTH_MIN: usize = 3;
-const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 
 /// Answers with what the store says.
 pub(super) async fn answer(
@@ -126,6 +126,11 @@ pub(crate) async fn ask_store(
     checked: &CheckedRequest<'_>,
 ) -> Result<Reply, Refusal> {
     let CheckedRequest { call, headers, caller, signed } = checked;
+    let permitted = match caller.permitted {
+        None => crate::rights::permit(face, caller, call, headers).await?,
+        known => known,
+    };
+    let caller = &larder_client::Caller { permitted, ..caller.clone() };
     // The store would take them for those of who signs.
     crate::headers::override_from(&call.query, *signed, &mut HeaderMap::new())?;
     let names = Names::of(&super::record(face, call, operation)?, base(face, headers));
@@ -155,6 +160,7 @@ async fn send(
         body,
         trailer,
         effect,
+        signer: None,
     };
     let reply = face.filesystem.forward(caller, forward).await;
     reply::incoming(reply.map_err(|error| refuse(&error, call))?, operation, names).await
@@ -170,8 +176,7 @@ fn base(face: &Face, headers: &HeaderMap) -> String {
 /// Has the store make or remove a bucket.
 pub(super) async fn bucket(
     face: &Face,
-    call: &Call,
-    operation: Operation,
+    CheckedHead { caller, call, operation }: CheckedHead<'_>,
     request: S3Request<Body>,
 ) -> Result<Reply, Refusal> {
     let bucket = call.address.bucket();
@@ -189,9 +194,10 @@ pub(super) async fn bucket(
         body,
         trailer,
         effect,
+        signer: None,
     };
     let is_there = operation == Operation::CreateBucket && face.mount_of(bucket).is_ok();
-    match face.filesystem.change_bucket(forward).await {
+    match face.filesystem.change_bucket(caller, forward).await {
         Ok(reply) => Ok(reply::handed_on(reply)),
         // Who makes a bucket of his own again is told that all is well.
         Err(error)
@@ -350,19 +356,7 @@ fn parameters(query: &Query, names: &Names) -> Vec<(String, String)> {
     kept
 }
 
-/// What a copy is made of, as the client names it.
-pub(super) fn copy_source(headers: &HeaderMap) -> Result<CopySource, Refusal> {
-    let told =
-        headers.get(&COPY_SOURCE).and_then(|told| CopySource::parse(told.to_str().ok()?).ok());
-    told.ok_or_else(no_source)
-}
-
-fn no_source() -> Refusal {
-    let message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey";
-    Refusal::bad_request("InvalidArgument", message)
-}
-
-/// The same by the name that the store has for it; `None` where it is at another store.
+/// The source of a copy as the store names it; `None` where it is at another store.
 fn stored_source(
     face: &Face,
     target: &Names,

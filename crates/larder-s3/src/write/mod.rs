@@ -14,6 +14,7 @@ mod form;
 mod forward;
 mod names;
 mod parts;
+mod removal;
 mod reply;
 mod upload;
 
@@ -33,6 +34,7 @@ use crate::{
     face::{Call, Face, Reply},
     operation::Operation,
     refusal::Refusal,
+    rights,
 };
 
 /// Headers that tell how long a body is.
@@ -53,11 +55,18 @@ pub(crate) async fn answer(
     operation: Operation,
     request: S3Request<Body>,
 ) -> Result<Reply, Refusal> {
+    let caller = client::signer(face, call, &request)?;
+    let permitted = rights::admit(face, &caller, call, &request.headers).await?;
+    let caller = &Caller { permitted, ..caller };
+    // He may use it, and not make it.
+    if operation == Operation::CreateBucket && permitted == Some(rights::REACH) {
+        return Ok(direct::empty(StatusCode::OK));
+    }
     if operation.changes() {
         check_is_no_page(&request)?;
     }
     if matches!(operation, Operation::CreateBucket | Operation::DeleteBucket) {
-        return forward::bucket(face, call, operation, request).await;
+        return forward::bucket(face, CheckedHead { caller, call, operation }, request).await;
     }
     let record = record(face, call, operation)?;
     if matches!(operation, Operation::Resource(_))
@@ -71,7 +80,10 @@ pub(crate) async fn answer(
         let message = "You must provide the Content-Length HTTP header.";
         return Err(Refusal::new(StatusCode::LENGTH_REQUIRED, "MissingContentLength", message));
     }
-    let caller = &client::signer(&call.client, &request);
+    if operation == Operation::DeleteObjects && caller.permitted.is_some() {
+        return removal::answer(face, CheckedHead { caller, call, operation }, record, request)
+            .await;
+    }
     forward::answer(face, CheckedHead { caller, call, operation }, record, request).await
 }
 

@@ -16,7 +16,7 @@ const KEYS: [&str; 5] = ["Key", "Prefix", "KeyMarker", "NextKeyMarker", "CommonP
 const BUCKETS: [&str; 3] = ["Bucket", "BucketName", "Name"];
 
 /// A place in a store, and its name here.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Names {
     pub(super) mount: String,
     pub(super) bucket: String,

@@ -77,7 +77,8 @@ async fn a_mount_is_read_only_unless_it_is_said() {
     for (method, path, query) in [
         ("PUT", "/lake/k", ""),
         ("DELETE", "/lake/k", ""),
-        ("POST", "/lake", "delete"), ("PUT", "/lake", "versioning"),
+        ("POST", "/lake", "delete"),
+        ("PUT", "/lake", "versioning"),
         ("POST", "/lake/k", "uploads"),
         ("PUT", "/lake/k", "tagging"),
     ] {

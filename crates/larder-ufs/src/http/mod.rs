@@ -23,9 +23,11 @@ pub(crate) mod refusal;
 mod source;
 mod tls;
 mod way;
+mod web;
 
 pub(crate) use asked::Asked;
 pub(crate) use client::{ANSWER_WAIT_MAX, Client, Settings};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use source::Source;
 pub(crate) use way::Proxies;
+pub use web::Web;

@@ -14,7 +14,7 @@ use http::{
     header::{ACCEPT_ENCODING, CONTENT_LENGTH},
 };
 use hyper::body::Incoming;
-use larder_core::{Clock, Error, ErrorKind, Result};
+use larder_core::{Clock, Error, ErrorKind, KeyPair, Result};
 
 use crate::{
     environment::Environment,
@@ -23,7 +23,10 @@ use crate::{
 };
 
 use super::{
-    credentials::Signer, endpoint::Endpoint, failure::Refusal, write_headers::WriteHeaders,
+    credentials::{Signer, sign_as},
+    endpoint::Endpoint,
+    failure::Refusal,
+    write_headers::WriteHeaders,
 };
 
 /// Milliseconds for which a reply of the bucket shows that it is there.
@@ -43,6 +46,8 @@ pub(super) struct Call<'a> {
     pub(super) accepts_gzip: bool,
     /// How long the head of the reply may take, where that is longer than usual.
     pub(super) wait: Option<Duration>,
+    /// Who signs it, where that is not the mount.
+    pub(super) signer: Option<&'a KeyPair>,
 }
 
 impl<'a> Call<'a> {
@@ -55,6 +60,7 @@ impl<'a> Call<'a> {
             body: Outgoing::none(),
             accepts_gzip: false,
             wait: None,
+            signer: None,
         }
     }
 
@@ -100,7 +106,7 @@ impl Client {
     /// Signs and sends, and waits for the head of the reply, whatever its code.
     pub(super) async fn send(&self, mut call: Call<'_>) -> Result<Response<Incoming>> {
         self.write_headers.add_to(&mut call);
-        let Call { method, name, query, headers, body, accepts_gzip, wait } = call;
+        let Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
         let uri = self.endpoint.request_uri(name, query)?;
         let puts = method == Method::PUT || method == Method::POST;
         let (mut parts, body) = Request::new(body).into_parts();
@@ -112,7 +118,10 @@ impl Client {
             let (name, payer) = ("x-amz-request-payer", HeaderValue::from_static("requester"));
             parts.headers.insert(name, payer);
         }
-        self.signer.sign(&mut parts, &self.endpoint.region).await?;
+        match signer {
+            Some(pair) => Box::pin(sign_as(pair, &mut parts, &self.endpoint.region)).await?,
+            None => self.signer.sign(&mut parts, &self.endpoint.region).await?,
+        }
         // Behind the signature, because proxies on the way may change it.
         parts.headers.extend(self.via.clone().map(|via| (HeaderName::from_static(VIA), via)));
         if accepts_gzip {

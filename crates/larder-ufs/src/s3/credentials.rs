@@ -20,9 +20,9 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, request::Parts};
-use larder_core::{Clock, Error, Result};
+use larder_core::{Clock, Error, KeyPair, Result};
 use reqsign_aws_v4::{Credential, RequestSigner};
-use reqsign_core::{SignRequest, SigningCredential, time::Timestamp};
+use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
 
 use crate::{environment::Environment, http::Client as HttpClient, profile, settings::S3Config};
@@ -101,17 +101,7 @@ impl Signer {
     pub(super) async fn sign(&self, parts: &mut Parts, region: &str) -> Result<()> {
         let Some(identity) = &self.0 else { return Ok(()) };
         let credential = identity.credential().await?;
-        let spaced = collapse_spaces(&mut parts.headers);
-        let wide = super::unicode::take(&mut parts.headers);
-        let signed = RequestSigner::new("s3", region)
-            .sign_request(identity.chain.context(), parts, Some(&credential), None)
-            .await;
-        super::unicode::put_back(parts, wide, &credential.secret_access_key);
-        parts.headers.extend(spaced);
-        signed.map_err(|error| {
-            let what = "the request can't be signed";
-            Error::invalid(what).with_source(error.to_string())
-        })
+        sign(identity.chain.context(), &credential, parts, region).await
     }
 
     /// The credential in use, if one has been loaded.
@@ -285,6 +275,34 @@ impl fmt::Debug for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Signer").field("anonymous", &self.0.is_none()).finish_non_exhaustive()
     }
+}
+
+/// Signs with the pair of a client.
+pub(super) async fn sign_as(pair: &KeyPair, parts: &mut Parts, region: &str) -> Result<()> {
+    let credential = Credential {
+        access_key_id: pair.access_key_id.to_string(),
+        secret_access_key: pair.secret_access_key.to_string(),
+        ..Credential::default()
+    };
+    sign(&Context::new(), &credential, parts, region).await
+}
+
+async fn sign(
+    context: &Context,
+    credential: &Credential,
+    parts: &mut Parts,
+    region: &str,
+) -> Result<()> {
+    let spaced = collapse_spaces(&mut parts.headers);
+    let wide = super::unicode::take(&mut parts.headers);
+    let signed =
+        RequestSigner::new("s3", region).sign_request(context, parts, Some(credential), None).await;
+    super::unicode::put_back(parts, wide, &credential.secret_access_key);
+    parts.headers.extend(spaced);
+    signed.map_err(|error| {
+        let what = "the request can't be signed";
+        Error::invalid(what).with_source(error.to_string())
+    })
 }
 
 fn is_same(one: &Credential, other: &Credential) -> bool {

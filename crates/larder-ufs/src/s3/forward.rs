@@ -47,6 +47,8 @@ pub struct Forward {
     pub body: ByteStream,
     /// The checksum that the client sends behind them. It has been compared.
     pub trailer: Option<Trailer>,
+    /// Who signs it, where that is not the mount.
+    pub signer: Option<larder_core::KeyPair>,
 }
 
 /// What the store answered.
@@ -87,12 +89,12 @@ impl S3Store {
     }
 
     async fn hand_on(&self, request: Forward) -> Result<Forwarded> {
-        let Forward { name, method, query, headers, length, body, trailer } = request;
+        let Forward { name, method, query, headers, length, body, trailer, signer } = request;
         let query: Vec<(&str, &str)> =
             query.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let has_body = length > 0 || method == Method::PUT || method == Method::POST;
         let mut call = Call::new(method, name.as_deref()).query(&query);
-        call.headers = headers;
+        (call.headers, call.signer) = (headers, signer.as_ref());
         call.wait = Some(ANSWER_WAIT_MAX);
         let lacks_trailers = self.abilities.lacks(Lack::Trailers);
         if trailer.is_some() && lacks_trailers {

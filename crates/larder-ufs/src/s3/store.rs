@@ -117,7 +117,8 @@ impl UnderStorage for S3Store {
 
     async fn read(&self, key: &Key, span: Span, condition: &Condition) -> Result<ReadOutcome> {
         let again = |call| self.meter.count("read", call);
-        let read = self.client.repeatable(|| self.get(key, span, condition), again).await?;
+        let read =
+            Box::pin(self.client.repeatable(|| self.get(key, span, condition), again)).await?;
         Ok(match read {
             ReadOutcome::Content(content) => {
                 let status = self.shown(content.status);

@@ -53,6 +53,7 @@ async fn put(store: &MountedStore) -> Result<StatusCode, ErrorKind> {
     headers.insert("x-amz-sdk-checksum-algorithm", "CRC32".parse().expect("a value"));
     let value = Box::new(|| Some("NhCmhg==".to_owned()));
     let request = Forward {
+        signer: None,
         name: Some("k".to_owned()),
         method: Method::PUT,
         query: Vec::new(),

@@ -370,7 +370,7 @@ impl Worker {
         // Anew each time, for rules change while bytes come; also between this and the put.
         let (edition, editions) = (self.rules.edition(), self.rules.editions());
         let runtime = Handle::current();
-        let treatment = self.rules.now().treatment(&file.path);
+        let treatment = self.treatment(&file.path);
         let path = Arc::new(file.path.clone());
         let mut whole = 0;
         while !arrival.bytes.is_empty() {

@@ -29,7 +29,8 @@ impl Answers for Worker {
             return Err(Error::invalid(format!("'{name}' is another place on this node")));
         }
         match asked.question {
-            Question::Open { key, span, attributes } => {
+            Question::Open { key, span, attributes, share } => {
+                self.charge_to(&Path::new(asked.mount, key.clone()), share.as_deref());
                 let urgency = Urgency::Foreground;
                 let wish = Wish {
                     attributes: attributes.then_some(Untold::Checksums),
@@ -63,6 +64,7 @@ impl Answers for Worker {
 
     fn kept(&self, request: &PieceRequest) -> Result<(u64, u64)> {
         let content = self.content_of(request)?;
+        self.charge_to(&request.path, request.share.as_deref());
         let kept = self.pages.kept(content, request.range);
         Ok((kept.here, kept.missing))
     }

@@ -77,12 +77,13 @@ impl Worker {
             loop {
                 let name = &mount.record.name;
                 let found = self.meta.statuses(name, "", after.as_ref(), STEP);
-                let found = found.unwrap_or_else(|error| {
+                let mut found = found.unwrap_or_else(|error| {
                     tracing::warn!(%error, "not all is handed over: the metadata can't be read");
                     Vec::new()
                 });
                 let Some((last, _)) = found.last() else { break };
                 after = Some(last.clone());
+                found.retain(|(key, _)| !crate::resident::purge::is_former(key));
                 let files = stream::iter(found).map(|(key, known)| async move {
                     if let Known { fact: Fact::Present(status), checked, is_doubted, .. } = known {
                         // So old that whoever takes it has it confirmed.

@@ -136,6 +136,7 @@ impl Worker {
             range,
             only_kept: false,
             doubted: fetch.asking.doubts(),
+            share: self.share_of(&file.path),
         };
         while let Whom::Neighbour(owner) = fetch.asking.whom() {
             let read = neighbours.read(owner, request.clone());
@@ -222,7 +223,7 @@ impl Worker {
         let Some(span) = own_part(span) else { return OpenBy::Status };
         let Some(owner) = *owner else { return OpenBy::Bytes(span) };
         let (key, attributes) = (path.key.clone(), wish.attributes.is_some());
-        let question = Question::Open { key, span, attributes };
+        let question = Question::Open { key, span, attributes, share: self.share_of(path) };
         let answer = neighbours.ask(owner, asked(mount, question));
         match self.in_time(mount, owner, answer).await {
             Ok(Answer::Status(told, age)) => OpenBy::Told(told, age),

@@ -47,6 +47,7 @@ impl Worker {
             tokio::task::spawn_blocking(move || worker.give_back(content));
             return;
         }
+        self.note_former(path, &old);
         let (worker, clock, path) = (Weak::clone(&self.this), self.clock.clone(), path.clone());
         tokio::spawn(async move {
             let worker = loop {

@@ -51,7 +51,7 @@ impl Worker {
         }
     }
 
-    fn free_one(
+    pub(super) fn free_one(
         &self,
         mount: &Mount,
         path: &Path,
@@ -61,7 +61,7 @@ impl Worker {
         if let Fact::Present(status) = &known.fact {
             let content = mount.content_id(&path.key, &status.version);
             reply.bytes += self.pages.remove(content)?;
-            reply.files += 1;
+            reply.files += u64::from(!super::purge::is_former(&path.key));
         }
         self.meta.remove_status(path)
     }

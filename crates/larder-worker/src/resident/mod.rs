@@ -6,5 +6,6 @@ mod directories;
 mod free;
 mod index;
 mod load;
+pub(crate) mod purge;
 
 pub use index::ResidencyIndex;

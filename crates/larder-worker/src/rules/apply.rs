@@ -16,7 +16,7 @@ use larder_meta::{Fact, Known};
 use larder_protocol::wire::message::RuleReport;
 
 use super::rule::{Rule, RulePath, Rules, Treatment};
-use crate::{Worker, mount::Mount};
+use crate::{Worker, mount::Mount, resident::purge::is_former};
 
 /// Files sorted out per step.
 const STEP: usize = 1_000;
@@ -29,10 +29,24 @@ impl Worker {
     /// # Errors
     /// `Invalid` with a sentence when a rule is wrong; then the former rules stay.
     pub fn set_rules(&self, rules: Vec<Rule>) -> Result<()> {
+        self.replace_rules(rules, Rule::is_share)
+    }
+
+    /// The same for the shares of keys.
+    ///
+    /// # Errors
+    /// When the page store has no class left.
+    pub fn set_shares(&self, shares: Vec<Rule>) -> Result<()> {
+        self.replace_rules(shares, |rule| !rule.is_share())
+    }
+
+    fn replace_rules(&self, mut rules: Vec<Rule>, stays: fn(&Rule) -> bool) -> Result<()> {
+        let _turn = self.rules.changing.lock();
+        rules.extend(self.rules.now().by_length.iter().filter(|rule| stays(rule)).cloned());
         let rules = Arc::new(Rules::new(rules)?);
         let known = |rule: &Rule| {
             let mount = rule.path.mount();
-            mount.is_none_or(|mount| self.mounts.get(mount).is_ok())
+            stays(rule) || mount.is_none_or(|mount| self.mounts.get(mount).is_ok())
         };
         if let Some(stranger) = rules.by_length.iter().find(|rule| !known(rule)) {
             let path = &stranger.path;
@@ -106,7 +120,7 @@ impl Worker {
     fn sort_some(&self, mount: &Mount, prefix: &str, after: Option<&Key>) -> Result<Option<Key>> {
         let found = self.meta.statuses(&mount.record.name, prefix, after, STEP)?;
         let rules = self.rules.now();
-        for (key, known) in &found {
+        for (key, known) in found.iter().filter(|(key, _)| !is_former(key)) {
             let Known { fact: Fact::Present(status), .. } = known else { continue };
             let content = mount.content_id(key, &status.version);
             let path = Path::new(mount.record.name.clone(), key.clone());

@@ -24,6 +24,9 @@ pub(crate) struct RuleBook {
     /// What a rule, present or former, covers and is not yet sorted out. Whoever sorts takes a
     /// path off while no change has come since it began; locked after `now`.
     unsorted: Mutex<BTreeSet<RulePath>>,
+    pub(super) charges: super::charges::Charges,
+    /// Held by who changes either the paths or the shares.
+    pub(super) changing: Mutex<()>,
 }
 
 impl RuleBook {
@@ -34,6 +37,8 @@ impl RuleBook {
             edition: Edition::default(),
             some_pass,
             unsorted: Mutex::default(),
+            charges: Default::default(),
+            changing: Mutex::default(),
         }
     }
 
@@ -77,7 +82,7 @@ impl RuleBook {
     pub(super) fn to_sort(&self, rules: &[&Rules]) -> BTreeSet<RulePath> {
         let rules = rules.iter().flat_map(|rules| &rules.by_length);
         let mut unsorted = self.unsorted();
-        unsorted.extend(rules.map(|rule| rule.path.clone()));
+        unsorted.extend(rules.filter(|rule| !rule.is_share()).map(|rule| rule.path.clone()));
         unsorted.clone()
     }
 

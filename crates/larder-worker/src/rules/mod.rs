@@ -4,7 +4,9 @@
 
 mod apply;
 mod book;
+mod charges;
 mod rule;
+mod share;
 
 pub(crate) use book::RuleBook;
 pub use rule::{RULES_MAX, Rule, RulePath, check_rules};

@@ -21,28 +21,42 @@ pub struct RulePath(Covers);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Covers {
     All,
-    Below { mount: MountName, key: Key },
+    /// What the key of this name brings in.
+    Share(String),
+    Below {
+        mount: MountName,
+        key: Key,
+    },
 }
 
 impl RulePath {
+    pub(crate) fn of_key(name: String) -> Self {
+        Self(Covers::Share(name))
+    }
+
+    pub(crate) fn class(&self) -> Class {
+        // No rule is 0.
+        Class((FileId::of_uri(&self.to_string()).0 as u64).max(1))
+    }
+
     /// The mount it lies in; `None` for that of everything.
     #[must_use]
     pub fn mount(&self) -> Option<&MountName> {
         match &self.0 {
-            Covers::All => None,
+            Covers::All | Covers::Share(_) => None,
             Covers::Below { mount, .. } => Some(mount),
         }
     }
 
     pub(crate) fn key(&self) -> &str {
         match &self.0 {
-            Covers::All => "",
+            Covers::All | Covers::Share(_) => "",
             Covers::Below { key, .. } => key.as_str(),
         }
     }
 
     fn covers(&self, path: &Path) -> bool {
-        let Covers::Below { mount, key } = &self.0 else { return true };
+        let Covers::Below { mount, key } = &self.0 else { return self.0 == Covers::All };
         if *mount != path.mount {
             return false;
         }
@@ -73,6 +87,7 @@ impl fmt::Display for RulePath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Covers::All => f.write_str("/"),
+            Covers::Share(name) => write!(f, "key {name}"),
             Covers::Below { mount, key } if key.is_root() => write!(f, "/{mount}"),
             Covers::Below { mount, key } => write!(f, "/{mount}/{key}"),
         }
@@ -113,6 +128,16 @@ impl Rule {
         }
     }
 
+    /// The share of a key.
+    #[must_use]
+    pub fn share((key, bytes): (String, u64)) -> Self {
+        Self { quota: Some(ByteSize(bytes)), ..Self::new(RulePath::of_key(key)) }
+    }
+
+    pub(crate) fn is_share(&self) -> bool {
+        matches!(self.path.0, Covers::Share(_))
+    }
+
     /// What is wrong with it by itself.
     fn check(&self) -> Result<()> {
         let says_more = *self != Self { cache: self.cache, ..Self::new(self.path.clone()) };
@@ -140,8 +165,7 @@ impl Rule {
     }
 
     pub(crate) fn class(&self) -> Class {
-        // No rule is 0.
-        Class((FileId::of_uri(&self.path.to_string()).0 as u64).max(1))
+        self.path.class()
     }
 
     fn class_rule(&self) -> ClassRule {
@@ -174,8 +198,8 @@ pub(crate) struct Rules {
 
 impl Rules {
     pub(crate) fn new(mut rules: Vec<Rule>) -> Result<Self> {
-        if rules.len() > RULES_MAX {
-            let count = rules.len();
+        let count = rules.iter().filter(|rule| !rule.is_share()).count();
+        if count > RULES_MAX {
             return Err(Error::invalid(format!("{count} rules; at most {RULES_MAX} can be given")));
         }
         let mut paths = BTreeSet::new();

@@ -66,6 +66,9 @@ impl Worker {
 
     /// The store is asked when somebody wants to know.
     pub(crate) fn forget_known(&self, path: &Path) {
+        if let Some(Known { fact: Fact::Present(status), .. }) = self.known(path) {
+            self.note_former(path, &status);
+        }
         if let Err(error) = self.meta.remove_status(path) {
             tracing::warn!(%path, %error, "a status that counts no more could not be dropped");
         }

@@ -60,10 +60,11 @@ impl Worker {
             body,
             trailer,
             effect,
+            signer,
         } = request;
         let (kept, body) = self.keep_forwarded(&mount, &effect, length, body).await;
         let trailer = trailer.map(|Behind { name, value }| Trailer { name, value });
-        let request = Forward { name, method, query, headers, length, body, trailer };
+        let request = Forward { name, method, query, headers, length, body, trailer, signer };
         let answer = match mount.note(mount.storage.forward(request).await) {
             Ok(answer) => answer,
             Err(error) => {

@@ -32,7 +32,7 @@ impl Worker {
 
     /// Room for a file of at most `length` bytes; `None` where its rule says that none is kept.
     fn unnamed(&self, mount: &Arc<Mount>, path: &Path, length: u64) -> Option<UnnamedPages> {
-        let Treatment::Keep(class) = self.rules.now().treatment(path) else { return None };
+        let Treatment::Keep(class) = self.treatment(path) else { return None };
         if length == 0 {
             return None;
         }

@@ -146,6 +146,7 @@ fn open_with(
         endpoint: None,
         freshness: recipe.freshness,
         is_freshness_chosen: recipe.is_freshness_chosen,
+        store_decides: None,
         is_shared: recipe.is_shared,
         is_writable: recipe.is_writable,
         stale_if_error: recipe.stale_if_error,

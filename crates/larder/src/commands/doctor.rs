@@ -23,7 +23,7 @@ use crate::{
     credentials::add_file,
     effective::Effective,
     exit::{Exit, Failure},
-    machine::{DescriptorLimit, Disk, default_budget, memory_limit, mounted_at},
+    machine::{DescriptorLimit, Disk, default_budget, encryption_of, memory_limit, mounted_at},
     output::{self, Format},
     state::STORES,
     up::{Finding, check, open_stores, probe},
@@ -136,7 +136,23 @@ fn caches(effective: &Effective, running: Option<&StatusDocument>) -> Vec<Check>
     if directories.is_empty() {
         directories.push((effective.state.join("cache"), None));
     }
-    directories.iter().map(|(path, size)| cache(path, *size)).collect()
+    let places = directories.iter().map(|(path, _)| path).chain([&effective.state]);
+    directories
+        .iter()
+        .map(|(path, size)| cache(path, *size))
+        .chain(places.map(|it| encryption(it)))
+        .collect()
+}
+
+fn encryption(place: &Path) -> Check {
+    let shown = place.display();
+    match encryption_of(place) {
+        Some(by) => Check::new(Verdict::Ok, "encryption", format!("{shown} is encrypted by {by}")),
+        None => {
+            let todo = "for confidential files use LUKS or fscrypt, unless the disk encrypts";
+            Check::new(Verdict::Warn, "encryption", format!("{shown} is not encrypted; {todo}"))
+        }
+    }
 }
 
 /// Cache directories that the running larder does not use as it was told to.

@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder explain PATH`: what the cache holds of one file, and why.
 
-use larder_client::message::Explanation;
+use std::collections::BTreeMap;
+
+use larder_client::{message::Explanation, rights::Verdict};
 use larder_core::ByteSize;
 
 use super::shown;
 use larder_control::Control;
 
 use crate::{
+    arguments::Explain,
     exit::Failure,
     output::{self, Format},
 };
@@ -39,5 +42,30 @@ pub(super) async fn run(control: Control, path: &str, format: Format) -> Result<
     output::line(&lines.join("\n"))?;
     told.holders.iter().try_for_each(|holder| {
         output::line(&format!("held by    worker {}, {}", holder.node, ByteSize(holder.bytes)))
+    })
+}
+
+/// With `--as`: what a named key may there.
+pub(super) async fn rights(
+    control: Control,
+    asked: &Explain,
+    format: Format,
+) -> Result<(), Failure> {
+    let query =
+        [("path", Some(&asked.path)), ("key", asked.key.as_ref()), ("from", asked.from.as_ref())];
+    let query: Vec<_> =
+        query.into_iter().filter_map(|(name, value)| Some((name, value?.as_str()))).collect();
+    let told: BTreeMap<String, Verdict> = control.get("/v1/decisions", &query).await?;
+    if format == Format::Json {
+        return output::json(&told);
+    }
+    told.iter().try_for_each(|(action, verdict)| {
+        let said = match (verdict.allowed, verdict.statement.as_deref()) {
+            (_, None) => "denied: no statement allows it".to_owned(),
+            (_, Some("store")) => "the store decides".to_owned(),
+            (true, Some(by)) => format!("allowed by {by}"),
+            (false, Some(by)) => format!("denied by {by}"),
+        };
+        output::line(&format!("{action:16} {said}"))
     })
 }

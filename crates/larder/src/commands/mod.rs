@@ -13,6 +13,7 @@ mod follow;
 mod free;
 mod jobs;
 mod kept;
+mod keys;
 mod leave;
 mod left_out;
 mod load;
@@ -21,6 +22,7 @@ mod man;
 mod many;
 mod one_file;
 mod places;
+mod purge;
 mod put;
 mod shown;
 mod stat;
@@ -93,9 +95,11 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
         Command::Cache(asked) => {
             asking(state()?, async |control| cache::run(control, &asked, format).await)
         }
-        Command::Leave => {
-            let state = state()?;
-            block_on(leave::run(&state, format))
+        Command::Leave => block_on(leave::run(&state()?, format)),
+        Command::Keys(asked) => block_on(keys::run(&state()?, asked, format)),
+        Command::Purge(one) => asking(state()?, async |it| purge::run(it, &one.path, format).await),
+        Command::Explain(one) if one.key.is_some() => {
+            asking(state()?, async |it| explain::rights(it, &one, format).await)
         }
         Command::Explain(one) => {
             let verb = Verb { name: "explain", instead: "larder ls" };

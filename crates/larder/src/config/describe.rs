@@ -9,7 +9,9 @@ use larder_fuse::Passthrough;
 use larder_ufs::mount::Addressing;
 use serde::de::DeserializeOwned;
 
-use super::value::{HumanDuration, Listen, LogFormat, LogLevel, Named, Prefix, Price, Rule};
+use super::value::{
+    Authorize, HumanDuration, Listen, LogFormat, LogLevel, Named, Prefix, Price, Rule,
+};
 
 /// One setting.
 #[derive(Debug, Clone, Copy)]
@@ -151,6 +153,7 @@ written! {
     Listen => "address:port",
     ByteSize => "size",
     HumanDuration => "duration",
+    Authorize => "`policy` or `store`",
     Price => "price",
     Named => "mount name",
     Prefix => "path",

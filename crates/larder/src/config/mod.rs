@@ -19,4 +19,4 @@ pub(crate) use file::{FileProblems, placed};
 pub(crate) use layers::{Layers, SetBy};
 pub(crate) use reference::{documented, reference};
 pub(crate) use settings::{Cache, Cluster, Config, Mount, ScheduledSync};
-pub(crate) use value::{HumanDuration, LogFormat, Named, Rule};
+pub(crate) use value::{Authorize, HumanDuration, LogFormat, Named, Rule};

@@ -9,7 +9,7 @@ use larder_ufs::mount::Addressing;
 
 use super::{
     describe::{sections, settings},
-    value::{HumanDuration, Listen, LogFormat, LogLevel, Named, Prefix, Price, Rule},
+    value::{Authorize, HumanDuration, Listen, LogFormat, LogLevel, Named, Prefix, Price, Rule},
 };
 
 sections! {
@@ -25,7 +25,7 @@ sections! {
             scrub: Scrub,
             cluster: Cluster,
         }
-        many { cache: Cache, mount: Mount, rules: PathRule, sync: ScheduledSync, }
+        many { cache: Cache, mount: Mount, rules: PathRule, sync: ScheduledSync, issuer: Issuer, }
     }
 }
 
@@ -58,6 +58,8 @@ settings! {
         /// Answer requests without a signature too, on writable mounts also those that write and
         /// remove, unless a page in a browser sends them.
         anonymous: bool = false,
+        /// The named key whose rights such requests have. Not set: they have all.
+        anonymous_key: Option<String>,
         /// Host names below which a bucket may be named as the first label
         /// (`bucket.s3.example.com`); path style works always.
         base_domains: Option<Vec<String>>,
@@ -107,6 +109,10 @@ settings! {
         /// The mount in which `.Trash-UID` of the mount point lies, where Jupyter and file managers
         /// put what is deleted. Not set: the writable mount, if there is only one.
         trash: Option<String>,
+        /// The named key whose rights programs on the mount have. Not set: they have all.
+        key: Option<String>,
+        /// Named keys by uid, such as `{ 1000 = "ana" }`. Other users have `key`, or no rights.
+        users: Option<BTreeMap<String, String>>,
     }
 }
 
@@ -181,6 +187,11 @@ settings! {
         /// Whether files may be written, replaced and removed, by S3, on the mount point and by
         /// `larder put`, `cp`, `mv` and `rm`.
         writable: bool = false,
+        /// Who decides what a named key may: its `policy`, or the `store`, which is asked with the
+        /// pair of that key.
+        authorize: Authorize = "policy",
+        /// How long a yes of the store holds for one key and one version of an object.
+        authorize_for: HumanDuration = "60s",
         /// Headers for each object that is made through it, unless its writer says otherwise:
         /// `x-amz-server-side-encryption*`, `x-amz-acl`, `x-amz-grant-*`, `x-amz-storage-class`,
         /// `x-amz-tagging`, `x-amz-object-lock-*`, `cache-control`.
@@ -278,5 +289,21 @@ settings! {
         bwlimit: Option<ByteSize>,
         /// The time of day in which it works, such as `22:00-06:00`.
         window: Option<String>,
+    }
+}
+
+settings! {
+    /// An OpenID Connect issuer whose tokens get temporary keys (`AssumeRoleWithWebIdentity`).
+    Issuer {
+        /// The `iss` of its tokens. Its public keys are looked up below this address.
+        url: String,
+        /// The `aud` that a token must have.
+        audience: String,
+        /// By the `sub` of a token, in which `*` stands for anything, the key that it may assume.
+        subjects: BTreeMap<String, String>,
+        /// A file with its public keys, where they can't be fetched.
+        jwks_file: Option<PathBuf>,
+        /// A PEM file of authorities to trust beside the system's.
+        ca_file: Option<PathBuf>,
     }
 }

@@ -144,6 +144,14 @@ impl FromStr for LogLevel {
     }
 }
 
+/// Who decides what a named key may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Authorize {
+    Policy,
+    Store,
+}
+
 /// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, fs, path::PathBuf, sync::Arc, time::Duration};
 
-use larder_client::Filesystem;
+use larder_client::{Filesystem, rights::Register};
 use larder_cluster::{Nodes, Told};
 use larder_core::{Error, MountName, Result};
 use larder_jobs::Jobs;
@@ -37,23 +37,14 @@ pub(super) struct Adopted {
 }
 
 /// Who serves them.
+#[derive(Clone)]
 pub(super) struct Served {
     pub(super) worker: Arc<Worker>,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) jobs: Jobs,
-    seams: Seams,
-}
-
-impl Served {
-    pub(super) fn new(
-        worker: &Arc<Worker>,
-        filesystem: &Arc<Filesystem>,
-        jobs: &Jobs,
-        seams: &Seams,
-    ) -> Self {
-        let (worker, filesystem) = (Arc::clone(worker), Arc::clone(filesystem));
-        Self { worker, filesystem, jobs: jobs.clone(), seams: seams.clone() }
-    }
+    pub(super) register: Arc<Register>,
+    pub(super) held: Arc<super::rights::Held>,
+    pub(super) seams: Seams,
 }
 
 impl Adopted {

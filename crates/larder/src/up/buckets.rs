@@ -154,7 +154,8 @@ impl Buckets {
     }
 
     async fn change(&self, request: ForwardRequest) -> Result<ForwardReply> {
-        let ForwardRequest { mount: name, method, query, headers, length, body, .. } = request;
+        let ForwardRequest { mount: name, method, query, headers, length, body, signer, .. } =
+            request;
         if !self.mount.writable {
             return Err(Error::denied(
                 "the buckets are read-only; start Larder with --writable '*', or set writable = \
@@ -166,7 +167,8 @@ impl Buckets {
             return Err(Error::denied(format!("'{name}' is a mount of its own and no bucket")));
         }
         let store = self.open(&name, None)?;
-        let request = Forward { name: None, method, query, headers, length, body, trailer: None };
+        let request =
+            Forward { name: None, method, query, headers, length, body, trailer: None, signer };
         let Forwarded { status, headers, body } = store.storage.forward(request).await?;
         Ok(ForwardReply { status, headers, body })
     }

@@ -124,7 +124,8 @@ impl Joining {
         told: &[toml::Table],
     ) -> (JoinSet<()>, Option<ClusterKey>) {
         let Self { face, nodes, about, clock, secret, adopted } = self;
-        let Served { worker, filesystem, jobs, .. } = &served;
+        let Served { worker, filesystem, jobs, register, .. } = &served;
+        register.share(Arc::clone(&nodes) as _);
         let mounts = match told {
             [] => String::new(),
             told => serde_json::to_string(told).expect("tables of plain values"),
@@ -133,6 +134,7 @@ impl Joining {
             filesystem: Arc::clone(filesystem),
             answers: Arc::clone(worker) as _,
             jobs: Arc::new(jobs.clone()),
+            register: Arc::clone(register),
             mounts,
             has_mounts_of_others: adopted.is_some(),
         };

@@ -12,13 +12,12 @@ use larder_control::FaceAddress;
 use larder_core::{Error, Result};
 use larder_fuse::FuseFace;
 use larder_http::{ControlFace, Facts, HttpSettings, PublicFace, Readiness};
-use larder_jobs::Jobs;
 use larder_s3::{Keys, S3Face};
 use larder_staging::Waiting;
 use tokio::{runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{signals::Signals, tls::Tls};
+use super::{adopted::Served, signals::Signals, tls::Tls};
 use crate::{
     config::Config,
     credentials,
@@ -50,9 +49,10 @@ impl Faces {
         config: &Config,
         secret: Option<ClusterKey>,
         state: &State,
-        filesystem: &Arc<Filesystem>,
-        jobs: &Jobs,
+        served: Served,
     ) -> Result<Self, Failure> {
+        let Served { filesystem, jobs, register, held, .. } = &served;
+        register.catch_up().await?;
         let control = ControlFace::bind(&state.socket()).await?;
         let tls = Tls::of(config, filesystem.clock())?;
         let http = PublicFace::bind(HttpSettings { listen: config.http.listen.0 }).await?;
@@ -81,7 +81,8 @@ impl Faces {
         let readiness = Readiness::waiting_for(&PARTS);
         readiness.set_ready(PARTS[0]);
         let facts = Facts {
-            waiting: Arc::new(waiting),
+            waiting: Arc::clone(held.waiting.get_or_init(|| Arc::new(waiting))),
+            register: Arc::clone(register),
             filesystem: Arc::clone(filesystem),
             jobs: jobs.clone(),
             readiness: readiness.clone(),
@@ -93,6 +94,8 @@ impl Faces {
         let mut running = JoinSet::new();
         running.spawn(named("control", control.run(facts.clone(), end())));
         running.spawn(named("http", http.run(facts, end())));
+        let keeping = stopping.clone().run_until_cancelled_owned(Arc::clone(register).run());
+        running.spawn(named("register", async { keeping.await.unwrap_or(()) }));
         let s3 = s3.run(end());
         running.spawn(named("s3", async move {
             if let Err(error) = s3.await {
@@ -170,6 +173,7 @@ async fn bind_s3(
         cors_origins: config.s3.cors_origins.clone().unwrap_or_default(),
         uploads: Some(uploads),
         tls: tls.s3.clone(),
+        issuers: super::rights::issuers(config, filesystem.clock())?,
         ..larder_s3::Settings::default()
     };
     Ok(S3Face::bind(settings, keys, Arc::clone(filesystem)).await?)

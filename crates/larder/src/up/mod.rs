@@ -14,6 +14,7 @@ mod cluster;
 mod faces;
 mod mounts;
 mod probe;
+mod rights;
 mod rules;
 mod schedules;
 mod signals;
@@ -25,13 +26,13 @@ use std::{sync::Arc, time::Duration};
 use larder_client::{
     Filesystem, Parts,
     access::{AccessLog, Target},
+    rights::Register,
 };
 use larder_core::{Clock, MemoryBudget, Metrics, Result};
 use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
-use larder_protocol::member::WorkerId;
 use larder_ufs::mount::Seams;
-use larder_worker::Worker;
+use larder_worker::{Rule, Store, Worker};
 use tokio::task::JoinSet;
 
 pub(crate) use mounts::{check, open_stores};
@@ -125,38 +126,21 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
     };
     let config = &effective.config;
     let (budget, schedules) = (budget_of(config), schedules::of_config(config)?);
-    let seams = Seams::new(clock.clone(), Arc::clone(&metrics), budget.clone());
+    let seams = Seams::new(clock, metrics, budget);
     seams.abilities.keep_in(&state.path(STORES));
     let stores = open_stores(config, &seams)?;
     mounts::begin(&stores, config, &effective.state);
     let mut questions = Questions::ask(&stores);
-    let records = stores.iter().map(|store| store.record.clone()).collect();
     let told = mounts::told(&effective, &stores);
-    let worker = worker::open(worker::Parts {
-        id,
-        metadata: state.path("meta"),
-        caches: &caches,
-        scrub_rate: config.scrub.rate,
-        rules: rules::of_config(config),
-        descriptors,
-        stores,
-        budget: budget.clone(),
-        clock: clock.clone(),
-        metrics: Arc::clone(&metrics),
-    })
-    .await?;
-    let service = Arc::clone(&worker) as _;
-    let filesystem =
-        Filesystem::new(Parts { mounts: records, worker: service, budget, clock, metrics });
-    access_log(config, &filesystem)?;
-    let jobs = open_jobs(id, &state, &filesystem, &seams)?;
-    let served = Served::new(&worker, &filesystem, &jobs, &seams);
+    let served = open(config, &state, (&caches, descriptors), stores, seams.clone()).await?;
+    let (worker, filesystem, jobs) =
+        (Arc::clone(&served.worker), Arc::clone(&served.filesystem), served.jobs.clone());
     let _following = buckets::follow(config, &state, seams, &worker, &filesystem).await?;
-    let (cluster, secret) = cluster.map(|cluster| cluster.begin(served, &told)).unzip();
+    let (cluster, secret) = cluster.map(|cluster| cluster.begin(served.clone(), &told)).unzip();
     let secret = secret.flatten();
     let reloading = Reloading::new(effective.file.clone(), config, &worker);
     let started = match questions.heard(&worker) {
-        Ok(()) => Faces::start(config, secret, &state, &filesystem, &jobs).await,
+        Ok(()) => Faces::start(config, secret, &state, served).await,
         Err(failure) => Err(failure),
     };
     let outcome = match started {
@@ -182,14 +166,43 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
     outcome
 }
 
-fn open_jobs(
-    id: WorkerId,
+/// Opens all that lies below the faces.
+async fn open(
+    config: &Config,
     state: &State,
-    filesystem: &Arc<Filesystem>,
-    seams: &Seams,
-) -> Result<Jobs> {
-    let (filesystem, seams) = (Arc::clone(filesystem), seams.clone());
-    Jobs::open(larder_jobs::Parts { id, directory: state.path(JOBS), filesystem, seams })
+    (caches, descriptors): (&[caches::Cache], u64),
+    stores: Vec<Store>,
+    seams: Seams,
+) -> Result<Served, Failure> {
+    let (id, Seams { clock, metrics, memory: budget, .. }) = (state.worker_id()?, seams.clone());
+    let register = Register::open(state.path("register"), id.to_string(), clock.clone())?;
+    let mounts = stores.iter().map(|store| store.record.clone()).collect();
+    let mut rules = rules::of_config(config);
+    rules.extend(register.shares().into_iter().map(Rule::share));
+    let worker = worker::open(worker::Parts {
+        id,
+        metadata: state.path("meta"),
+        caches,
+        scrub_rate: config.scrub.rate,
+        rules,
+        descriptors,
+        stores,
+        budget: budget.clone(),
+        clock: clock.clone(),
+        metrics: Arc::clone(&metrics),
+    })
+    .await?;
+    let filesystem =
+        Filesystem::new(Parts { mounts, worker: Arc::clone(&worker) as _, budget, clock, metrics });
+    let held = rights::govern(&register, config, &filesystem, &worker)?;
+    access_log(config, &filesystem)?;
+    let jobs = Jobs::open(larder_jobs::Parts {
+        id,
+        directory: state.path(JOBS),
+        filesystem: Arc::clone(&filesystem),
+        seams: seams.clone(),
+    })?;
+    Ok(Served { worker, filesystem, jobs, register, held, seams })
 }
 
 /// Opens the access log, if one is wanted.

@@ -19,9 +19,9 @@ use larder_ufs::{
 };
 use larder_worker::Store;
 
-use super::{cluster, rules, schedules, tls::Tls};
+use super::{cluster, rights, rules, schedules, tls::Tls};
 use crate::{
-    config::{Config, Mount, Named},
+    config::{Authorize, Config, Mount, Named},
     effective::Effective,
 };
 
@@ -53,6 +53,8 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         )));
     }
     rules::check(config)?;
+    rights::stand_ins(config)?;
+    rights::issuers(config, &Clock::system())?;
     cluster::check(&config.cluster)?;
     Tls::of(config, &Clock::system())?;
     schedules::of_config(config)?;
@@ -217,6 +219,10 @@ pub(super) fn open_store(
     if !at_s3 && mount.write_headers.is_some() {
         return Err(wrong(Error::invalid("write_headers are for S3 stores; leave them out")));
     }
+    let store_decides = (mount.authorize == Authorize::Store).then_some(mount.authorize_for.0);
+    if !at_s3 && store_decides.is_some() {
+        return Err(wrong(Error::invalid("only an S3 store can decide; leave authorize out")));
+    }
     let record = MountRecord {
         name: name.clone(),
         uri: canonical(&mount.uri).map_err(wrong)?,
@@ -231,6 +237,7 @@ pub(super) fn open_store(
         is_freshness_chosen: mount.freshness.is_some(),
         is_shared: mount.shared || is_reached_by_all(&mount.uri, endpoint.as_deref()),
         is_writable: mount.writable,
+        store_decides,
         stale_if_error: mount.stale_if_error.map(|limit| limit.0),
         prices: prices(mount),
     };

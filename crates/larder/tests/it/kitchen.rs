@@ -68,6 +68,7 @@ impl Kitchen {
             freshness,
             bucket: None,
             is_freshness_chosen: false,
+            store_decides: None,
             is_shared: false,
             is_writable: false,
             stale_if_error: None,

@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Which names a caller is shown.
+
+use std::sync::Arc;
+
+use larder_core::{Error, Result};
+use larder_protocol::wire::message::{ListReply, ListRequest, ListStart};
+use larder_rights::{Scope, Wish, action};
+
+use crate::{Caller, Filesystem};
+
+/// How a token begins that is made here: a store's own may tell a name that is hidden.
+const AFTER: &str = "\0";
+/// Pages in a row of which nothing is shown, at most.
+const HIDDEN_MAX: usize = 1_000;
+
+impl Filesystem {
+    /// Whether he has rights to something in a mount, as far as Larder knows.
+    pub fn reaches(&self, caller: &Caller, mount: &str) -> bool {
+        self.holder(caller).is_none_or(|it| it.leads_below(mount, "", caller.address))
+            || self.signer(caller, mount).is_some()
+    }
+
+    /// Whether a mount is among those that he is shown.
+    pub fn shows_mount(&self, caller: &Caller, mount: &str) -> bool {
+        let all = Wish { action: action::LIST_MOUNTS, mount: "", scope: Scope::Mount };
+        self.judge(caller, &all).allowed || self.reaches(caller, mount)
+    }
+
+    /// A page without the names below prefixes that he may not list.
+    pub(crate) async fn shown_page(
+        &self,
+        caller: &Caller,
+        mut request: ListRequest,
+    ) -> Result<ListReply> {
+        if let ListStart::Token(token) = &request.start
+            && let Some(name) = token.strip_prefix(AFTER)
+        {
+            request.start = ListStart::After(name.to_owned());
+        }
+        let scope = Scope::Names(Some(&request.prefix), request.delimiter.as_deref());
+        let wish = Wish { action: action::LIST, mount: request.mount.as_str(), scope };
+        let holder = self
+            .holder(caller)
+            .filter(|it| caller.face.is_judged_by_call() && it.hides_some(&wish));
+        let Some(holder) = holder else { return self.fetch_page(request).await };
+        let mut start = request.start.clone();
+        for _ in 0..HIDDEN_MAX {
+            let mut reply = self.fetch_page(ListRequest { start, ..request.clone() }).await?;
+            let page = Arc::make_mut(&mut reply.page);
+            page.entries.retain(|it| !holder.hides(&wish, it.key.as_str(), caller.address));
+            page.prefixes.retain(|it| !holder.hides(&wish, it, caller.address));
+            let Some(token) = page.next.take() else { return Ok(reply) };
+            let behind = page.prefixes.last().map(|prefix| format!("{prefix}{}", char::MAX));
+            if let Some(last) = behind.max(page.entries.last().map(|it| it.key.as_str().to_owned()))
+            {
+                page.next = Some(format!("{AFTER}{last}"));
+                return Ok(reply);
+            }
+            start = ListStart::Token(token);
+        }
+        Err(Error::denied("too much of this listing is hidden from this key; list a longer prefix"))
+    }
+}

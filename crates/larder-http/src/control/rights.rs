@@ -1,0 +1,88 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The routes for keys, their decisions, and purges.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use axum::{
+    Json, Router,
+    extract::{DefaultBodyLimit, State},
+    routing::{get, post},
+};
+use larder_client::{
+    Caller, FaceKind, Principal,
+    rights::{
+        Scope, Verdict, Wish, action,
+        register::{Changed, KeyChange, KeyReport, Receipt},
+    },
+};
+use larder_core::{Error, Path, Result};
+use serde::Deserialize;
+
+use super::routes::{Asked, PathQuery, Sent, parsed, received};
+use crate::{Facts, problem::Refused};
+
+/// Bytes of all changes of one call.
+const CHANGES_MAX: usize = 64 << 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Question {
+    key: String,
+    path: String,
+    from: Option<IpAddr>,
+}
+
+pub(super) fn router() -> Router<Facts> {
+    Router::new()
+        .route("/v1/keys", get(keys).post(change).layer(DefaultBodyLimit::max(CHANGES_MAX)))
+        .route("/v1/decisions", get(decisions))
+        .route("/v1/purge", post(purge))
+}
+
+async fn keys(State(facts): State<Facts>) -> Json<Vec<KeyReport>> {
+    Json(facts.register.keys())
+}
+
+async fn change(
+    State(facts): State<Facts>,
+    sent: Sent<Vec<KeyChange>>,
+) -> Result<Json<Changed>, Refused> {
+    Ok(Json(facts.register.change(received(sent)?).await?))
+}
+
+async fn purge(
+    State(facts): State<Facts>,
+    sent: Sent<PathQuery>,
+) -> Result<Json<Receipt>, Refused> {
+    let path: Path = received(sent)?.path.parse()?;
+    facts.filesystem.mount(&path.mount)?;
+    Ok(Json(facts.register.purge(&path).await?))
+}
+
+async fn decisions(
+    State(facts): State<Facts>,
+    asked: Asked<Question>,
+) -> Result<Json<BTreeMap<&'static str, Verdict>>, Refused> {
+    let Question { key, path, from } = parsed(asked)?;
+    let (path, holder): (Path, _) = (path.parse()?, facts.filesystem.rights().of_name(&key));
+    if holder.key().is_none() {
+        return Err(Error::not_found(format!(
+            "there is no key {key}; `larder keys list` shows them"
+        ))
+        .into());
+    }
+    let caller = Caller {
+        address: from,
+        ..Caller::new(FaceKind::Control, Principal::Holder(key.into(), holder))
+    };
+    let (mount, name) = (path.mount.as_str(), path.key.as_str());
+    let judge = |action| {
+        let scope = if action == action::LIST {
+            Scope::Names(Some(name), Some("/"))
+        } else {
+            Scope::File(name)
+        };
+        (action, facts.filesystem.judge(&caller, &Wish { action, mount, scope }))
+    };
+    Ok(Json([action::GET, action::PUT, action::DELETE, action::LIST].map(judge).into()))
+}

@@ -1,0 +1,331 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The named keys of this moment, and what their holders may.
+//!
+//! A [`Holder`] has all that a decision needs, so it takes no lock. It is of one *edition* of the
+//! keys, and is looked up again when there is another.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::IpAddr,
+    sync::{
+        Arc, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use larder_core::{Clock, Error, KeyPair, Result, UnixMillis};
+
+use crate::{
+    Limits, Policy, Scope, Verdict, Wish, action, limit::Spent, policy::ROLE, register::KeyRecord,
+    session::Session,
+};
+
+/// A key with a name.
+#[derive(Debug)]
+pub struct NamedKey {
+    /// The name.
+    pub name: Arc<str>,
+    record: Arc<KeyRecord>,
+    policy: Policy,
+    requests: Spent,
+    bytes: Spent,
+}
+
+/// The keys that stand for those who sign nothing. Who has none may everything.
+#[derive(Debug, Default)]
+pub struct StandIns {
+    /// For requests by S3 without a signature.
+    pub anonymous: Option<String>,
+    /// For programs on the mount.
+    pub mount: Option<String>,
+    /// The same by their users. With this table, a user for whom no key stands may nothing.
+    pub users: BTreeMap<u32, String>,
+}
+
+/// All named keys.
+#[derive(Debug, Default)]
+pub struct Rights {
+    keys: RwLock<Arc<Keys>>,
+    edition: AtomicU64,
+    stand_ins: OnceLock<StandIns>,
+    pub(crate) owners: OnceLock<Vec<Arc<str>>>,
+}
+
+#[derive(Debug, Default)]
+struct Keys {
+    edition: u64,
+    by_name: HashMap<Arc<str>, Arc<NamedKey>>,
+    by_access_key: HashMap<Arc<str>, Arc<NamedKey>>,
+}
+
+/// Somebody who may not everything.
+#[derive(Debug, Clone)]
+pub struct Holder {
+    proof: Proof,
+    edition: u64,
+    /// `None`: there is no such key, or no more.
+    key: Option<Arc<NamedKey>>,
+    session: Option<Arc<(Session, Option<Policy>)>>,
+}
+
+/// By what somebody has his rights.
+#[derive(Debug, Clone)]
+enum Proof {
+    Pair(KeyPair),
+    Name(Arc<str>),
+    /// A temporary key of a pair that may everything.
+    Owner,
+}
+
+impl Rights {
+    fn keys(&self) -> Arc<Keys> {
+        Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// From now on these are the keys. One caller at a time.
+    pub(crate) fn set<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Arc<KeyRecord>)>) {
+        let former = self.keys();
+        let mut keys = Keys { edition: former.edition + 1, ..Keys::default() };
+        for (name, record) in records {
+            let same = former.by_name.get(name).filter(|it| it.record == *record).cloned();
+            let Some(key) = same.or_else(|| NamedKey::of(name, record)) else { continue };
+            keys.by_access_key
+                .extend(record.pairs().map(|it| (it.access_key_id.clone(), key.clone())));
+            keys.by_name.insert(key.name.clone(), key);
+        }
+        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
+        self.edition.fetch_add(1, Ordering::Release);
+    }
+
+    /// Grows with each change.
+    pub fn edition(&self) -> u64 {
+        self.edition.load(Ordering::Acquire)
+    }
+
+    /// To be said once, before anybody is served.
+    pub fn set_stand_ins(&self, stand_ins: StandIns) {
+        self.stand_ins.get_or_init(|| stand_ins);
+    }
+
+    /// The access keys that may everything. No named key gets one of them: when it is removed,
+    /// its holder would have more than before.
+    pub fn set_owners(&self, owners: Vec<Arc<str>>) {
+        self.owners.get_or_init(|| owners);
+    }
+
+    /// Whether users of the mount have different rights.
+    pub fn tells_users_apart(&self) -> bool {
+        self.stand_ins.get().is_some_and(|it| !it.users.is_empty())
+    }
+
+    /// Who stands for a user of the mount; `None`: he may everything.
+    pub fn of_user(&self, user: u32) -> Option<Arc<Holder>> {
+        let StandIns { mount, users, .. } = self.stand_ins.get()?;
+        let name = users.get(&user).or(mount.as_ref()).map(String::as_str);
+        name.or((!users.is_empty()).then_some("")).map(|name| self.of_name(name))
+    }
+
+    /// The same for a request without a signature.
+    pub fn of_anonymous(&self) -> Option<Arc<Holder>> {
+        Some(self.of_name(self.stand_ins.get()?.anonymous.as_ref()?))
+    }
+
+    /// Who acts as the key of this name. While there is none he may nothing.
+    pub fn of_name(&self, name: &str) -> Arc<Holder> {
+        self.find(Proof::Name(name.into()), None)
+    }
+
+    /// The pair of a named key.
+    pub fn pair(&self, access_key: &str) -> Option<KeyPair> {
+        self.keys()
+            .by_access_key
+            .get(access_key)?
+            .record
+            .pairs()
+            .find(|it| *it.access_key_id == *access_key)
+            .cloned()
+    }
+
+    /// Who has signed with such a pair, or with a temporary key of it. No pair: with a temporary
+    /// key of one that may everything.
+    ///
+    /// # Errors
+    /// `Invalid` when the policy of the session can't be read.
+    pub fn of_signer(
+        &self,
+        pair: Option<KeyPair>,
+        session: Option<Session>,
+    ) -> Result<Arc<Holder>> {
+        let holder = self.find(pair.map_or(Proof::Owner, Proof::Pair), None);
+        let Some(session) = session else { return Ok(holder) };
+        let policy =
+            session.policy.as_ref().map(|text| Policy::parse(text, holder.name(), "session"));
+        Ok(self.find(holder.proof.clone(), Some(Arc::new((session, policy.transpose()?)))))
+    }
+
+    /// The same holder by the keys of now, if those are other ones.
+    pub fn renewed(&self, holder: &Holder) -> Option<Arc<Holder>> {
+        (holder.edition < self.edition())
+            .then(|| self.find(holder.proof.clone(), holder.session.clone()))
+    }
+
+    fn find(&self, proof: Proof, session: Option<Arc<(Session, Option<Policy>)>>) -> Arc<Holder> {
+        let keys = self.keys();
+        let key = match &proof {
+            Proof::Pair(pair) => keys
+                .by_access_key
+                .get(&pair.access_key_id)
+                .filter(|key| key.record.pairs().any(|it| it == pair)),
+            Proof::Name(name) => keys.by_name.get(name),
+            Proof::Owner => None,
+        };
+        let asked_by = session.as_ref().and_then(|it| it.0.asked_by.as_ref());
+        let key = key.filter(|key| {
+            asked_by.is_none_or(|(asker, from)| {
+                keys.by_access_key
+                    .get(asker)
+                    .is_some_and(|it| it.may_assume(&key.name, *from).allowed)
+            })
+        });
+        Arc::new(Holder { proof, edition: keys.edition, key: key.cloned(), session })
+    }
+}
+
+impl NamedKey {
+    /// `None` where a later release wrote a policy that this one can't judge.
+    fn of(name: &str, record: &Arc<KeyRecord>) -> Option<Arc<Self>> {
+        let policy = record.policy.as_ref().map(|text| Policy::parse(text, name, name)).transpose();
+        let policy =
+            policy.inspect_err(|error| tracing::error!(name, %error, "a key is refused here"));
+        let (policy, record) = (policy.ok()?.unwrap_or_default(), Arc::clone(record));
+        Some(Arc::new(Self {
+            name: name.into(),
+            record,
+            policy,
+            requests: Spent::default(),
+            bytes: Spent::default(),
+        }))
+    }
+
+    /// Its newest pair.
+    pub fn pair(&self) -> &KeyPair {
+        &self.record.pair
+    }
+
+    /// Whether it may get temporary keys of another.
+    pub fn may_assume(&self, other: &str, from: Option<IpAddr>) -> Verdict {
+        let mount = &format!("{ROLE}{other}");
+        self.policy.judge(&Wish { action: action::ASSUME, mount, scope: Scope::Mount }, from)
+    }
+}
+
+impl Holder {
+    /// His key, while there is one.
+    pub fn key(&self) -> Option<&NamedKey> {
+        self.key.as_deref()
+    }
+
+    /// Its name, or nothing.
+    pub fn name(&self) -> &str {
+        self.key().map_or("", |key| &key.name)
+    }
+
+    /// What his token says.
+    pub fn session(&self) -> Option<&Session> {
+        self.session.as_ref().map(|it| &it.0)
+    }
+
+    /// Whether the time of his token, or of a pair that was rotated, is over.
+    pub fn is_expired(&self, now: UnixMillis) -> bool {
+        let former = self.key().and_then(|key| key.record.former.as_ref());
+        let former =
+            former.filter(|(pair, _)| matches!(&self.proof, Proof::Pair(own) if own == pair));
+        former.is_some_and(|(_, until)| now >= *until)
+            || self.session().is_some_and(|it| now >= it.until)
+    }
+
+    /// Decides. Where `store_decides`, the policy of his key need not allow it, but may forbid it.
+    pub fn judge(&self, wish: &Wish<'_>, from: Option<IpAddr>, store_decides: bool) -> Verdict {
+        let verdict = match (&self.proof, self.key()) {
+            (Proof::Owner, _) => Verdict::by("owner"),
+            (_, None) => Verdict::default(),
+            (_, Some(key)) => match key.policy.judge(wish, from) {
+                verdict if store_decides && !verdict.is_forbidden() => Verdict::by("store"),
+                verdict => verdict,
+            },
+        };
+        match self.session_policy() {
+            Some(policy) if verdict.allowed => policy.judge(wish, from),
+            _ => verdict,
+        }
+    }
+
+    fn session_policy(&self) -> Option<&Policy> {
+        self.session.as_ref()?.1.as_ref()
+    }
+
+    fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.key().map(|key| &key.policy).into_iter().chain(self.session_policy())
+    }
+
+    /// Whether he has rights to something below a directory, whose key is empty or ends with `/`.
+    pub fn leads_below(&self, mount: &str, directory: &str, from: Option<IpAddr>) -> bool {
+        let is_known = self.key.is_some() || matches!(self.proof, Proof::Owner);
+        is_known && self.policies().all(|it| it.leads_below(mount, directory, from))
+    }
+
+    /// Whether a listing that he may ask for could have names that he may not see.
+    pub fn hides_some(&self, listing: &Wish<'_>) -> bool {
+        self.policies()
+            .any(|it| it.hidden(listing).any(|it| it.matches_some_from(listing.scope.key())))
+    }
+
+    /// Whether this is such a name.
+    pub fn hides(&self, listing: &Wish<'_>, name: &str, from: Option<IpAddr>) -> bool {
+        let delimiter =
+            if let Scope::Names(_, delimiter) = listing.scope { delimiter } else { None };
+        let wish = Wish { scope: Scope::Names(Some(name), delimiter), ..*listing };
+        self.policies().any(|it| {
+            it.hidden(listing).any(|it| it.matches(name)) && !it.judge(&wish, from).allowed
+        })
+    }
+
+    /// Those of his key.
+    pub fn limits(&self) -> Limits {
+        self.key().map(|key| key.record.limits).unwrap_or_default()
+    }
+
+    /// Counts a request; answers how long it has to wait.
+    ///
+    /// # Errors
+    /// `Exhausted` where that were longer than `most`.
+    pub fn take_request(&self, clock: &Clock, most: Duration) -> Result<Duration> {
+        let Some((key, rate)) = self.key().zip(self.limits().requests_per_second) else {
+            return Ok(Duration::ZERO);
+        };
+        key.requests.take(1, rate, clock.elapsed(), most).ok_or_else(|| {
+            Error::exhausted(format!(
+                "the key {} may send {rate} requests a second; send fewer",
+                key.name
+            ))
+        })
+    }
+
+    /// Counts bytes; answers how long they have to wait.
+    pub fn take_bytes(&self, clock: &Clock, bytes: u64) -> Duration {
+        let limited = self.key().zip(self.limits().bytes_per_second);
+        limited
+            .and_then(|(key, rate)| key.bytes.take(bytes, rate, clock.elapsed(), Duration::MAX))
+            .unwrap_or_default()
+    }
+}
+
+/// Two are the same only if they are one.
+impl PartialEq for Holder {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for Holder {}

@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Random secrets, and texts that only who has a secret can make or read.
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use larder_core::{Error, KeyPair, Result};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac,
+    rand::{SecureRandom, SystemRandom},
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// Each is as likely, for 32 divides 256.
+const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled
+        .map(|()| bytes)
+        .map_err(|_| Error::internal("the operating system gives no random bytes"))
+}
+
+pub(crate) fn letters(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
+}
+
+pub(crate) fn new_pair() -> Result<KeyPair> {
+    let access_key_id = format!("LARDER{}", letters(&random::<14>()?)).into();
+    Ok(KeyPair { access_key_id, secret_access_key: letters(&random::<40>()?).into() })
+}
+
+/// Another secret for one purpose, from which nothing leads back.
+pub(crate) fn derive(secret: &[u8], purpose: &[u8]) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose)
+}
+
+/// Each text has a key of its own, made with a random salt, so no nonce is used twice.
+fn key(secret: &[u8], salt: &[u8; 24]) -> (LessSafeKey, Nonce) {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, derive(secret, salt).as_ref());
+    (LessSafeKey::new(key.expect("32 bytes")), Nonce::assume_unique_for_key([0; NONCE_LEN]))
+}
+
+pub(crate) fn seal(secret: &[u8], value: &impl Serialize) -> Result<String> {
+    let (salt, mut bytes) = (random()?, serde_json::to_vec(value).expect("plain values"));
+    let (key, nonce) = key(secret, &salt);
+    key.seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes).expect("less than 256 GiB");
+    Ok(BASE64.encode([&salt[..], &bytes].concat()))
+}
+
+pub(crate) fn unseal<T: DeserializeOwned>(secret: &[u8], text: &str) -> Option<T> {
+    let mut bytes = BASE64.decode(text).ok()?;
+    let (salt, sealed) = bytes.split_first_chunk_mut()?;
+    let (key, nonce) = key(secret, salt);
+    serde_json::from_slice(key.open_in_place(nonce, Aad::empty(), sealed).ok()?).ok()
+}

@@ -1,0 +1,228 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Which rights a request needs, by IAM's names. The file system decides.
+//!
+//! Source: Amazon S3 User Guide, "Required permissions for Amazon S3 API operations".
+
+use std::collections::HashSet;
+
+use http::HeaderMap;
+use larder_client::{
+    Caller,
+    rights::{Scope, Verdict, Wish, action},
+};
+use larder_core::{Error, Key, MountName, Path, Result};
+use s3s::dto::CopySource;
+
+use crate::{
+    face::{Call, Face},
+    operation::{OBJECT_RESOURCES, Operation},
+    query::Query,
+    refusal::Refusal,
+    resource::Resource,
+    source::copy_source,
+};
+
+/// What clients ask before anything else. Any right in the mount is enough for it.
+pub(crate) const REACH: &str = "s3:GetBucketLocation";
+pub(crate) const DELETE_VERSION: &str = "s3:DeleteObjectVersion";
+pub(crate) const BYPASS: (&str, &str) =
+    ("x-amz-bypass-governance-retention", "s3:BypassGovernanceRetention");
+/// Headers of a change that need a right of their own, by their beginnings.
+const FURTHER: [(&str, &str); 7] = [
+    BYPASS,
+    ("x-amz-acl", "s3:PutObjectAcl"),
+    ("x-amz-grant-", "s3:PutObjectAcl"),
+    ("x-amz-tagging", "s3:PutObjectTagging"),
+    ("x-amz-object-lock-legal-hold", "s3:PutObjectLegalHold"),
+    ("x-amz-object-lock-mode", "s3:PutObjectRetention"),
+    ("x-amz-object-lock-retain", "s3:PutObjectRetention"),
+];
+/// Their values that give nobody anything; clients send them unasked.
+const HARMLESS: [&str; 5] = ["", "private", "bucket-owner-full-control", "COPY", "REPLACE"];
+/// Parameters of requests about an object that make no other operation of it.
+const PARAMETERS: [&str; 8] = [
+    "annotationName",
+    "encoding-type",
+    "max-parts",
+    "part-number-marker",
+    "partNumber",
+    "select-type",
+    "versionId",
+    "x-id",
+];
+
+/// Waits for the caller's turn, and has the request permitted. Reads of objects are judged where
+/// those of all faces are.
+pub(crate) async fn admit(
+    face: &Face,
+    caller: &Caller,
+    call: &Call,
+    headers: &HeaderMap,
+) -> Result<Option<&'static str>, Refusal> {
+    face.filesystem.take_turn(caller).await.map_err(|error| Refusal::of(&error))?;
+    match call.operation {
+        Some(Operation::GetObject | Operation::HeadObject) => Ok(None),
+        _ => Box::pin(permit(face, caller, call, headers)).await,
+    }
+}
+
+/// Answers as what the request is permitted; `None` for who may everything.
+pub(crate) async fn permit(
+    face: &Face,
+    caller: &Caller,
+    call: &Call,
+    headers: &HeaderMap,
+) -> Result<Option<&'static str>, Refusal> {
+    let Some(operation) = face.filesystem.holder(caller).and(call.operation) else {
+        return Ok(None);
+    };
+    let permitted =
+        permit_operation(face, caller, call, operation).map_err(|error| Refusal::of(&error))?;
+    let (mount, key) = (call.address.bucket(), call.address.key());
+    if operation.changes() && !key.is_empty() {
+        let told =
+            headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap_or("?")));
+        for (name, value) in told.chain(call.query.iter().map(|(name, value)| (&**name, &**value)))
+        {
+            let further =
+                FURTHER.iter().find(|(start, _)| name.to_ascii_lowercase().starts_with(start));
+            if let Some((_, action)) = further.filter(|_| !HARMLESS.contains(&value)) {
+                let wish = Wish { action, mount, scope: Scope::File(key) };
+                face.filesystem.permit(caller, &wish).map_err(|error| Refusal::of(&error))?;
+            }
+        }
+    }
+    if headers.contains_key("x-amz-copy-source") {
+        permit_source(face, caller, copy_source(headers)?)
+            .await
+            .map_err(|error| Refusal::of(&error))?;
+    }
+    Ok(Some(permitted))
+}
+
+fn permit_operation(
+    face: &Face,
+    caller: &Caller,
+    call: &Call,
+    operation: Operation,
+) -> Result<&'static str> {
+    use Operation::*;
+    let (filesystem, query, mount, key) =
+        (&face.filesystem, &call.query, call.address.bucket(), call.address.key());
+    check_is_clear(query, !key.is_empty())?;
+    let scope = match operation {
+        ListObjects | ListObjectsV2 | ListObjectVersions | ListMultipartUploads => {
+            Scope::Names(query.get("prefix"), query.get("delimiter"))
+        }
+        _ if key.is_empty() => Scope::Mount,
+        _ => Scope::File(key),
+    };
+    let action = action_of(operation, query.has("versionId"));
+    let wish = Wish { action, mount, scope };
+    let reaches = || face.mount_of(mount).is_ok() && filesystem.reaches(caller, mount);
+    match operation {
+        // Judged name by name.
+        ListBuckets | DeleteObjects => {}
+        HeadBucket | GetBucketLocation | CreateBucket
+            if filesystem.judge(caller, &wish) == Verdict::default() && reaches() =>
+        {
+            return filesystem
+                .conclude(caller, &wish, Verdict::by("a right in the mount"))
+                .map(|()| REACH);
+        }
+        // The store's answer would tell names that are hidden.
+        ListObjectVersions | ListMultipartUploads
+            if filesystem.holder(caller).is_some_and(|it| it.hides_some(&wish)) =>
+        {
+            filesystem.conclude(caller, &wish, Verdict::default())?
+        }
+        Resource(it) => {
+            filesystem.permit(caller, &Wish { action: &action_of_setting(it), ..wish })?
+        }
+        _ => filesystem.permit(caller, &wish)?,
+    }
+    Ok(action)
+}
+
+async fn permit_source(face: &Face, caller: &Caller, source: CopySource) -> Result<()> {
+    let CopySource::Bucket { bucket, key, version_id } = source else {
+        return Err(Error::unsupported("an access point is no mount"));
+    };
+    let action = action_of(Operation::GetObject, version_id.is_some());
+    face.filesystem.permit(caller, &Wish { action, mount: &bucket, scope: Scope::File(&key) })?;
+    let key = Key::new(&key)?;
+    let key = version_id.map_or(Ok(key.clone()), |id| key.of_version(&id))?;
+    face.filesystem.vouch(caller, &Path::new(MountName::new(&bucket)?, key)).await
+}
+
+/// The store must take a request for what it was judged as.
+fn check_is_clear(query: &Query, is_of_object: bool) -> Result<()> {
+    let (mut seen, resource) =
+        (HashSet::new(), OBJECT_RESOURCES.into_iter().find(|it| query.has(it)));
+    for (name, _) in query.iter() {
+        let small = name.to_ascii_lowercase();
+        let is_header = small.starts_with("response-")
+            || (small.starts_with("x-amz-") && !small.contains("-source"));
+        let is_known =
+            !is_of_object || is_header || resource == Some(name) || PARAMETERS.contains(&&**name);
+        if !is_known || !seen.insert(small) {
+            return Err(Error::invalid(format!(
+                "the parameter {name:?} is unknown here or stands twice; leave it out"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn action_of(operation: Operation, has_version: bool) -> &'static str {
+    use Operation::*;
+    let or = |current, version| if has_version { version } else { current };
+    match operation {
+        ListBuckets => action::LIST_MOUNTS,
+        HeadBucket | ListObjects | ListObjectsV2 => action::LIST,
+        GetBucketLocation => REACH,
+        ListObjectVersions => "s3:ListBucketVersions",
+        ListMultipartUploads => "s3:ListBucketMultipartUploads",
+        CreateBucket => "s3:CreateBucket",
+        DeleteBucket => "s3:DeleteBucket",
+        HeadObject | GetObject | GetObjectAttributes | SelectObjectContent | GetObjectTorrent => {
+            or(action::GET, action::GET_VERSION)
+        }
+        PutObject
+        | PostObject
+        | CopyObject
+        | CreateMultipartUpload
+        | UploadPart
+        | UploadPartCopy
+        | CompleteMultipartUpload => action::PUT,
+        DeleteObject | DeleteObjects => or(action::DELETE, DELETE_VERSION),
+        AbortMultipartUpload => "s3:AbortMultipartUpload",
+        ListParts => "s3:ListMultipartUploadParts",
+        GetObjectTagging => or("s3:GetObjectTagging", "s3:GetObjectVersionTagging"),
+        PutObjectTagging => or("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
+        DeleteObjectTagging => or("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
+        GetObjectAcl => or("s3:GetObjectAcl", "s3:GetObjectVersionAcl"),
+        PutObjectAcl => or("s3:PutObjectAcl", "s3:PutObjectVersionAcl"),
+        RestoreObject => "s3:RestoreObject",
+        Resource(it) => it.name,
+        Sts => action::ASSUME,
+    }
+}
+
+/// Who may put a setting may mostly remove it too.
+fn action_of_setting(resource: &Resource) -> String {
+    let (verb, name) = resource.name.split_at(resource.method.len());
+    let has_own =
+        verb != "Delete" || matches!(resource.parameter, "policy" | "website" | "annotation");
+    let name = match resource.parameter {
+        "encryption" => "EncryptionConfiguration",
+        "lifecycle" => "LifecycleConfiguration",
+        "replication" => "ReplicationConfiguration",
+        "notification" => "BucketNotification",
+        "object-lock" => "BucketObjectLockConfiguration",
+        "publicAccessBlock" => "BucketPublicAccessBlock",
+        _ if name.ends_with("Configuration") => name.trim_start_matches("Bucket"),
+        _ => name,
+    };
+    format!("s3:{}{name}", if has_own { verb } else { "Put" })
+}

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A purge, judged by what lies on the disks."""
+
+import json
+import os
+
+import pytest
+from conftest import until
+
+MARK = b"to be forgotten "
+
+
+def holds(node):
+    return any(MARK in file.read_bytes() for file in node.cache.rglob("*") if file.is_file())
+
+
+def test_no_byte_stays_on_any_node_also_on_one_that_was_away(make_cluster, origin, bucket, stored):
+    bodies = {"p/small": MARK * 9, "p/large": MARK * 99_999, "p2": bytes(150)}
+    for key, body in bodies.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    cluster = make_cluster(3)
+    for node in cluster.nodes:
+        until(lambda node=node: all(cluster.read(node, key) == bodies[key] for key in bodies) and holds(node))
+    away, first, second = cluster.nodes
+    away.stop()
+    done = first.cli("--json", "purge", "/lake/p", check=False)
+    nodes = json.loads(done.stdout)["nodes"]
+    assert done.returncode == 1 and sorted(bool(it["error"]) for it in nodes) == [False, False, True]
+    assert nodes[0]["purged"]["files"] == 2
+    assert [holds(node) for node in cluster.nodes] == [True, False, False]
+    away.start()
+    assert not holds(away)
+    known = lambda key: json.loads(second.cli("--json", "explain", f"/lake/{key}").stdout)["status"]
+    assert known("p2") and not known("p/small") and stored() == bodies
+    cluster.agree()
+    assert len(first.cli("purge", "/lake/p").stdout.splitlines()) == 4
+
+
+def test_copies_for_readers_go_and_what_the_store_lacks_is_named(mounted, lake, origin, bucket, stored):
+    origin.s3.put_object(Bucket=bucket, Key="read", Body=MARK * 99_999)
+    with open(lake / "read", "rb") as reader:
+        (lake / "read").unlink()
+        with open(lake / "written", "wb", buffering=0) as writer:
+            writer.write(b"only here")
+            done = mounted.cli("purge", "/lake", check=False)
+        assert done.returncode == 1 and "keeps /lake/written" in done.stdout
+        with pytest.raises(OSError, match="Stale"):
+            os.pread(reader.fileno(), 10, 1 << 20)
+        assert not holds(mounted) and stored() == {"written": b"only here"}
