@@ -10,8 +10,8 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::Keys,
     measure::{
-        access_log, amplification, cluster, fuse_read, jobs, memory, miss, mount, noise, pages,
-        parquet,
+        access_log, amplification, cluster, fuse_read, growth, jobs, memory, miss, mount, noise,
+        pages, parquet,
         plan::{Effort, Plan, RealOrigin},
         rights, s3_get, small_files, stat, steps, store_proxy, streams, trees, walk, write,
     },
@@ -60,6 +60,8 @@ enum What {
     AccessLog,
     /// The same by a key with a policy against the owner.
     Rights,
+    /// Ten times the work against once.
+    Growth,
     /// Reads of a resident file by FUSE against the original.
     FuseRead,
     /// Small operations on the mount against s3fs.
@@ -130,7 +132,7 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 21] = [
+const BENCHES: [(What, Measure); 22] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
@@ -138,6 +140,7 @@ const BENCHES: [(What, Measure); 21] = [
     (What::S3Get, s3_get::measure),
     (What::AccessLog, access_log::measure),
     (What::Rights, rights::measure),
+    (What::Growth, growth::measure),
     (What::FuseRead, fuse_read::measure),
     (What::Mount, mount::measure),
     (What::Miss, miss::measure),

@@ -55,7 +55,7 @@ fn generated(root: &Path) -> Result<String> {
     let mut command = Command::new(cargo);
     own.for_each(|name| _ = command.env_remove(name));
     let built = command
-        .args(["build", "--quiet", "--workspace", "--bins"])
+        .args(["build", "--quiet", "--workspace", "--bins", "--examples"])
         .current_dir(root)
         .status()
         .context("building larder")?;

@@ -6,7 +6,7 @@
 //! opened while it was cold is read through the daemon for as long as it is open; before each
 //! round the kernel forgets its pages of it, so every byte goes through Larder. `O_DIRECT` leaves
 //! the kernel's pages out altogether: what is left is the daemon's own way, without the kernel's
-//! second copy. On both sides the bytes lie in the page cache, so no ratio is that of a disk.
+//! second copy. On both sides the bytes lie in the page cache, but for the last two rows.
 
 use std::{
     fs::File,
@@ -68,7 +68,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let original = open(&files.join("file"))?;
     warm(&open(&mounted.join("file"))?, &original, size)?;
     let ours = Ours {
-        whole: open_whole(&larder, &mounted.join("file"))?,
+        whole: open_whole(&larder, &mounted.join("file"), open)?,
         daemon: open(&mounted.join("other"))?,
         direct: open_direct(&mounted.join("other"))?,
     };
@@ -85,8 +85,23 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     }
     // Open files keep the mount busy; they go before Larder does.
     drop(ours);
-    drop(larder);
-    Ok(rows.into())
+    let direct = [
+        open_whole(&larder, &mounted.join("file"), open_direct)?,
+        open_direct(&files.join("file"))?,
+    ];
+    let mut rows = Vec::from(rows);
+    for (case, figure, measure) in
+        [("1 MiB", "MB / s", speed as fn(_, _) -> _), ("4 KiB", "reads / s", rate)]
+    {
+        let (case, goal) = (format!("{case}, both by O_DIRECT"), Some(Bound::AtLeast(0.9)));
+        let mut row = Row { bench: "fuse-read", case, figure, goal, ..Row::default() };
+        for _ in 0..plan.rounds() {
+            row.larder.push(measure(&direct[0], size)?);
+            row.reference.push(measure(&direct[1], size)?);
+        }
+        rows.push(row);
+    }
+    Ok(rows)
 }
 
 /// The mounted files.
@@ -161,7 +176,7 @@ impl From<Rows> for Vec<Row> {
 }
 
 /// Opens a file that lies whole in the cache until the kernel reads it by itself.
-fn open_whole(larder: &Larder, path: &Path) -> Result<File> {
+fn open_whole(larder: &Larder, path: &Path, open: fn(&Path) -> Result<File>) -> Result<File> {
     let opens = || anyhow::Ok(larder.metric(PASSTHROUGH)?.unwrap_or(0.0));
     let before = opens()?;
     let opened = wait_for("passthrough of a whole file", OPEN_WAIT_MAX, || {
@@ -219,12 +234,20 @@ fn rate(file: &File, size: u64) -> Result<f64> {
     Ok(bytes(RANDOM_READS) / read_randomly(file, size)?.as_secs_f64())
 }
 
+/// So many bytes that begin at a block, as `O_DIRECT` wants them.
+fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    buffer.resize(length + RANDOM_READ, 0);
+    let start = buffer.as_ptr().align_offset(RANDOM_READ);
+    &mut buffer[start..][..length]
+}
+
 fn read_all(file: &File, size: u64) -> Result<Duration> {
     let clock = Clock::system();
-    let mut buffer = vec![0; SEQUENTIAL_READ];
+    let mut buffer = Vec::new();
+    let buffer = aligned(&mut buffer, SEQUENTIAL_READ);
     let mut offset = 0;
     while offset < size {
-        file.read_exact_at(&mut buffer, offset)?;
+        file.read_exact_at(buffer, offset)?;
         offset += SEQUENTIAL_READ as u64;
     }
     Ok(clock.elapsed())
@@ -232,10 +255,11 @@ fn read_all(file: &File, size: u64) -> Result<Duration> {
 
 fn read_randomly(file: &File, size: u64) -> Result<Duration> {
     let (clock, random) = (Clock::system(), Random::seeded(42));
-    let mut buffer = vec![0; RANDOM_READ];
+    let mut buffer = Vec::new();
+    let buffer = aligned(&mut buffer, RANDOM_READ);
     let pages = size / RANDOM_READ as u64;
     for _ in 0..RANDOM_READS {
-        file.read_exact_at(&mut buffer, random.below(pages) * RANDOM_READ as u64)?;
+        file.read_exact_at(buffer, random.below(pages) * RANDOM_READ as u64)?;
     }
     Ok(clock.elapsed())
 }

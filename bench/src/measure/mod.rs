@@ -8,6 +8,7 @@ pub mod asked;
 pub mod cluster;
 pub mod data;
 pub mod fuse_read;
+pub mod growth;
 pub mod jobs;
 pub mod memory;
 pub mod miss;

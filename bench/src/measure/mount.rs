@@ -64,6 +64,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         Side { root: fuse.join(MOUNT), pid: larder.server.pid() },
         Side { root: s3fs.mount.clone(), pid: s3fs.server.pid() },
     ];
+    // Opened while it is cold, and so read through the daemon by all who open it meanwhile.
+    let cold = fs::File::open(sides[0].root.join("big"))?;
     for side in &sides {
         list(&side.root, 0)?;
         look_up(&side.root, 0)?;
@@ -86,7 +88,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         }
     }
     // They end before the store that they ask.
-    drop((larder, s3fs));
+    drop((cold, larder, s3fs));
     Ok(rows.into())
 }
 

@@ -102,7 +102,16 @@ impl Filesystem {
         }
         match self.leaf(directory, &wanted, Way::Alone).await? {
             Some(found) => Ok(found),
-            None => self.lookup_alone(directory, &wanted).await,
+            None => {
+                let found = self.lookup_alone(directory, &wanted).await?;
+                if let Node::File(_) = found.node
+                    && let Some(start) = self.names.unlisted(directory)
+                {
+                    let reply = self.fetch_page(ListRequest::of_directory(directory, start)).await;
+                    self.names.goes_on(directory, reply.ok().and_then(|it| it.page.next.clone()));
+                }
+                Ok(found)
+            }
         }
     }
 

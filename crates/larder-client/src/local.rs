@@ -6,7 +6,8 @@
 //! because only bytes in memory are looked at: where a page would have to come from the disk, the
 //! disk is what a reader waits for, and the usual way through [`crate::Handle`] is no slower. A
 //! small file is checked on the spot, a middle one on a thread while the caller waits, a large one
-//! behind: then the next caller has it.
+//! behind: then the next caller has it. The disk itself is compared for who will read past the page
+//! cache, and behind for a file that is opened again and again while it is not in memory.
 //!
 //! What was found good is remembered by the file's identity and change time, so that whatever
 //! wrote to the file since is noticed, and for `GOOD_FOR` at most, so that a disk that rots
@@ -19,7 +20,10 @@ use std::{
     collections::HashMap,
     fs::File,
     io::IoSliceMut,
-    os::unix::fs::MetadataExt,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    },
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -44,6 +48,8 @@ const VAIN_FOR: Duration = Duration::from_secs(5);
 const AWAITED_CHECKS_MAX: usize = 4;
 /// Checks remembered; beyond that all are forgotten, which costs another check each.
 const REMEMBERED_MAX: usize = 16_384;
+/// The largest block of a disk.
+const BLOCK: usize = 4096;
 /// Bytes read and compared at once.
 const STEP: u64 = 256 << 10;
 /// A change time older than this is told apart from one that comes now: kernels keep it in ticks
@@ -57,6 +63,15 @@ pub struct LocalFile {
     pub file: Arc<OpenFile>,
     /// Keeps the bytes in place for as long as somebody reads them.
     pub hold: LocalHold,
+}
+
+/// From where a local file is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Medium {
+    /// The page cache.
+    Memory,
+    /// The disk, by `O_DIRECT`.
+    Disk,
 }
 
 /// Keeps the bytes of a [`LocalFile`] in place until it is dropped.
@@ -101,7 +116,7 @@ struct Known {
 /// What a check that is remembered found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Remembered {
-    Good,
+    Good(Medium),
     /// Not all of it was in memory.
     InVain,
 }
@@ -128,11 +143,11 @@ impl Filesystem {
     /// The version of `handle` as one local file that others may read without asking, if there
     /// is one on this machine and it was found good. Asks no store. Its first poll may take a
     /// tenth of a millisecond.
-    pub async fn local_file(&self, handle: &Handle) -> Option<LocalFile> {
+    pub async fn local_file(&self, handle: &Handle, medium: Medium) -> Option<LocalFile> {
         if handle.watch.as_ref().is_some_and(|it| it.is_paced()) {
             return None;
         }
-        match self.find_local(handle).await {
+        match self.find_local(handle, medium).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::debug!(path = %handle.path(), %error, "no local file to read by itself");
@@ -154,7 +169,7 @@ impl Filesystem {
         }
     }
 
-    async fn find_local(&self, handle: &Handle) -> Result<Option<LocalFile>> {
+    async fn find_local(&self, handle: &Handle, medium: Medium) -> Result<Option<LocalFile>> {
         let (path, status) = (handle.path().clone(), handle.status().clone());
         let length = status.length;
         let whole = self.worker.whole(WholeRequest { path, status });
@@ -164,22 +179,25 @@ impl Filesystem {
         };
         let local = |extent: Extent| LocalFile { file: extent.file, hold: LocalHold(extent.hold) };
         match self.checked.recall(&identity, self.clock.elapsed()) {
-            Some(Remembered::Good) => return Ok(Some(local(extent))),
-            Some(Remembered::InVain) => return Ok(None),
-            None => {}
+            Some(Remembered::Good(at)) if at >= medium => return Ok(Some(local(extent))),
+            Some(Remembered::InVain) => {
+                self.check_behind(extent, identity, Medium::Disk);
+                return Ok(None);
+            }
+            _ => {}
         }
         if length > AWAITED_MAX {
-            self.check_behind(extent, identity);
+            self.check_behind(extent, identity, medium);
             return Ok(None);
         }
-        let (extent, found) = if length <= CHECKED_HERE_MAX {
-            let found = check(&extent);
+        let (extent, found) = if length <= CHECKED_HERE_MAX && medium == Medium::Memory {
+            let found = check(&extent, medium);
             (extent, found)
         } else {
             let awaited = Arc::clone(&self.checked.awaited);
             let Ok(permit) = awaited.try_acquire_owned() else { return Ok(None) };
             let task = tokio::task::spawn_blocking(move || {
-                let found = check(&extent);
+                let found = check(&extent, medium);
                 // Held to the end of the check, also when nobody waits for it any more.
                 drop(permit);
                 (extent, found)
@@ -189,7 +207,7 @@ impl Filesystem {
         };
         match found {
             Checked::Good => {
-                self.checked.remember(identity, self.clock.elapsed(), Remembered::Good);
+                self.checked.remember(identity, self.clock.elapsed(), Remembered::Good(medium));
                 Ok(Some(local(extent)))
             }
             Checked::NotInMemory => {
@@ -205,7 +223,7 @@ impl Filesystem {
 
     /// Checks a large file on a thread that may block, unless one is being checked already. Bad
     /// pages are left to whoever reads them: a check takes a moment, and none waits for it.
-    fn check_behind(&self, extent: Extent, identity: Identity) {
+    fn check_behind(&self, extent: Extent, identity: Identity, medium: Medium) {
         // What can't be remembered need not be checked; a later open will do it.
         if !identity.settled {
             return;
@@ -214,10 +232,10 @@ impl Filesystem {
         let (checked, clock) = (Arc::clone(&self.checked), self.clock.clone());
         tokio::task::spawn_blocking(move || {
             let begun = clock.elapsed();
-            let found = check(&extent);
+            let found = check(&extent, medium);
             tracing::debug!(length = extent.range.end, ?found, "checked a local file behind");
             match found {
-                Checked::Good => checked.remember(identity, begun, Remembered::Good),
+                Checked::Good => checked.remember(identity, begun, Remembered::Good(medium)),
                 Checked::NotInMemory => {
                     checked.remember(identity, clock.elapsed(), Remembered::InVain);
                 }
@@ -251,7 +269,7 @@ impl CheckedFiles {
     fn recall(&self, identity: &Identity, now: Duration) -> Option<Remembered> {
         let known = self.lock().get(&identity.file).copied()?;
         let believed = match known.found {
-            Remembered::Good => GOOD_FOR,
+            Remembered::Good(_) => GOOD_FOR,
             Remembered::InVain => VAIN_FOR,
         };
         let holds =
@@ -295,16 +313,26 @@ impl Identity {
     }
 }
 
-/// Compares every page with its checksum, as long as it is in memory. Blocks for that, and for
-/// nothing else.
-fn check(extent: &Extent) -> Checked {
-    let mut buffer = vec![0; usize::try_from(STEP.min(extent.range.end)).expect("a small step")];
-    let mut bad = Vec::new();
-    let mut start = 0;
+/// Compares every page with its checksum, as long as it is in that medium. Blocks.
+fn check(extent: &Extent, medium: Medium) -> Checked {
+    let length = |bytes: u64| usize::try_from(bytes).expect("a small step");
+    let mut buffer = vec![0; length(STEP.min(extent.range.end)) + 2 * BLOCK];
+    let aligned = buffer.as_ptr().align_offset(BLOCK);
+    let again = format!("/proc/self/fd/{}", extent.file.as_raw_fd());
+    let disk = (medium == Medium::Disk)
+        .then(|| File::options().read(true).custom_flags(libc::O_DIRECT).open(again));
+    let (mut bad, mut start) = (Vec::new(), 0);
     while start < extent.range.end {
         let step = ByteRange::new(start, (start + STEP).min(extent.range.end));
-        let bytes = &mut buffer[..usize::try_from(step.length()).expect("a small step")];
-        if !read_from_memory(&extent.file, step.start, bytes) {
+        let wanted = length(step.length());
+        let bytes = &mut buffer[aligned..][..wanted.next_multiple_of(BLOCK)];
+        let is_read = match &disk {
+            Some(disk) => {
+                disk.as_ref().is_ok_and(|it| it.read_at(bytes, start).ok() == Some(wanted))
+            }
+            None => read_from_memory(&extent.file, start, &mut bytes[..wanted]),
+        };
+        if !is_read {
             return Checked::NotInMemory;
         }
         if let Verified::Bad(pages) = Run::of(extent, None).verify(step, bytes) {
@@ -346,8 +374,8 @@ mod tests {
         assert_eq!(checked.recall(&identity, start + VAIN_FOR), None, "it may be in memory by now");
         let written = Identity { changed: (3, 5), ..identity };
         assert_eq!(checked.recall(&written, start), None, "another file by now");
-        checked.remember(identity, start, Remembered::Good);
-        assert_eq!(checked.recall(&identity, start + VAIN_FOR), Some(Remembered::Good));
+        checked.remember(identity, start, Remembered::Good(medium));
+        assert_eq!(checked.recall(&identity, start + VAIN_FOR), Some(Remembered::Good(medium)));
         assert_eq!(checked.recall(&identity, start + GOOD_FOR), None);
     }
 }

@@ -21,6 +21,7 @@ use std::{
 };
 
 use larder_core::Path;
+use larder_protocol::wire::message::ListStart;
 
 /// Directories remembered; beyond that all are forgotten. Of so many, none is asked for often.
 const DIRECTORIES_MAX: usize = 4096;
@@ -28,6 +29,8 @@ const DIRECTORIES_MAX: usize = 4096;
 const IN_ORDER: u8 = 6;
 /// Single requests that take as long as a listing does.
 const ALONE_MAX: u8 = 4;
+/// Files that are looked for by themselves for each page that is listed beside them.
+const UNLISTED_MAX: u8 = 16;
 /// Single requests for names that no open followed: after so many, bytes no longer come along.
 const UNOPENED_MAX: u32 = 8;
 
@@ -46,6 +49,9 @@ struct Order {
     in_order: u8,
     /// Single requests since the last listing.
     alone: u8,
+    /// Files that no page had shown, and the page that is listed next for their sake.
+    unlisted: u8,
+    next: ListStart,
 }
 
 /// What to do for a name.
@@ -87,6 +93,22 @@ impl Names {
         self.unopened.fetch_add(1, Ordering::Relaxed);
         if let Some(asked) = self.lock().get_mut(directory) {
             asked.alone = asked.alone.saturating_add(1);
+        }
+    }
+
+    /// A file of a large directory had to be looked for by itself. Answers a page that is worth listing
+    /// by now.
+    pub(crate) fn unlisted(&self, directory: &Path) -> Option<ListStart> {
+        let mut names = self.lock();
+        let asked = names.get_mut(directory)?;
+        asked.unlisted = (asked.unlisted + 1) % UNLISTED_MAX;
+        (asked.unlisted == 0).then(|| asked.next.clone())
+    }
+
+    /// Behind that page comes this one.
+    pub(crate) fn goes_on(&self, directory: &Path, token: Option<String>) {
+        if let Some(asked) = self.lock().get_mut(directory) {
+            asked.next = token.map_or(ListStart::Beginning, ListStart::Token);
         }
     }
 

@@ -31,7 +31,6 @@ use crate::{
     extent::{Verified, load},
     filesystem::REPLY_WAIT_MAX,
     map::Mapped,
-    part::Run,
     prefetch::ActiveRead,
     rot::Suspicion,
     watch::Watch,
@@ -39,9 +38,6 @@ use crate::{
 
 /// How often a read is begun again because the object was overwritten under it.
 const STALE_RETRIES_MAX: u32 = 3;
-
-/// Fewer bytes are copied sooner than a map is found for them.
-const MAPPED_MIN: u64 = 16 << 10;
 
 /// What to read.
 #[derive(Debug, Clone, Default)]
@@ -229,6 +225,7 @@ impl Filesystem {
             rest: range,
             suspicion: Suspicion::default(),
             to_socket: options.to_socket,
+            wants_lent: false,
             for_neighbour: options.for_neighbour,
             _active: active,
             access: Access::default(),
@@ -247,14 +244,15 @@ impl Filesystem {
 pub(crate) struct BodyReader {
     pub(crate) filesystem: Arc<Filesystem>,
     worker: Arc<dyn Service>,
-    path: Path,
-    status: Status,
+    pub(crate) path: Path,
+    pub(crate) status: Status,
     pub(crate) body: Body,
     /// The extent being read and the part of it that is left.
     pub(crate) resident: Option<(Extent, ByteRange)>,
     pub(crate) rest: ByteRange,
     suspicion: Suspicion,
-    to_socket: bool,
+    pub(crate) to_socket: bool,
+    pub(crate) wants_lent: bool,
     for_neighbour: bool,
     /// Among the range reads of the file, until the end.
     _active: Option<ActiveRead>,
@@ -286,6 +284,9 @@ impl BodyReader {
             if let Some((extent, part)) = self.resident.take() {
                 if let Some(mapped) = self.map_next(&extent, part) {
                     self.resident = Some((extent, part));
+                    if self.wants_lent {
+                        self.lend().await;
+                    }
                     return Ok(Some(BodyBytes::Mapped(mapped)));
                 }
                 match self.read_next(extent, part).await? {
@@ -319,23 +320,6 @@ impl BodyReader {
             let rest = ByteRange::new(part.start + bytes.min(part.length()), part.end);
             (!rest.is_empty()).then_some((extent, rest))
         });
-    }
-
-    /// One buffer's worth of `part` where it lies, if it can be sent from there: it is read again,
-    /// is in memory and is what it should be. What is not is left to [`Self::read_next`].
-    fn map_next(&self, extent: &Extent, part: ByteRange) -> Option<Mapped> {
-        if !self.to_socket || part.length() < MAPPED_MIN || part.length() > self.rest.length() {
-            return None;
-        }
-        let (piece, pages) = cut(extent, part, BUFFER_SIZE as u64);
-        let place = |range: ByteRange| {
-            let offset = extent.offset + (range.start - extent.range.start);
-            offset..offset + range.length()
-        };
-        let map = self.filesystem.again.map(&extent.file, &place(pages))?;
-        let is_good = map.is_in_memory(&place(pages))
-            && matches!(Run::of(extent, None).verify_mapped(pages, &map), Verified::Good);
-        if is_good { Mapped::new(map, &place(piece), extent) } else { None }
     }
 
     /// Reads one buffer's worth of `part`; `None` when pages were bad and the rest was asked for

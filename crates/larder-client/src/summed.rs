@@ -19,10 +19,10 @@ use crate::{
 };
 
 /// Some bytes and what checksum they must have.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Summed {
     /// The bytes.
-    pub bytes: Bytes,
+    pub bytes: BodyBytes,
     /// As `sums` says.
     pub checksum: u32,
     /// What it is the checksum of.
@@ -42,7 +42,7 @@ impl Summed {
     /// Sums the bytes.
     #[must_use]
     pub fn of(bytes: Bytes) -> Self {
-        Self { checksum: crc32c(&bytes), bytes, sums: Sums::Bytes }
+        Self { checksum: crc32c(&bytes), bytes: BodyBytes::Bytes(bytes), sums: Sums::Bytes }
     }
 }
 
@@ -69,6 +69,27 @@ impl Reading {
 }
 
 impl BodyReader {
+    async fn sum_piece(
+        &mut self,
+        extent: &Extent,
+        piece: ByteRange,
+        pages: ByteRange,
+    ) -> Result<Option<Summed>> {
+        if self.to_socket
+            && piece == pages
+            && let Some(mapped) = self.filesystem.map_uncompared(extent, pages)
+        {
+            return Ok(Some(of_pages(extent, pages, BodyBytes::Mapped(mapped))));
+        }
+        let length = usize::try_from(pages.length()).expect("a piece is one buffer at most");
+        let lease = lease(&self.filesystem, BufferPool::size_for(length) as u64).await?;
+        let buffer = self.filesystem.buffers.take(length, lease);
+        let (buffer, filled) = load_unchecked(extent, pages, buffer).await?;
+        Ok(Some(buffer.freeze())
+            .filter(|_| filled == length)
+            .and_then(|it| summed(extent, piece, pages, &it)))
+    }
+
     /// The next part; `None` behind the last.
     async fn next_summed(&mut self) -> Result<Option<Summed>> {
         while !self.rest.is_empty() {
@@ -85,13 +106,7 @@ impl BodyReader {
                 continue;
             };
             let (piece, pages) = cut(&extent, part, BUFFER_SIZE as u64);
-            let length = usize::try_from(pages.length()).expect("a piece is one buffer at most");
-            let lease = lease(&self.filesystem, BufferPool::size_for(length) as u64).await?;
-            let buffer = self.filesystem.buffers.take(length, lease);
-            let (buffer, filled) = load_unchecked(&extent, pages, buffer).await?;
-            let bytes = buffer.freeze();
-            let part_of = |bytes| summed(&extent, piece, pages, bytes);
-            let Some(summed) = Some(&bytes).filter(|_| filled == length).and_then(part_of) else {
+            let Some(summed) = self.sum_piece(&extent, piece, pages).await? else {
                 self.ask_again(extent.range).await?;
                 continue;
             };
@@ -108,18 +123,23 @@ impl BodyReader {
 /// The bytes of `piece`; `None` when only some of a page are wanted and it is not what it should
 /// be: of that nobody else can tell.
 fn summed(extent: &Extent, piece: ByteRange, pages: ByteRange, bytes: &Bytes) -> Option<Summed> {
-    let first = page::pages_of(extent.range).start;
-    let known = page::pages_of(pages);
-    let sums = &extent.checksums[(known.start - first) as usize..(known.end - first) as usize];
     if piece == pages {
-        let sums: Vec<u8> = sums.iter().flat_map(|sum| sum.to_le_bytes()).collect();
-        let (bytes, checksum) = (bytes.clone(), crc32c(&sums));
-        return Some(Summed { bytes, checksum, sums: Sums::Pages });
+        return Some(of_pages(extent, pages, BodyBytes::Bytes(bytes.clone())));
     }
     let mut read = bytes.chunks(PAGE_SIZE as usize).map(crc32c);
-    if !sums.iter().all(|sum| read.next() == Some(*sum)) {
+    if !sums(extent, pages).iter().all(|sum| read.next() == Some(*sum)) {
         return None;
     }
     let at = |position: u64| usize::try_from(position - pages.start).expect("within a buffer");
     Some(Summed::of(bytes.slice(at(piece.start)..at(piece.end))))
+}
+
+fn of_pages(extent: &Extent, pages: ByteRange, bytes: BodyBytes) -> Summed {
+    let sums: Vec<u8> = sums(extent, pages).iter().flat_map(|sum| sum.to_le_bytes()).collect();
+    Summed { bytes, checksum: crc32c(&sums), sums: Sums::Pages }
+}
+
+fn sums(extent: &Extent, pages: ByteRange) -> &[u32] {
+    let (first, known) = (page::pages_of(extent.range).start, page::pages_of(pages));
+    &extent.checksums[(known.start - first) as usize..(known.end - first) as usize]
 }

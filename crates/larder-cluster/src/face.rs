@@ -42,6 +42,7 @@ use crate::{
     aside::Aside,
     frame::frames,
     key::ClusterKey,
+    lent::{Lending, Lent},
     nodes::Nodes,
     speak::{
         ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, Whose,
@@ -171,23 +172,29 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, backend: Arc<Backend>) -
         let _ = stream.set_nodelay(true);
         let (backend, tls) = (Arc::clone(&backend), tls.clone());
         let must_encrypt = backend.nodes.settings.tls;
-        let service = service_fn(move |request| {
-            let backend = Arc::clone(&backend);
-            async move { Ok::<_, std::convert::Infallible>(backend.answer(request).await) }
-        });
+        let service = move |lent: Option<Lent>| {
+            service_fn(move |request| {
+                let (backend, lent) = (Arc::clone(&backend), lent.clone());
+                async move { Ok::<_, std::convert::Infallible>(backend.answer(request, lent).await) }
+            })
+        };
         tokio::spawn(async move {
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX);
             let ended = match is_tls(&stream).await {
                 Some(true) => match timeout(HANDSHAKE_WAIT_MAX, tls.accept(stream)).await {
                     Ok(Ok(stream)) => {
-                        let connection = builder.serve_connection(TokioIo::new(stream), service);
+                        let connection =
+                            builder.serve_connection(TokioIo::new(stream), service(None));
                         watcher.watch(connection).await
                     }
                     Ok(Err(_)) | Err(_) => Ok(()),
                 },
                 Some(false) if !must_encrypt => {
-                    let connection = builder.serve_connection(TokioIo::new(stream), service);
+                    let lent = Lent::default();
+                    let stream = TokioIo::new(Lending(stream, lent.clone()));
+                    let connection =
+                        builder.writev(true).serve_connection(stream, service(Some(lent)));
                     watcher.watch(connection).await
                 }
                 Some(false) | None => Ok(()),
@@ -208,7 +215,7 @@ async fn is_tls(stream: &TcpStream) -> Option<bool> {
 }
 
 impl Backend {
-    async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(&self, request: Request<Incoming>, lent: Option<Lent>) -> Response<Body> {
         let proof = request.headers().get(PROOF).and_then(|proof| proof.to_str().ok());
         let (proof, path) = (proof.unwrap_or_default().to_owned(), request.uri().path().to_owned());
         if request.method() != Method::POST
@@ -228,7 +235,7 @@ impl Backend {
         }
         let answered = match path.as_str() {
             HELLO => self.hello(&body),
-            PIECE => self.piece(&body),
+            PIECE => self.piece(&body, lent),
             MOUNTS => self.mounts(&body),
             JOBS => self.jobs(&body),
             REGISTER => self.register(&body).await,
@@ -272,7 +279,7 @@ impl Backend {
     }
 
     /// Answers at once; the bytes follow as they come.
-    fn piece(&self, body: &[u8]) -> Result<Response<Body>> {
+    fn piece(&self, body: &[u8], lent: Option<Lent>) -> Result<Response<Body>> {
         let request: PieceRequest = parse(body)?;
         let (kept, missing) = self.larder.answers.kept(&request)?;
         let PieceRequest { path, version, length, range, only_kept, doubted, .. } = request;
@@ -289,7 +296,7 @@ impl Backend {
                     execute_bits: 0,
                 };
                 let is_kept = kept >= range.length();
-                Either::Right(self.read(path, status, Wanted { range, is_kept, doubted }))
+                Either::Right(self.read(path, status, Wanted { range, is_kept, doubted, lent }))
             }
         };
         let mut response = Response::new(body);
@@ -305,6 +312,7 @@ impl Backend {
             span: Span::Range(asked.range),
             pinned: Some(status),
             for_neighbour: true,
+            to_socket: asked.lent.is_some(),
             ..ReadOptions::default()
         };
         let filesystem = Arc::clone(&self.larder.filesystem);
@@ -317,8 +325,9 @@ impl Backend {
                 true => reading.into_stream().map_ok(Summed::of).boxed(),
                 false => reading.into_summed(),
             };
-            let frames = parts.map(|part| match part {
-                Ok(part) => frames(part).into_iter().map(Ok).collect(),
+            let lent = asked.lent.unwrap_or_default();
+            let frames = parts.map(move |part| match part {
+                Ok(part) => frames(part, &lent).into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
             });
             Ok::<_, Error>(frames.flat_map(stream::iter))
@@ -351,6 +360,8 @@ struct Wanted {
     is_kept: bool,
     /// What came of it before was wrong, so it is compared here too.
     doubted: bool,
+    /// Where its connection takes pages from where they lie.
+    lent: Option<Lent>,
 }
 
 fn abandoned(error: tokio::task::JoinError) -> Error {

@@ -7,8 +7,10 @@
 use std::{collections::VecDeque, mem::take};
 
 use bytes::{Buf, Bytes};
-use larder_client::{Summed, Sums};
+use larder_client::{BodyBytes, Summed, Sums};
 use larder_core::{Error, PAGE_SIZE, Result, checksum::crc32c_of_parts, crc32c};
+
+use crate::lent::Lent;
 
 /// Long enough that a frame costs little, short enough that readers get bytes early.
 const FRAME_MAX: usize = 256 << 10;
@@ -16,21 +18,27 @@ const HEAD: usize = 8;
 const PAGES: u32 = 1 << 31;
 
 /// Bytes whose checksum is known, as a frame: a head and they, so that nothing is copied.
-fn frame(Summed { bytes, checksum, sums }: Summed) -> [Bytes; 2] {
-    let pages = if sums == Sums::Pages { PAGES } else { 0 };
-    let length = u32::try_from(bytes.len()).expect("a frame is short") | pages;
-    [[length.to_le_bytes(), checksum.to_le_bytes()].concat().into(), bytes]
+fn frame(Summed { bytes, checksum, sums }: Summed, lent: &Lent) -> Vec<Bytes> {
+    let head = |length| {
+        let pages = if sums == Sums::Pages { PAGES } else { 0 };
+        let length = u32::try_from(length).expect("a frame is short") | pages;
+        [length.to_le_bytes(), checksum.to_le_bytes()].concat()
+    };
+    match bytes {
+        BodyBytes::Bytes(bytes) => vec![head(bytes.len()).into(), bytes],
+        BodyBytes::Mapped(pages) => vec![lent.stand_in(head(pages.length()), pages)],
+    }
 }
 
 /// The same for parts of any length: a long one is cut, and summed anew.
-pub(crate) fn frames(mut part: Summed) -> Vec<Bytes> {
-    let mut frames = Vec::new();
-    while part.bytes.len() > FRAME_MAX {
-        frames.extend(frame(Summed::of(part.bytes.split_to(FRAME_MAX))));
-        part = Summed::of(part.bytes);
+pub(crate) fn frames(part: Summed, lent: &Lent) -> Vec<Bytes> {
+    match &part.bytes {
+        BodyBytes::Bytes(long) if long.len() > FRAME_MAX => long
+            .chunks(FRAME_MAX)
+            .flat_map(|it| frame(Summed::of(long.slice_ref(it)), lent))
+            .collect(),
+        _ => frame(part, lent),
     }
-    frames.extend(frame(part));
-    frames
 }
 
 /// Takes frames apart as their bytes arrive.
@@ -127,12 +135,18 @@ mod tests {
     /// As bytes of any kind, then as whole pages.
     fn sent(bytes: &[u8]) -> Vec<u8> {
         let (some, pages) = bytes.split_at(300_000);
-        let mut sent = frames(Summed::of(Bytes::copy_from_slice(some))).concat();
+        let mut sent = frames(Summed::of(Bytes::copy_from_slice(some)), &Lent::default()).concat();
         for part in pages.chunks(5 * PAGE_SIZE as usize) {
             let sums = part.chunks(PAGE_SIZE as usize).flat_map(|page| crc32c(page).to_le_bytes());
             let checksum = crc32c(&sums.collect::<Vec<u8>>());
             let bytes = Bytes::copy_from_slice(part);
-            sent.extend(frame(Summed { bytes, checksum, sums: Sums::Pages }).concat());
+            sent.extend(
+                frame(
+                    Summed { bytes: BodyBytes::Bytes(bytes), checksum, sums: Sums::Pages },
+                    &Lent::default(),
+                )
+                .concat(),
+            );
         }
         sent
     }

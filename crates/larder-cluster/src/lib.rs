@@ -15,6 +15,7 @@ mod face;
 mod frame;
 mod key;
 mod last_found;
+mod lent;
 mod members;
 mod mounts;
 mod nodes;

@@ -19,6 +19,7 @@ use fuser::{
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use larder_client::Medium;
 use larder_staging::BytesIn;
 use rustix::fs::OFlags;
 
@@ -32,7 +33,7 @@ use crate::{
     kernel_writes::{Room, WrittenBytes, empty, permissions},
     listing::Listing,
     program::Program,
-    tree::{Bypass, NAME_LENGTH_MAX, Name, Tree},
+    tree::{NAME_LENGTH_MAX, Name, Tree},
 };
 
 const LOOKUP: Operation = Operation("lookup");
@@ -107,11 +108,10 @@ impl Filesystem for Kernel {
         let Some(reply) = self.open_written(program, (ino, flags.acc_mode()), reply) else {
             return;
         };
-        // With O_DIRECT the kernel would go to the disk each time, and refuse odd offsets.
         let direct = OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT);
-        let bypass = if direct { Bypass::Unwanted } else { Bypass::Wanted };
+        let medium = if direct { Medium::Disk } else { Medium::Memory };
         let (tree, executor) = (Arc::clone(&self.tree), Arc::clone(&self.executor));
-        let work = async move { Ok((Arc::clone(&tree), tree.open(ino.0, bypass, program).await?)) };
+        let work = async move { Ok((Arc::clone(&tree), tree.open(ino.0, medium, program).await?)) };
         self.executor.answer(OPEN.by(program), Duration::MAX, work, move |result| match result {
             Ok((tree, opening)) => {
                 let opened = tree.opened(opening, |file| reply.open_backing(file));

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, ffi::OsStr, fs::File, io, sync::Arc, time::Duration};
 
 use fuser::{BackingId, FileAttr, INodeNo};
-use larder_client::{DirectoryEntry, Filesystem, LocalFile, Node, directory};
+use larder_client::{DirectoryEntry, Filesystem, LocalFile, Medium, Node, directory};
 use larder_core::{Error, Freshness, Key, Path, Result, Status};
 use larder_staging::{BytesIn, Drafts, Stored};
 use tokio::sync::Semaphore;
@@ -87,15 +87,6 @@ impl Drop for Opening {
             self.tree.files.remove(self.number);
         }
     }
-}
-
-/// Who will read the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bypass {
-    /// The kernel by itself, if it can.
-    Wanted,
-    /// The kernel comes here for each read.
-    Unwanted,
 }
 
 impl Tree {
@@ -186,11 +177,11 @@ impl Tree {
     pub(crate) async fn open(
         self: &Arc<Self>,
         number: u64,
-        bypass: Bypass,
+        medium: Medium,
         program: Program,
     ) -> Result<Opening> {
         let inode = self.inode(number)?;
-        let opened = self.open_version(number, &inode, bypass).await;
+        let opened = self.open_version(number, &inode, medium).await;
         self.let_in(program, &inode, opened).await
     }
 
@@ -198,7 +189,7 @@ impl Tree {
         self: &Arc<Self>,
         number: u64,
         inode: &Inode,
-        bypass: Bypass,
+        medium: Medium,
     ) -> Result<Opening> {
         let handle = self.namespace.open(inode).await?;
         let places = self.places.of(&handle.path().mount);
@@ -207,8 +198,9 @@ impl Tree {
         let open = self.files.insert(Arc::clone(&file));
         let tree = Arc::clone(self);
         let mut opening = Opening { tree, file, number: open, is_told: false, local: None };
-        if bypass == Bypass::Wanted && self.ways.is_undecided(number) {
-            opening.local = self.namespace.filesystem().local_file(opening.file.handle()).await;
+        if self.ways.is_undecided(number) {
+            opening.local =
+                self.namespace.filesystem().local_file(opening.file.handle(), medium).await;
         }
         if opening.local.is_none() {
             self.keep_if_going(&opening.file).await?;

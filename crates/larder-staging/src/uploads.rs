@@ -3,7 +3,7 @@
 //! state directory, and become the file when the upload is completed.
 //!
 //! Each upload is a directory named by its id. It holds `path`, which says what is uploaded, and a
-//! file for each part, named by its number and its tag. After a crash the client goes on with it,
+//! file for each part, named by its number and its tag, to which a link named by the number leads. After a crash the client goes on with it,
 //! or begins another one.
 
 use std::{
@@ -247,15 +247,20 @@ impl NewPart<'_> {
     /// When the disk does not take it.
     pub async fn keep(self, tag: &str) -> Result<()> {
         self.file.sync_all().await.map_err(unkept)?;
-        let kept = self.upload.directory.join(format!("{}-{tag}", self.number));
+        let name = format!("{}-{tag}", self.number);
+        let kept = self.upload.directory.join(&name);
         fs::rename(&self.new, kept).await.map_err(unkept)?;
         // Not before: the client may have nothing but the former one's tag.
-        for former in self.upload.parts().await? {
-            if former.number == self.number && former.tag != tag {
-                // Another try of the same part may have removed it.
-                let _ = fs::remove_file(self.upload.file_of(&former)).await;
-            }
+        let link = self.upload.directory.join(self.number.to_string());
+        if let Ok(former) = fs::read_link(&link).await
+            && former != Directory::new(&name)
+        {
+            // Another try of the same part may have removed them.
+            let _ = fs::remove_file(self.upload.directory.join(former)).await;
+            let _ = fs::remove_file(&link).await;
         }
+        // Without the link this one stays beside the next of its number, as after a crash.
+        let _ = fs::symlink(name, link).await;
         Ok(())
     }
 }

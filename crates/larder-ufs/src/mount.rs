@@ -128,6 +128,12 @@ impl MountedStore {
         Self { layers, left_out, own, s3: None, local: None, changes }
     }
 
+    /// Whether it is a directory of this machine.
+    #[must_use]
+    pub fn is_directory(&self) -> bool {
+        self.local.is_some()
+    }
+
     /// Whether requests of S3's interface can be handed to it.
     #[must_use]
     pub fn speaks_s3(&self) -> bool {

@@ -195,6 +195,10 @@ impl Mount {
         self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
+    pub(crate) fn freed_at(&self) -> UnixMillis {
+        UnixMillis(self.freed_at.load(Ordering::SeqCst))
+    }
+
     /// The store may tell other things of all files from now on.
     pub(crate) fn relabel(&self, now: UnixMillis) {
         self.relabelled_at.store(now.0, Ordering::Relaxed);

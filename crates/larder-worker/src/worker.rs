@@ -33,7 +33,7 @@ use larder_protocol::{
 };
 
 use crate::{
-    listing::{ListKey, Listed, Listings, Planned},
+    listing::{ListKey, Listed, Listings, News, Planned},
     miss::Flights,
     mount::{Mounts, Store},
     neighbours::Leaving,
@@ -90,6 +90,7 @@ pub struct Worker {
     pub(crate) openings: SingleFlight<(Path, Option<WorkerId>), Opened>,
     pub(crate) listings: Listings,
     pub(crate) heads: Heads,
+    pub(crate) news: News,
     pub(crate) list_flights: SingleFlight<ListKey, Listed>,
     pub(crate) listeners: Listeners,
     pub(crate) neighbours: OnceLock<Arc<dyn Neighbours>>,
@@ -124,7 +125,7 @@ impl Worker {
         for disk in pages.usage() {
             stores.iter().for_each(|store| store.storage.withhold(&disk.path));
         }
-        let started = clock.elapsed();
+        let (started, news) = (clock.elapsed(), News::since(clock.now()));
         let advisor = Advisor::new(disks::capacity(&pages), stores.len(), clock.clone());
         let worker = Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
@@ -141,6 +142,7 @@ impl Worker {
             planned: Planned::default(),
             openings: SingleFlight::new(),
             listings: Listings::new(),
+            news,
             heads: Heads::default(),
             list_flights: SingleFlight::new(),
             listeners: Listeners::default(),

@@ -19,7 +19,7 @@ use quick_cache::sync::Cache;
 use super::{Map, Mappable};
 
 /// Bytes of a region.
-const REGION: u64 = 4 << 20;
+pub(crate) const REGION: u64 = 4 << 20;
 /// What a region takes once all of it was read: a page table of the kernel's, and what is here.
 const COST: u64 = 8 << 10;
 /// Regions take at most one part in so many of the memory budget.

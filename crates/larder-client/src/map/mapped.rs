@@ -5,6 +5,9 @@
 //! compared, so the time between must be short: a piece is sent at once, as far as the socket has
 //! room, and what is left over is compared anew when there is room again. Meanwhile the extent is
 //! held, so the page store puts nothing else in its place.
+//!
+//! `sendfile` copies nothing, and the socket refers to the page cache for as long as the client
+//! likes. So it is used only for files that are never punched, and for nodes, which compare.
 
 use std::{
     any::Any,
@@ -15,7 +18,11 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use larder_core::Extent;
+use larder_core::{Extent, OpenFile};
+use rustix::{
+    fs::sendfile,
+    net::{SendFlags, send},
+};
 
 use super::{Map, bus_error::page_size};
 
@@ -28,15 +35,28 @@ pub struct Mapped {
     /// Where they lie in the map.
     at: usize,
     length: usize,
+    /// The file, where its pages are lent to the socket.
+    lent: Option<Arc<OpenFile>>,
     _hold: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Mapped {
     /// These bytes of the file of `extent`, which lie in `map`.
-    pub(crate) fn new(map: Arc<Map>, bytes: &Range<u64>, extent: &Extent) -> Option<Self> {
+    pub(crate) fn new(
+        map: Arc<Map>,
+        bytes: &Range<u64>,
+        extent: &Extent,
+        lends: bool,
+    ) -> Option<Self> {
         let length = usize::try_from(bytes.end - bytes.start).ok()?;
         let at = map.find(bytes.start, length)?;
-        Some(Self { map, at, length, _hold: extent.hold.clone() })
+        Some(Self {
+            map,
+            at,
+            length,
+            lent: lends.then(|| Arc::clone(&extent.file)),
+            _hold: extent.hold.clone(),
+        })
     }
 
     /// How many they are.
@@ -57,6 +77,15 @@ impl Mapped {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let head = &head[head_sent..];
+        if let Some(file) = &self.lent {
+            if !head.is_empty() {
+                return Ok(send(socket, head, SendFlags::MORE | SendFlags::NOSIGNAL)?);
+            }
+            let mut offset = self.map.offset + (self.at + body_sent) as u64;
+            let count = sendfile(socket, &***file, Some(&mut offset), self.length - body_sent)?;
+            self.map.is_broken.fetch_or(count == 0, Ordering::Relaxed);
+            return Ok(count);
+        }
         let parts = [
             libc::iovec { iov_base: head.as_ptr().cast_mut().cast(), iov_len: head.len() },
             libc::iovec {

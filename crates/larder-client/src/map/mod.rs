@@ -10,10 +10,11 @@
 //! [`Mappable`]. It ends with its mappable too, which frees the kernel's tables for it.
 
 mod again;
+mod believed;
 mod bus_error;
 mod mapped;
 
-pub(crate) use again::Again;
+pub(crate) use again::{Again, REGION};
 pub use mapped::Mapped;
 
 use std::{
@@ -86,7 +87,12 @@ impl Drop for Mappable {
 
 /// The maps of one open file, by their addresses.
 #[derive(Debug, Default)]
-struct Maps(Mutex<BTreeMap<usize, Arc<Map>>>);
+struct Maps(Mutex<BTreeMap<usize, Arc<Map>>>, believed::Believed);
+
+/// What was compared of a file.
+pub(crate) fn believed(file: &OpenFile) -> Option<&believed::Believed> {
+    file.companion(|_| Maps::default()).map(|maps| &maps.1)
+}
 
 impl Maps {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Arc<Map>>> {

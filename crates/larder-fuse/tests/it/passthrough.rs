@@ -152,7 +152,7 @@ fn an_overwritten_file_goes_on_and_the_new_version_is_another_inode() {
 }
 
 #[test]
-fn opens_for_unbuffered_reads_come_here() {
+fn unbuffered_reads_are_those_of_the_kernel_too() {
     if !can_pass_through() {
         return;
     }
@@ -161,10 +161,12 @@ fn opens_for_unbuffered_reads_come_here() {
     mounted.store.keep("a");
     let flags = i32::try_from(OFlags::DIRECT.bits()).unwrap();
     let direct = File::options().read(true).custom_flags(flags).open(mounted.path("a")).unwrap();
-    let mut part = vec![0; 100];
-    direct.read_exact_at(&mut part, 77).unwrap();
-    assert!(part == pattern(LENGTH, 6)[77..177]);
-    assert_eq!(passed(&mounted), 0);
+    let mut buffer = vec![0; 8192];
+    let aligned = buffer.as_ptr().align_offset(4096);
+    let part = &mut buffer[aligned..][..4096];
+    direct.read_exact_at(part, 4096).unwrap();
+    assert!(*part == pattern(LENGTH, 6)[4096..8192]);
+    assert_eq!((passed(&mounted), reads(&mounted)), (1, 0));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod model;
 mod rot;
+mod soak;
 mod statuses;
 
 use std::{path::Path as FsPath, sync::Arc, time::Duration};

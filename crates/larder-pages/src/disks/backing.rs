@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use larder_core::{ContentId, FileContent, PAGE_SIZE};
+use larder_core::{ContentId, FileContent, LENT, PAGE_SIZE};
 use rustix::{
     fs::{Advice, FallocateFlags, OFlags, SeekFrom, fadvise, fallocate, fstatfs, seek},
     io::{Errno, pwritev},
@@ -199,10 +199,6 @@ fn write_all(file: &File, mut offset: u64, parts: &[&[u8]]) -> io::Result<()> {
 
 /// `BTRFS_SUPER_MAGIC` of linux/magic.h.
 const BTRFS: u64 = 0x9123_683e;
-
-/// Marks a file that was handed out whole. It means nothing else on a regular file, and it stays
-/// when the process ends.
-const LENT: u32 = 0o1000;
 
 /// Whether the file was ever handed out whole: somebody may have it mapped, and a mapping goes on
 /// when the file is closed. Such a file is never punched, only unlinked.

@@ -351,7 +351,7 @@ fn threads_that_put_read_and_remove_the_same_files_never_meet() {
 }
 
 /// How many files a run of this test makes; fewer where the disk has not the room.
-const FILES: u64 = 10_000_000;
+const FILES: u64 = 20_000_000;
 const TINY: u64 = 100;
 /// The step that a child does, and the directory and the number of files.
 const CHILD: &str = "LARDER_PAGES_SMALL_CHILD";
@@ -359,8 +359,8 @@ const CHILD: &str = "LARDER_PAGES_SMALL_CHILD";
 const LEFT_FREE: u64 = 12 << 30;
 
 #[test]
-#[ignore = "some minutes and 6 GiB; run by `just soak`"]
-fn soak_ten_million_small_files() {
+#[ignore = "some minutes and 12 GiB"]
+fn soak_twenty_million_small_files() {
     if let Ok(order) = std::env::var(CHILD) {
         let words: Vec<&str> = order.splitn(3, ' ').collect();
         let count = words[1].parse().unwrap();
@@ -381,7 +381,7 @@ fn soak_ten_million_small_files() {
     }
     for step in ["fill", "open", "replace"] {
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["small::soak_ten_million_small_files", "--exact", "--ignored", "--nocapture"])
+            .args(["small::soak_twenty_million_small_files", "--exact", "--ignored", "--nocapture"])
             .env(CHILD, format!("{step} {count} {}", directory.path().display()))
             .status()
             .unwrap();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const PAGE_ENTRIES: u32 = 1_000;
 
 /// Where a listing starts.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub enum ListStart {
     /// At the first key.
     #[default]
@@ -22,7 +22,7 @@ pub enum ListStart {
 }
 
 /// Asks for one page of a listing.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ListRequest {
     /// Which mount.
     pub mount: MountName,

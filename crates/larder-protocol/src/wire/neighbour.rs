@@ -5,7 +5,7 @@
 //! by another node asks no third one for anything that it would have to wait for: nobody waits in a
 //! circle.
 
-use std::{fmt::Debug, time::Duration};
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use larder_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::message::{FreeReply, FreeRequest, LoadReply};
+use super::message::{FreeReply, FreeRequest, ListPage, ListRequest, LoadReply};
 use crate::{member::WorkerId, ring::Slot};
 
 /// Ownership goes by pieces of so many bytes, so that a read seldom changes its owner and a long
@@ -138,6 +138,8 @@ pub enum Question {
         /// Which bytes, within one piece.
         range: ByteRange,
     },
+    /// A page of a listing that the store was asked for at most so long ago.
+    List(ListRequest, Duration),
     /// To drop what it holds.
     Free(FreeRequest),
     /// To know that these files were changed: what the store said before counts no more.
@@ -159,6 +161,8 @@ pub enum Question {
 pub enum Answer {
     /// The status, or that there is no such file, and how long ago the store said so.
     Status(Option<Status>, Duration),
+    /// The page, and its age.
+    Page(Arc<ListPage>, Duration),
     /// What it took.
     Loaded(LoadReply),
     /// What was dropped.

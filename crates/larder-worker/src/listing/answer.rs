@@ -33,7 +33,7 @@ const ASKS_MAX: u32 = 3;
 
 /// How new an answer has to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+pub(super) enum Wanted {
     /// As the mount's freshness rule says.
     Fresh,
     /// Of a request that was begun at this time or later.
@@ -80,7 +80,7 @@ impl Worker {
     }
 
     /// The answer of a request to the store that is new enough, whoever began it.
-    async fn asked_list(
+    pub(super) async fn asked_list(
         &self,
         mount: &Arc<Mount>,
         key: &ListKey,
@@ -185,7 +185,7 @@ impl Worker {
         lasts || self.is_fresh(mount, listed) || mount.bridges(age)
     }
 
-    fn is_fresh(&self, mount: &Mount, listed: &Listed) -> bool {
+    pub(super) fn is_fresh(&self, mount: &Mount, listed: &Listed) -> bool {
         mount.record.freshness.allows_absence(self.clock.now().since(listed.checked))
     }
 
@@ -207,7 +207,10 @@ impl Worker {
         loop {
             asks += 1;
             let awaited = self.listings.await_page(request);
-            let listed = self.ask_store_for_page(&mount, request, &priority).await?;
+            let listed = match self.page_of_owner(&mount, request, wanted).await {
+                Some(listed) => listed,
+                None => self.ask_store_for_page(&mount, request, &priority).await?,
+            };
             self.listings.keep(key.clone(), listed.clone());
             self.doubt_unshown(request, &listed);
             let mut bytes_left = COMPARED_MAX;

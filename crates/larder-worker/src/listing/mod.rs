@@ -4,8 +4,11 @@
 
 mod answer;
 mod kept;
+mod news;
+mod owner;
 mod planned;
 mod refuse;
 
 pub(crate) use kept::{ListKey, Listed, Listings, Reach, Says, is_same};
+pub(crate) use news::News;
 pub(crate) use planned::Planned;

@@ -15,6 +15,7 @@ impl Worker {
             return;
         }
         // Who lists again, or asks for the status, gets what there is.
+        self.news.note(path.key.as_str(), self.clock.now());
         self.listings.correct(path, &Fact::Absent);
         self.forget_known(path);
         self.planned.note(path, known.checked, |path, checked| {

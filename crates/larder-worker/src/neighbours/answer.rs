@@ -49,6 +49,9 @@ impl Answers for Worker {
                 .load_for_another(path, LoadPart { status, range }, age)
                 .await
                 .map(Answer::Loaded),
+            Question::List(request, age_max) => {
+                self.list_for_another(&mount, request, age_max).await
+            }
             Question::Free(request) => self.free_here(request).await.map(Answer::Freed),
             Question::Changed(keys) => {
                 keys.iter().for_each(|key| self.changed_here(&mount, key, Now::Unknown));

@@ -85,7 +85,7 @@ impl Worker {
     }
 
     /// The owner of a slot, unless it has no answer from the mount's store.
-    fn helping_owner(
+    pub(crate) fn helping_owner(
         &self,
         mount: &Mount,
         neighbours: &Arc<dyn Neighbours>,
@@ -96,7 +96,7 @@ impl Worker {
     }
 
     /// What an owner answers, unless it takes too long.
-    async fn in_time<T>(
+    pub(crate) async fn in_time<T>(
         &self,
         mount: &Mount,
         owner: WorkerId,

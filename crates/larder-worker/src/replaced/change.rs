@@ -122,6 +122,7 @@ impl Worker {
             return;
         }
         let path = Path::new(mount.clone(), key.clone());
+        self.news.note(path.key.as_str(), self.clock.now());
         self.listings.correct(&path, &Fact::Absent);
         self.listeners.tell(&path, Some(status));
         // A time long ago: the next who asks has it confirmed.

@@ -45,6 +45,9 @@ impl Worker {
         self.planned.forget(path);
         let was_known = before.is_some();
         let is_news = self.note_change(path, before, &fact);
+        if is_news {
+            self.news.note(path.key.as_str(), checked);
+        }
         let known = Known { fact, checked, is_leaf, is_doubted: false };
         if !self.keep_known(path, known) && was_known && is_news {
             self.forget_known(path);

@@ -97,6 +97,7 @@ impl Worker {
             Now::Is(status) => Some(Some(Status { attributes: None, ..status.clone() })),
             Now::Unknown | Now::Labelled | Now::Version(..) => None,
         };
+        self.news.note(path.key.as_str(), self.clock.now());
         self.listings.change(&path, told.as_ref());
         self.planned.forget(&path);
         let (fact, checked) = match now {

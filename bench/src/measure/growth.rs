@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What grows faster than the work: the time for each thing at ten times as many, against that at
+//! once as many. The store is a directory, so all of it is Larder's.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use larder_core::Clock;
+
+use super::plan::{Effort, Plan};
+use crate::{
+    process::larder::{Larder, Place, Settings},
+    report::row::{Bound, Row},
+};
+
+/// The name of the nth file.
+type Name = fn(u64) -> String;
+type Work = fn(&Larder, &Path, u64) -> Result<()>;
+
+/// Runs the bench.
+pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
+    let listed = if matches!(plan.effort, Effort::Full) { 100_000 } else { 20_000 };
+    let cases: [(&str, u64, Name, Work); 4] = [
+        ("parts of an upload", 1_000, |_| "f".into(), upload),
+        (
+            "files in the first ls -r",
+            listed,
+            |at| format!("{}/{at}", at / 1_000),
+            |it, _, _| run(it.command().args(["ls", "-r", "/bench"])),
+        ),
+        (
+            "levels that find walks",
+            40,
+            |at| "d/".repeat(at as usize) + "f",
+            |_, root, _| run(Command::new("find").arg(root)),
+        ),
+        ("first stats in one directory", 10_000, |at| at.to_string(), stat),
+    ];
+    cases
+        .into_iter()
+        .map(|(what, count, name, work)| {
+            let (larder, reference) =
+                (vec![each(plan, 10 * count, name, work)?], vec![each(plan, count, name, work)?]);
+            let (case, bound) = (format!("{} {what}", 10 * count), Some(Bound::AtMost(2.0)));
+            Ok(Row {
+                bench: "growth",
+                case,
+                figure: "µs each",
+                larder,
+                reference,
+                bound,
+                ..Row::default()
+            })
+        })
+        .collect()
+}
+
+fn each(plan: &Plan, count: u64, name: Name, work: Work) -> Result<f64> {
+    let folder = plan.scratch_folder()?;
+    let [files, mount, config] = ["files", "mount", "toml"].map(|it| folder.path().join(it));
+    for file in (0..count).map(|at| files.join(name(at))) {
+        fs::create_dir_all(file.with_file_name(""))?;
+        fs::write(file, "")?;
+    }
+    fs::write(&config, "s3.anonymous = true")?;
+    let settings = Settings {
+        program: &plan.larder,
+        folder: folder.path().to_owned(),
+        mount: ("bench", format!("file://{}", files.display())),
+        store: None,
+        fuse: Some(mount.clone()),
+        memory_group: None,
+    };
+    let arguments = vec![
+        format!("--config={}", config.display()),
+        format!("--mount=written={}", settings.mount.1),
+        "--writable=written".into(),
+    ];
+    let (larder, clock) =
+        (Larder::start_at(&settings, &Place { arguments, ..Place::default() })?, Clock::system());
+    work(&larder, &mount.join("bench"), count)?;
+    Ok(clock.elapsed().as_secs_f64() * 1e6 / count as f64)
+}
+
+fn upload(larder: &Larder, _: &Path, count: u64) -> Result<()> {
+    let curl = |method, query: &str| {
+        let mut curl = Command::new("curl");
+        let url = format!("http://{}/written/f?{query}", larder.s3.address);
+        curl.args(["-sf", "--fail-early", "--noproxy", "*", "-d", "", "-X", method, &url]);
+        curl
+    };
+    let begun = String::from_utf8(curl("POST", "uploads").output()?.stdout)?;
+    let id = begun.split("UploadId>").nth(1).context("no upload")?.trim_end_matches("</");
+    run(&mut curl("PUT", &format!("uploadId={id}&partNumber=[1-{count}]")))
+}
+
+fn stat(_: &Larder, root: &Path, count: u64) -> Result<()> {
+    let mut scattered = (0..count).map(|at| root.join((at * 7_919 % count).to_string()));
+    Ok(scattered.try_for_each(|file| fs::metadata(file).map(drop))?)
+}
+
+fn run(command: &mut Command) -> Result<()> {
+    ensure!(command.stdout(Stdio::null()).status()?.success(), "{command:?} failed");
+    Ok(())
+}
