@@ -72,6 +72,7 @@ def test_a_changed_file_stays_as_secret_as_it_was(larder, store, tmp_path):
         (store / target).chmod(SECRET)
         if name != target:
             (store / name).symlink_to(target)
+    targets["editor-link"] = "editor-link"  # a rename replaces the link, as on any disk
     for name, target in targets.items():
         ways[name.removesuffix("-link")](name)
         assert (store / target).read_bytes() == b"new", name

@@ -252,7 +252,7 @@ def test_buckets(bucket, make_larder, tmp_path):
 def test_what_is_not_served_says_so(sides):
     client, lake = sides[1]
     for operation, arguments in {
-        "list_object_versions": {}, "get_bucket_policy": {}, "delete_bucket": {},
+        "get_bucket_metadata_configuration": {}, "delete_bucket": {},
     }.items():
         found = answer(getattr(client, operation), Bucket=lake, **arguments)
         assert found[:2] == (501, "NotImplemented"), operation

@@ -96,8 +96,8 @@ impl Names {
         }
     }
 
-    /// A file of a large directory had to be looked for by itself. Answers a page that is worth listing
-    /// by now.
+    /// A file of a large directory had to be looked for by itself. Answers a page that is worth
+    /// listing by now.
     pub(crate) fn unlisted(&self, directory: &Path) -> Option<ListStart> {
         let mut names = self.lock();
         let asked = names.get_mut(directory)?;

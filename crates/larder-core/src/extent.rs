@@ -107,8 +107,8 @@ impl fmt::Debug for Extent {
     }
 }
 
-/// The bit of its mode that marks a file which was handed out whole, and is never punched. It means nothing else on a regular file, and it stays
-/// when the process ends.
+/// The bit of its mode that marks a file which was handed out whole, and is never punched. It means
+/// nothing else on a regular file, and it stays when the process ends.
 pub const LENT: u32 = 0o1000;
 
 #[cfg(test)]

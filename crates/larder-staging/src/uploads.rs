@@ -3,8 +3,8 @@
 //! state directory, and become the file when the upload is completed.
 //!
 //! Each upload is a directory named by its id. It holds `path`, which says what is uploaded, and a
-//! file for each part, named by its number and its tag, to which a link named by the number leads. After a crash the client goes on with it,
-//! or begins another one.
+//! file for each part, named by its number and its tag, to which a link named by the number leads.
+//! After a crash the client goes on with it, or begins another one.
 
 use std::{
     collections::VecDeque,

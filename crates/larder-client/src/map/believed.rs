@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which pages of a local file were compared a moment ago, and need not be again.
 //!
-//! A comparison is believed for [`BELIEVED_FOR`], while nothing writes to the file, and until a page
-//! of the file is found to have left memory: what comes back from a disk may be anything.
+//! A comparison is believed for [`BELIEVED_FOR`], while nothing writes to the file, and until a
+//! page of the file is found to have left memory: what comes back from a disk may be anything.
 
 use std::{
     collections::BTreeMap,
