@@ -46,10 +46,12 @@ have_python() {
         || complain "the Python packages of $wish could not be installed"
 }
 
-# The S3A connector and Hadoop's own tests, beside the Hadoop that pyspark carries.
-have_hadoop() {
-    local pom=tests/system/hadoop/pom.xml place=.tools/hadoop/s3a
-    have_python hadoop || return 1
+# The S3A connector and Hadoop's own tests, beside the Hadoop that pyspark carries; and HDFS.
+have_hadoop() { have_python hadoop && have_jars hadoop hadoop/s3a && have_jars hdfs hdfs; }
+
+# have_jars FOLDER PLACE: .tools/PLACE as tests/system/FOLDER/pom.xml says.
+have_jars() {
+    local pom=tests/system/$1/pom.xml place=.tools/$2
     cmp -s "$pom" "$place/pom.xml" && return 0
     rm -rf "$place"
     timeout 600 mvn -q -f "$pom" dependency:copy-dependencies -DoutputDirectory="$PWD/$place" \

@@ -26,13 +26,15 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 BINARIES = pathlib.Path(os.environ.get("LARDER_TEST_BINARIES", ROOT / "target" / "debug"))
 # Where `./check` wants to find the origin, to end it should this process not come to it.
 ORIGIN_NOTE = os.environ.get("LARDER_TEST_ORIGIN_NOTE")
+# Tests mostly wait, so several processes run them, each with its own origin and ports.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 WAIT_S = 30
 # What takes a minute by its nature runs with `./check --full`.
 FULL = pytest.mark.skipif("LARDER_TEST_FULL" not in os.environ, reason="./check --full runs it")
 
 
 # Below those that the kernel gives to clients; each is handed out once a run.
-PORTS = itertools.count(10_000 + os.getpid() % 16 * 1_000)
+PORTS = itertools.count(10_000 + WORKER * 7_000 + os.getpid() % 8 * 500)
 
 
 def free_port(count=1):
@@ -80,7 +82,7 @@ class Origin:
     """radosgw: keeps every key apart and checks signatures."""
 
     access, secret = "larder", "larder-secret"
-    script, note = "radosgw.sh", ORIGIN_NOTE
+    script, note = "radosgw.sh", ORIGIN_NOTE and f"{ORIGIN_NOTE}.{WORKER}"
 
     def __init__(self, directory):
         self.directory, self.port = directory, free_port(3)

@@ -119,7 +119,7 @@ def test_the_usual_jobs_cost_few_requests(origin, bucket, lake, proxy, tmp_path)
     assert all(spent[script] <= most + 0.5 for script, most in costs.items()), spent
     for key in ["b/7", "tree/7"]:
         metadata = origin.s3.head_object(Bucket=bucket, Key=key)["Metadata"]
-        assert (int(metadata["mode"]), float(metadata["mtime"])) == (0o100640, 1e9)
+        assert (int(metadata["mode"], 8), float(metadata["mtime"])) == (0o100640, 1e9)
 
 
 def test_a_crash_after_chmod_loses_no_byte(mounted, lake, stored):

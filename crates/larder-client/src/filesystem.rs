@@ -148,6 +148,11 @@ impl Filesystem {
         self.with_mount(name, MountRecord::is_at_s3).unwrap_or(false)
     }
 
+    /// What kind of store a mount has.
+    pub fn kind(&self, name: &MountName) -> larder_core::StoreKind {
+        self.with_mount(name, |it| it.kind).unwrap_or_default()
+    }
+
     /// For how long a yes of its store is kept, where that decides.
     pub(crate) fn store_decides(&self, name: &str) -> Option<Duration> {
         let mounts = self.mounts.read().unwrap_or_else(PoisonError::into_inner);

@@ -156,7 +156,7 @@ impl Tree {
         let (filesystem, path) = (self.filesystem(), self.named(name, end)?);
         self.permit_path(&caller, action, &path)?;
         // In a directory a link opens what it leads to.
-        if matches!(deed, Deed::Link) && !filesystem.is_at_s3(&path.mount) {
+        if matches!(deed, Deed::Link) && !self.is_object(&path) {
             for action in [GET, PUT] {
                 filesystem
                     .permit(&caller, &Wish { scope: Scope::Each(""), ..wish(action, &path) })?;

@@ -8,11 +8,13 @@
 //! business, which checks signatures.
 
 mod control;
+mod hub;
 mod problem;
 mod public;
 mod readiness;
 mod scrape;
 mod serve;
+mod signer;
 mod status;
 
 pub use control::ControlFace;

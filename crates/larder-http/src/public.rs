@@ -21,6 +21,7 @@ use tokio_rustls::rustls::ServerConfig;
 
 use crate::{
     Facts,
+    hub::{Asked, Hub},
     problem::Refused,
     scrape::{self, Scrape},
     serve::serve,
@@ -68,7 +69,14 @@ impl PublicFace {
 
     /// Answers until `shutdown` resolves.
     pub async fn run(self, facts: Facts, shutdown: impl Future<Output = ()>) {
-        serve(self.listener, self.tls.map(Into::into), router(facts), |_| (), shutdown).await;
+        serve(
+            self.listener,
+            self.tls.map(Into::into),
+            router(facts),
+            |it| it.peer_addr().ok().map(|it| it.ip()),
+            shutdown,
+        )
+        .await;
     }
 }
 
@@ -79,6 +87,7 @@ fn refused(listen: SocketAddr, error: io::Error) -> Error {
 struct Served {
     facts: Facts,
     scrape: Scrape,
+    hub: Hub,
 }
 
 type Shared = State<Arc<Served>>;
@@ -88,7 +97,7 @@ const NO_PAGE: &str =
 
 fn router(facts: Facts) -> Router {
     let scrape = Scrape::new(facts.filesystem.metrics(), facts.version);
-    let served = Arc::new(Served { facts, scrape });
+    let served = Arc::new(Served { facts, scrape, hub: Hub::default() });
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(readyz))
@@ -106,6 +115,10 @@ async fn no_page(State(served): Shared, request: Request) -> Response {
         request.headers().get(AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"AWS"));
     let presigned = request.uri().query().is_some_and(|query| query.contains("X-Amz-Signature="));
     let is_s3 = signed || presigned || request.headers().contains_key("x-amz-date");
+    let request = request.into_parts().0;
+    if !is_s3 && let Some(asked) = Asked::of(&request) {
+        return served.hub.answer(&served.facts.filesystem, &request, asked).await.into_response();
+    }
     if !is_s3 {
         return Refused::from(Error::not_found(NO_PAGE)).into_response();
     }

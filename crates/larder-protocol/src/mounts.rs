@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use larder_core::{FileId, Freshness, Key, MountName};
+use larder_core::{FileId, Freshness, Key, MountName, StoreKind};
 use serde::{Deserialize, Serialize};
 
 /// One mount as every process knows it.
@@ -14,6 +14,9 @@ pub struct MountRecord {
     pub name: MountName,
     /// `s3://bucket/prefix` or `file:///directory`, in the one spelling of that place.
     pub uri: String,
+    /// What kind of store that is.
+    #[serde(default)]
+    pub kind: StoreKind,
     /// Where the store answers, when not at its public address; part of a file's identity.
     pub endpoint: Option<String>,
     /// Where it lies for requests that are handed on, if its store speaks S3.
@@ -138,6 +141,7 @@ mod tests {
             freshness: Freshness::default(),
             bucket: None,
             is_freshness_chosen: false,
+            kind: Default::default(),
             store_decides: None,
             is_shared: false,
             is_writable: false,

@@ -49,7 +49,7 @@ pub struct Rights {
     keys: RwLock<Arc<Keys>>,
     edition: AtomicU64,
     stand_ins: OnceLock<StandIns>,
-    pub(crate) owners: OnceLock<Vec<Arc<str>>>,
+    pub(crate) owners: OnceLock<Vec<KeyPair>>,
 }
 
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ impl Rights {
 
     /// The access keys that may everything. No named key gets one of them: when it is removed,
     /// its holder would have more than before.
-    pub fn set_owners(&self, owners: Vec<Arc<str>>) {
+    pub fn set_owners(&self, owners: Vec<KeyPair>) {
         self.owners.get_or_init(|| owners);
     }
 
@@ -134,6 +134,11 @@ impl Rights {
     /// Who acts as the key of this name. While there is none he may nothing.
     pub fn of_name(&self, name: &str) -> Arc<Holder> {
         self.find(Proof::Name(name.into()), None)
+    }
+
+    /// The pair of an owner.
+    pub fn owner(&self, access_key: &str) -> Option<&KeyPair> {
+        self.owners.get()?.iter().find(|it| *it.access_key_id == *access_key)
     }
 
     /// The pair of a named key.

@@ -17,7 +17,6 @@ use crate::{
     address::{Address, Domains},
     fields::{Fields, Lines},
     headers::Checksums,
-    range,
     signature::{IDLE_QUERY, Signable, Signatures, is_presigned},
 };
 
@@ -106,7 +105,7 @@ impl Recogniser<'_> {
             0 => None,
             1 => {
                 let text = fields.one("range")?;
-                range::parse(text).map(|span| (text.to_owned(), span))
+                Span::of_header(text).map(|span| (text.to_owned(), span))
             }
             _ => return None,
         };

@@ -60,7 +60,7 @@ impl Keys {
 
     /// These, and the named ones.
     pub(crate) fn with(self, rights: &Arc<Rights>) -> Self {
-        rights.set_owners(self.secrets.keys().cloned().collect());
+        rights.set_owners(self.secrets.keys().filter_map(|id| self.pair(id)).collect());
         Self { rights: Arc::clone(rights), ..self }
     }
 

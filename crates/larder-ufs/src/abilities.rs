@@ -99,7 +99,11 @@ pub(crate) struct StoreAbilities {
 
 impl StoreAbilities {
     pub(crate) fn lacks(&self, lack: Lack) -> bool {
-        self.all.lock().lacks.get(&self.address).is_some_and(|lacks| lacks.contains(&lack))
+        // Google refuses these in words that do not name them.
+        let is_known = self.address == "storage.googleapis.com"
+            && matches!(lack, Lack::UploadChecksums | Lack::Trailers);
+        is_known
+            || self.all.lock().lacks.get(&self.address).is_some_and(|lacks| lacks.contains(&lack))
     }
 
     /// The store has shown that it lacks this.

@@ -10,9 +10,14 @@
 //! `larder_core`.
 
 pub mod abilities;
+mod adapter;
+mod azure;
 pub mod conformance;
 pub mod environment;
+mod google;
+mod hdfs;
 mod http;
+mod hub;
 pub mod layer;
 pub mod left_out;
 mod local;
@@ -21,8 +26,10 @@ pub mod memory;
 pub mod mount;
 pub mod priority;
 mod profile;
+mod remote;
 mod s3;
 mod settings;
+mod site;
 pub mod under_storage;
 
 pub use http::Web;

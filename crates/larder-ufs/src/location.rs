@@ -3,7 +3,9 @@
 
 use std::{fmt, path::PathBuf};
 
-use larder_core::{Error, Result, path::KEY_LENGTH_MAX};
+use larder_core::{Error, Result, StoreKind, path::KEY_LENGTH_MAX};
+
+use crate::{environment::Environment, remote::Remote, settings::StoreConfig};
 
 /// A parsed mount URI.
 #[derive(Debug, PartialEq, Eq)]
@@ -16,6 +18,35 @@ pub(crate) enum Location {
     Local {
         directory: PathBuf,
     },
+    Remote(Remote),
+}
+
+/// What the settings of a mount say about its store.
+#[derive(Debug)]
+pub struct About {
+    /// Its kind.
+    pub kind: StoreKind,
+    /// Where it answers, unless that is at Amazon or here.
+    pub endpoint: Option<String>,
+    /// Whether it is a commit or a snapshot.
+    pub is_immutable: bool,
+}
+
+/// Reads them.
+///
+/// # Errors
+/// `Invalid` when they name no place.
+pub fn about(config: &StoreConfig, environment: &Environment) -> Result<About> {
+    let (kind, endpoint, is_immutable) = match Location::parse(&config.uri)? {
+        Location::S3 { .. } => {
+            (StoreKind::Objects, config.s3.completed_from(environment).endpoint, false)
+        }
+        Location::Local { .. } => (StoreKind::Directory, None, false),
+        Location::Remote(it) => {
+            (it.kind(), Some(it.endpoint(config, environment)?), it.is_immutable())
+        }
+    };
+    Ok(About { kind, endpoint, is_immutable })
 }
 
 /// The one spelling of a mount URI: equal for two that name the same place, else different.
@@ -46,7 +77,7 @@ pub fn speaks_s3(uri: &str) -> bool {
 pub fn bucket_and_prefix(uri: &str) -> Option<(String, String)> {
     match Location::parse(uri).ok()? {
         Location::S3 { bucket, prefix } => Some((bucket, prefix)),
-        Location::Local { .. } => None,
+        Location::Local { .. } | Location::Remote(_) => None,
     }
 }
 
@@ -73,9 +104,13 @@ impl Location {
         if let Some(rest) = uri.strip_prefix("file://") {
             return Self::parse_file(uri, rest);
         }
+        if let Some(remote) = Remote::parse(uri) {
+            return remote.map(Self::Remote);
+        }
         let shown = without_secret(uri);
         Err(Error::invalid(format!(
-            "'{shown}' is not a store; write s3://bucket, s3://bucket/prefix or file:///directory"
+            "'{shown}' is not a store; write s3://bucket, s3://bucket/prefix, file:///directory, \
+             or a URI of gs, az, hdfs, webhdfs, hf or https"
         )))
     }
 
@@ -135,6 +170,7 @@ impl fmt::Display for Location {
                 }
                 Some(short) => write!(f, "s3://{bucket}/{short}"),
             },
+            Self::Remote(remote) => remote.fmt(f),
             Self::Local { directory } => write!(f, "file://{}", directory.display()),
         }
     }

@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{
     Over, UnderStorage,
     abilities::Abilities,
+    adapter::Rooted,
     environment::Environment,
     layer::{
         budget::{Budgeted, Budgets, Claim, MountLimits, Share},
@@ -80,6 +81,8 @@ pub struct MountedStore {
     s3: Option<Arc<S3Store>>,
     /// Where it is a directory.
     local: Option<LocalStore>,
+    /// Where it is neither.
+    remote: Option<Arc<Rooted>>,
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
     changes: Arc<Semaphore>,
@@ -125,7 +128,7 @@ impl MountedStore {
     fn of(layers: Layers) -> Self {
         let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
         let changes = Arc::new(Semaphore::new(places_for_changes(DEFAULT_MAX_CONCURRENT_REQUESTS)));
-        Self { layers, left_out, own, s3: None, local: None, changes }
+        Self { layers, left_out, own, s3: None, local: None, remote: None, changes }
     }
 
     /// Whether it is a directory of this machine.
@@ -189,7 +192,7 @@ impl MountedStore {
     pub async fn copy_from(&self, from: Copied<'_>, to: &Key, over: Over<'_>) -> Result<Status> {
         let Copied { store, key, status, attributes, urgency } = from;
         let priority = Priority::new(urgency);
-        if !(self.speaks_s3() && store.speaks_s3()) && store.address() != self.address() {
+        if !(self.speaks_s3() && store.speaks_s3()) && store.uri(key) != self.uri(key) {
             return Err(Error::unsupported("the two mounts are at different stores"));
         }
         let (Ok((s3, share)), Some(store)) = (self.s3(), &store.s3) else {
@@ -237,6 +240,9 @@ impl MountedStore {
     /// # Errors
     /// `Unsupported` where the store can't; else what the file system answered.
     pub async fn by_name(&self, key: Key, call: NameCall) -> Result<Vec<Link>> {
+        if let (Some(remote), NameCall::Rename { from, replaces }) = (&self.remote, &call) {
+            return remote.rename(from, &key, *replaces).await.map(|()| Vec::new());
+        }
         let (Some(local), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
             return Err(Error::unsupported("the store of this mount has no links"));
         };
@@ -368,7 +374,7 @@ pub fn open_in(
     let limits = limits(config)?;
     let meter = Meter::new(mount, Arc::clone(&seams.metrics), seams.clock.clone());
     let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
-    let (mut s3, mut local) = (None, None);
+    let (mut s3, mut local, mut remote) = (None, None, None);
     let (address, store): (String, Arc<dyn UnderStorage>) = match Location::parse(&config.uri)? {
         Location::S3 { bucket, prefix } => {
             let settings = config.s3.completed_from(environment);
@@ -383,6 +389,15 @@ pub fn open_in(
             let store = Arc::new(S3Store::new(place, &settings, environment, tools)?);
             s3 = Some(Arc::clone(&store));
             (store.authority().to_owned(), Arc::new(Metered::new(store, meter)))
+        }
+        Location::Remote(place) => {
+            let store = remote.insert(Arc::new(place.open(
+                config,
+                environment,
+                seams.clock.clone(),
+                left_out.clone(),
+            )?));
+            (place.endpoint(config, environment)?, Arc::new(Metered::new(Arc::clone(store), meter)))
         }
         Location::Local { directory } => {
             let address = format!("file://{}", directory.display());
@@ -403,7 +418,7 @@ pub fn open_in(
     }
     let mounted = MountedStore::new(store, share, clock, random);
     let changes = Arc::new(Semaphore::new(places_for_changes(limits.concurrent_requests)));
-    Ok(MountedStore { left_out, own, s3, local, changes, ..mounted })
+    Ok(MountedStore { left_out, own, s3, local, remote, changes, ..mounted })
 }
 
 fn places_for_changes(all: u32) -> usize {

@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a mount's table says about its store.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
+
+/// Where Google Cloud Storage answers, by S3 too.
+pub(crate) const GOOGLE: &str = "https://storage.googleapis.com";
 
 /// Where a mount's data lies and how to reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -21,7 +24,13 @@ pub struct StoreConfig {
     /// Body bytes a second, at least 65,536; no limit unless set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_bytes_per_second: Option<u64>,
-    /// How to reach an S3 store.
+    /// The names of the files of a web server, one a line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub names_file: Option<PathBuf>,
+    /// How long a branch of a repository is believed.
+    #[serde(skip)]
+    pub fresh_for: Duration,
+    /// How to reach an S3 store; others take endpoint, credentials and time-outs from here.
     #[serde(default, skip_serializing_if = "S3Config::is_default")]
     pub s3: S3Config,
 }
@@ -93,6 +102,16 @@ impl S3Config {
 }
 
 impl StoreConfig {
+    /// The same by S3's interface, where a profile has HMAC keys for a bucket of Google.
+    #[must_use]
+    pub fn by_hmac(mut self) -> Self {
+        if let Some(place) = self.uri.strip_prefix("gs://").filter(|_| self.s3.profile.is_some()) {
+            self.uri = format!("s3://{place}");
+            self.s3.endpoint.get_or_insert_with(|| GOOGLE.to_owned());
+        }
+        self
+    }
+
     /// A store at `uri` with every setting at its default.
     #[must_use]
     pub fn new(uri: impl Into<String>) -> Self {

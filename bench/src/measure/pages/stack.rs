@@ -63,6 +63,7 @@ impl Stack {
             freshness,
             bucket: None,
             is_freshness_chosen: false,
+            kind: Default::default(),
             store_decides: None,
             is_shared: false,
             is_writable: false,

@@ -80,6 +80,7 @@ pub(crate) fn filesystem_at(pantry: &Arc<Pantry>, clock: Clock) -> Arc<Filesyste
         freshness: Freshness::default(),
         bucket: None,
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: false,
         is_writable: false,

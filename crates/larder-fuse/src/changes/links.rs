@@ -12,7 +12,7 @@ use larder_client::{
     write::{Precondition, WriteRequest},
 };
 use larder_core::{
-    Error, Key, Path, Posix, Result,
+    Error, Key, Path, Posix, Result, StoreKind,
     link::{Link, NameCall},
 };
 use larder_staging::Whose;
@@ -37,8 +37,8 @@ const ASKING_MAX: Duration = Duration::from_secs(5);
 
 impl Tree {
     /// Whether the store of `path` has objects and no names of its own.
-    pub(super) fn is_object(&self, path: &Path) -> bool {
-        self.namespace.filesystem().is_at_s3(&path.mount)
+    pub(crate) fn is_object(&self, path: &Path) -> bool {
+        self.namespace.filesystem().kind(&path.mount) == StoreKind::Objects
     }
 
     /// Asks a directory about a name; answers the link that has it then.

@@ -8,7 +8,7 @@ use larder_client::{
     message::StatRequest,
     write::{CopyRequest, Precondition},
 };
-use larder_core::{Attributes, Error, Path, Result, Status, Version, link::NameCall};
+use larder_core::{Attributes, Error, Path, Result, Status, StoreKind, Version, link::NameCall};
 use larder_staging::{Draft, To, taken};
 
 use super::names::Place;
@@ -54,6 +54,14 @@ impl Tree {
                 if let Some(link) = self.replacing(&to, renaming).await? {
                     self.inodes.turn(number, Inode::File(to.file.clone(), link.status));
                 }
+            }
+            Inode::File(_, status)
+                if self.namespace.filesystem().kind(&from.file.mount) == StoreKind::Hdfs =>
+            {
+                self.is_still(&from.file, status).await?;
+                self.replacing(&to, self.rename_there(&from.file, &to.file, only_if.as_ref()))
+                    .await?;
+                self.inodes.turn(number, Inode::File(to.file.clone(), status.clone()));
             }
             Inode::Draft(draft) => {
                 self.make_way(&to, only_if.as_ref()).await?;

@@ -349,6 +349,7 @@ fn filesystem_within(memory: u64, store: &Arc<Store>, freshness: Freshness) -> A
         freshness,
         bucket: None,
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: false,
         is_writable: false,

@@ -31,6 +31,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
         freshness: Default::default(),
         bucket: None,
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: false,
         is_writable: false,

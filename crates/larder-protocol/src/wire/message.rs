@@ -442,6 +442,7 @@ mod tests {
             freshness: Freshness::default(),
             bucket: None,
             is_freshness_chosen: false,
+            kind: Default::default(),
             store_decides: None,
             is_shared: false,
             is_writable: false,

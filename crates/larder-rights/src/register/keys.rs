@@ -203,14 +203,14 @@ fn checked(pair: KeyPair) -> Result<KeyPair> {
 }
 
 /// What no single key shows.
-fn check(book: &Book, owners: &[Arc<str>]) -> Result<()> {
+fn check(book: &Book, owners: &[KeyPair]) -> Result<()> {
     if book.keys().count() > KEYS_MAX || shares(book).len() > SHARES_MAX {
         return Err(Error::invalid(format!(
             "there can be {KEYS_MAX} keys, {SHARES_MAX} of them with a share of the cache; \
              remove some"
         )));
     }
-    let mut seen: HashSet<_> = owners.iter().collect();
+    let mut seen: HashSet<_> = owners.iter().map(|it| &it.access_key_id).collect();
     match book.keys().flat_map(|(_, key)| key.pairs()).find(|it| !seen.insert(&it.access_key_id)) {
         Some(twice) => {
             Err(Error::invalid(format!("{} is in use; give another pair", twice.access_key_id)))

@@ -327,6 +327,7 @@ pub(crate) fn filesystem(memory: Arc<Memory>) -> Arc<Filesystem> {
         freshness: Freshness::default(),
         bucket: Some(larder_protocol::mounts::InBucket { name: name.into(), ..Default::default() }),
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: false,
         is_writable: false,

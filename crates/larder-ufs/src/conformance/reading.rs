@@ -168,7 +168,8 @@ async fn names(suite: &Suite) -> Result<(), String> {
     match suite.capabilities.keys {
         Keys::Raw => names.extend(RAW),
         Keys::Refused => refusals(suite).await?,
-        Keys::Aliased => {}
+        // HDFS has no name with a colon, and Google none with a line end.
+        Keys::Aliased => names.retain(|name| !name.contains([':', '\n'])),
     }
     for (seed, name) in names.iter().enumerate() {
         suite.put(name, &pattern(seed + 10, seed as u64)).await?;

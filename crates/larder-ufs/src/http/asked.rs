@@ -93,13 +93,24 @@ impl Asked<'_> {
         Ok(ReadOutcome::Content(Content { status, range, body }))
     }
 
+    /// A body that has just so many bytes, and says nothing of them.
+    pub(crate) fn exactly(
+        client: &Client,
+        body: Incoming,
+        length: u64,
+        what: &str,
+    ) -> crate::ByteStream {
+        let waiting = Waiting::new(client.clock().clone(), client.read_timeout());
+        Receive::new(body, Wanted { skip: 0, length, rest: Rest::Refuse }, waiting, what).boxed()
+    }
+
     /// The answer where there are no bytes to give.
     pub(crate) fn answer_without_bytes(&self, status: Status) -> Result<ReadOutcome> {
         Ok(self.judge(&status)?.unwrap_or(ReadOutcome::OutOfRange(status)))
     }
 
     /// Holds the condition against a status; the answer if that ends the read.
-    fn judge(&self, status: &Status) -> Result<Option<ReadOutcome>> {
+    pub(crate) fn judge(&self, status: &Status) -> Result<Option<ReadOutcome>> {
         match self.condition {
             Condition::Match(version) if *version != status.version => {
                 Err(Error::stale(format!("{} has a new version", self.what)))

@@ -10,7 +10,7 @@ use std::{error::Error as StdError, fmt, path::PathBuf, time::Duration};
 use bytes::Bytes;
 use http::{
     HeaderValue, Request, Response, StatusCode, Uri,
-    header::{EXPECT, PROXY_AUTHORIZATION, USER_AGENT},
+    header::{ACCEPT_ENCODING, EXPECT, PROXY_AUTHORIZATION, USER_AGENT},
 };
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Incoming};
@@ -103,6 +103,13 @@ impl Client {
         let uri = request.uri().clone();
         let progress = request.body().progress();
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
+        // Else Google unpacks what is stored as gzip. It changes this header, so it is not signed.
+        if uri.host().is_some_and(|host| host.ends_with("storage.googleapis.com")) {
+            request
+                .headers_mut()
+                .entry(ACCEPT_ENCODING)
+                .or_insert(HeaderValue::from_static("gzip"));
+        }
         if let Some(password) = self.proxies.password(&uri) {
             request.headers_mut().insert(PROXY_AUTHORIZATION, password);
         }

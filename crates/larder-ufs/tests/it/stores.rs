@@ -117,6 +117,16 @@ async fn a_real_s3_server_conforms() {
     }
 }
 
+/// `LARDER_TEST_STORE` has its settings as JSON.
+#[tokio::test]
+#[ignore = "the system tests run it, on each server"]
+async fn another_real_store_conforms() {
+    let config =
+        serde_json::from_str(&std::env::var("LARDER_TEST_STORE").expect("set")).expect("JSON");
+    let capabilities = Capabilities { keys: Keys::Aliased, attributes: false };
+    conformance::run(opened(&config), capabilities, "suite").await.expect("it conforms");
+}
+
 /// Above 64 MiB an object goes out in parts; a source that fails in the second leaves nothing. A
 /// smaller one of more than 16 MiB is sent as it comes, with its checksum behind it where the store
 /// knows those.

@@ -146,6 +146,7 @@ fn open_with(
         endpoint: None,
         freshness: recipe.freshness,
         is_freshness_chosen: recipe.is_freshness_chosen,
+        kind: Default::default(),
         store_decides: None,
         is_shared: recipe.is_shared,
         is_writable: recipe.is_writable,

@@ -124,6 +124,7 @@ async fn a_change_of_which_another_node_told_counts_after_a_crash() {
         freshness: HOUR,
         bucket: None,
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: true,
         is_writable: false,

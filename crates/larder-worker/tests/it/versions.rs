@@ -58,6 +58,7 @@ fn open(room: &Path, clock: &Clock, faults: Faults) -> Arc<Worker> {
         freshness: Freshness::Always,
         bucket: None,
         is_freshness_chosen: false,
+        kind: Default::default(),
         store_decides: None,
         is_shared: false,
         is_writable: false,

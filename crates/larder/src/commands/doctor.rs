@@ -428,5 +428,12 @@ async fn mounts(effective: &Effective) -> Vec<Check> {
         }
         Finding::Refuses(error) => Check::new(Verdict::Fail, subject, format!("{name}: {error}")),
     };
-    found.into_iter().map(to_check).collect()
+    let lacks = stores
+        .iter()
+        .filter_map(|it| Some(format!("{} {}", it.record.uri, it.record.kind.lacks()?)));
+    found
+        .into_iter()
+        .map(to_check)
+        .chain(lacks.map(|it| Check::new(Verdict::Ok, "store", it)))
+        .collect()
 }

@@ -175,8 +175,11 @@ settings! {
         /// The name: a bucket on the S3 face, a top directory on FUSE. `*` with the URI `s3://` is
         /// a mount for each bucket that the credentials can list.
         name: Named,
-        /// `s3://bucket`, `s3://bucket/prefix` or `file:///directory`.
+        /// `s3://bucket`, `s3://bucket/prefix`, `file:///directory`, or that of
+        /// [another store](stores.md), where the settings below have their own meanings.
         uri: String,
+        /// The files of a web server, one name a line. Not set: it has no listings.
+        names_file: Option<PathBuf>,
         /// How old what is known about a file may be before the store is asked again.
         /// `immutable`: files never change. `always`: each open asks. Where nothing is set, each
         /// listing by S3 asks the store too; what is set is the rule for those as well.

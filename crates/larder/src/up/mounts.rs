@@ -5,16 +5,19 @@ use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf, absolute},
+    time::Duration,
 };
 
 use http::Uri;
 use larder_cluster::ClusterKey;
-use larder_core::{Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Result};
+use larder_core::{Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Result, StoreKind};
 use larder_pages::DIRECTORIES_MAX;
 use larder_protocol::mounts::{InBucket, MountRecord, Prices};
 use larder_ufs::{
     environment::Environment,
-    location::{EACH_BUCKET, bucket_and_prefix, canonical, speaks_s3, without_secret},
+    location::{
+        About, EACH_BUCKET, about, bucket_and_prefix, canonical, speaks_s3, without_secret,
+    },
     mount::{S3Config, Seams, StoreConfig, open},
 };
 use larder_worker::Store;
@@ -98,7 +101,7 @@ fn is_reached_by_all(uri: &str, endpoint: Option<&str>) -> bool {
     let host = host.unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    speaks_s3(uri) && !is_here
+    (speaks_s3(uri) || endpoint.is_some()) && !is_here
 }
 
 /// Whether requests to this endpoint come to who listens there.
@@ -211,11 +214,20 @@ pub(super) fn open_store(
     environment: &Environment,
     seams: &Seams,
 ) -> Result<Store> {
-    let s3 = S3Config { via: via.clone(), ..s3_config(mount) };
-    let at_s3 = speaks_s3(&mount.uri);
     let wrong = |error: Error| error.context(format!("mount {name}"));
-    let S3Config { endpoint, region, .. } = s3.completed_from(environment);
-    let endpoint = endpoint.filter(|_| at_s3);
+    let mut store = store_config(mount, via);
+    let About { kind, endpoint, is_immutable } = about(&store, environment).map_err(wrong)?;
+    let (at_s3, region) = (speaks_s3(&store.uri), store.s3.completed_from(environment).region);
+    let freshness =
+        mount.freshness.map(|rule| rule.0).or(is_immutable.then_some(Freshness::Immutable));
+    store.fresh_for = match freshness.unwrap_or_default() {
+        Freshness::Always => Duration::ZERO,
+        Freshness::MaxAge(age) => age,
+        Freshness::Immutable => Duration::MAX,
+    };
+    if mount.writable && matches!(kind, StoreKind::Hub | StoreKind::Site) {
+        return Err(wrong(Error::invalid("this store can only be read; leave writable out")));
+    }
     if !at_s3 && mount.write_headers.is_some() {
         return Err(wrong(Error::invalid("write_headers are for S3 stores; leave them out")));
     }
@@ -225,31 +237,37 @@ pub(super) fn open_store(
     }
     let record = MountRecord {
         name: name.clone(),
-        uri: canonical(&mount.uri).map_err(wrong)?,
+        uri: canonical(&store.uri).map_err(wrong)?,
+        kind,
         endpoint: endpoint.clone(),
-        bucket: bucket_and_prefix(&mount.uri).map(|(name, prefix)| InBucket {
+        bucket: bucket_and_prefix(&store.uri).map(|(name, prefix)| InBucket {
             name,
             prefix,
             region,
             created: None,
         }),
-        freshness: mount.freshness.map_or_else(Freshness::default, |rule| rule.0),
-        is_freshness_chosen: mount.freshness.is_some(),
+        freshness: freshness.unwrap_or_default(),
+        is_freshness_chosen: freshness.is_some(),
         is_shared: mount.shared || is_reached_by_all(&mount.uri, endpoint.as_deref()),
         is_writable: mount.writable,
         store_decides,
         stale_if_error: mount.stale_if_error.map(|limit| limit.0),
         prices: prices(mount),
     };
+    let storage = open(&store, name, seams.clone()).map_err(wrong)?;
+    Ok(Store { record, storage })
+}
+
+fn store_config(mount: &Mount, via: &Option<String>) -> StoreConfig {
     let store = StoreConfig {
         max_concurrent_requests: Some(mount.max_concurrent_requests),
         max_requests_per_second: mount.max_requests_per_second,
         max_bytes_per_second: mount.max_bytes_per_second.map(|rate| rate.0),
-        s3,
+        s3: S3Config { via: via.clone(), ..s3_config(mount) },
+        names_file: mount.names_file.clone(),
         ..StoreConfig::new(mount.uri.clone())
     };
-    let storage = open(&store, name, seams.clone()).map_err(wrong)?;
-    Ok(Store { record, storage })
+    store.by_hmac()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use larder_core::{Error, ErrorKind, MountName};
+use larder_core::{Error, ErrorKind, MountName, StoreKind};
 use larder_ufs::{ListRequest, ListStart};
 use larder_worker::{Store, Worker};
 use tokio::{sync::mpsc, time::timeout};
@@ -98,6 +98,7 @@ async fn ask(store: &Store) -> Finding {
         ))),
         Ok(Ok(_)) => Finding::Answers,
         Ok(Err(error)) => match error.kind() {
+            ErrorKind::Unsupported if store.record.kind == StoreKind::Site => Finding::Answers,
             ErrorKind::NotFound
             | ErrorKind::Denied
             | ErrorKind::Invalid

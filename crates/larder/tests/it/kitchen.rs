@@ -68,6 +68,7 @@ impl Kitchen {
             freshness,
             bucket: None,
             is_freshness_chosen: false,
+            kind: Default::default(),
             store_decides: None,
             is_shared: false,
             is_writable: false,

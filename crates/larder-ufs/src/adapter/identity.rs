@@ -1,0 +1,160 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Signing with credentials that are found as the tools of their world find them, and found again
+//! when the store refuses them.
+
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{Request, Response, Uri, header::CONTENT_LENGTH, request::Parts};
+use hyper::body::Body;
+use larder_core::{Error, Result};
+use reqsign_core::{
+    CommandExecute, CommandOutput, Context, HttpSend, Signer, SigningCredential, StaticEnv,
+};
+use reqsign_file_read_tokio::TokioFileRead;
+
+use super::rest::{Reply, Rest};
+use crate::{
+    environment::Environment,
+    http::{Client, Outgoing, Proxies},
+};
+
+const REPLY_MAX: usize = 1 << 20;
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Credentials that are refused are looked for again at most so often.
+const RENEWED_EVERY: Duration = Duration::from_secs(5);
+
+type Make<K> = Box<dyn Fn() -> Signer<K> + Send + Sync>;
+
+pub(crate) struct Identity<K: SigningCredential> {
+    rest: Rest,
+    /// `None`: nothing is signed.
+    make: Option<Make<K>>,
+    /// With when it may be replaced.
+    signer: Mutex<(Option<Signer<K>>, Duration)>,
+    has_signed: AtomicBool,
+    /// How to give credentials.
+    advice: &'static str,
+}
+
+impl<K: SigningCredential> Identity<K> {
+    pub(crate) fn new(
+        rest: &Rest,
+        environment: &Environment,
+        make: Option<impl Fn(Context) -> Signer<K> + Send + Sync + 'static>,
+        advice: &'static str,
+    ) -> Self {
+        let set =
+            environment.variables().clone().into_iter().filter(|(_, value)| !value.is_empty());
+        let tokens =
+            environment.first(&["CLOUDSDK_AUTH_TOKEN_HOST"]).and_then(|it| it.parse().ok());
+        let outside = Outside { http: rest.0.by(Proxies::of_credentials(environment)), tokens };
+        let context = Context::new()
+            .with_file_read(TokioFileRead)
+            .with_http_send(outside.clone())
+            .with_command_execute(outside)
+            .with_env(StaticEnv { home_dir: environment.home().cloned(), envs: set.collect() });
+        let make = make.map(|make| Box::new(move || make(context.clone())) as Make<K>);
+        Self {
+            rest: rest.clone(),
+            make,
+            signer: Mutex::default(),
+            has_signed: AtomicBool::new(false),
+            advice,
+        }
+    }
+
+    pub(crate) async fn sign(&self, mut head: Parts) -> Result<Parts> {
+        let Some(make) = &self.make else { return Ok(head) };
+        let signer = self
+            .signer
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+            .get_or_insert_with(make)
+            .clone();
+        match Box::pin(signer.sign(&mut head, None)).await {
+            Ok(()) => self.has_signed.store(true, Ordering::Relaxed),
+            Err(error) if error.is_retryable() || self.has_signed.load(Ordering::Relaxed) => {
+                return Err(Error::unavailable(
+                    "the credentials of the store can't be renewed now",
+                ));
+            }
+            Err(_) => return Err(Error::denied(format!("no credentials work; {}", self.advice))),
+        }
+        Ok(head)
+    }
+
+    /// Signs and sends.
+    pub(crate) async fn send(&self, mut head: Parts, body: Outgoing) -> Result<Reply> {
+        let length = body.size_hint().lower();
+        head.headers.extend((length > 0).then(|| (CONTENT_LENGTH, length.into())));
+        let reply = self.rest.send(self.sign(head.clone()).await?, body).await?;
+        if !matches!(reply.status().as_u16(), 401 | 403) || !self.renew() {
+            return Ok(reply);
+        }
+        match (length, reply.status().as_u16()) {
+            (0, _) => self.rest.send(self.sign(head).await?, Outgoing::none()).await,
+            (_, 401) => Err(Error::unavailable("the store's token had expired; try again")),
+            _ => Ok(reply),
+        }
+    }
+
+    fn renew(&self) -> bool {
+        let (mut signer, now) = (
+            self.signer.lock().unwrap_or_else(PoisonError::into_inner),
+            self.rest.0.clock().elapsed(),
+        );
+        if now >= signer.1 {
+            *signer = (None, now + RENEWED_EVERY);
+        }
+        self.make.is_some()
+    }
+}
+
+/// The services and programs that give credentials.
+#[derive(Debug, Clone)]
+struct Outside {
+    http: Client,
+    /// Where Google gives tokens, if not where it usually does.
+    tokens: Option<Uri>,
+}
+
+impl HttpSend for Outside {
+    async fn http_send(
+        &self,
+        mut request: Request<Bytes>,
+    ) -> reqsign_core::Result<Response<Bytes>> {
+        if let Some(tokens) = &self.tokens
+            && request.uri().host() == Some("oauth2.googleapis.com")
+        {
+            *request.uri_mut() = tokens.clone();
+        }
+        let reply = self.http.exchange(request, REPLY_MAX, WAIT_MAX).await;
+        reply.map_err(|error| reqsign_core::Error::unexpected(error.message()).set_retryable(true))
+    }
+}
+
+impl CommandExecute for Outside {
+    async fn command_execute(
+        &self,
+        program: &str,
+        arguments: &[&str],
+    ) -> reqsign_core::Result<CommandOutput> {
+        let run = tokio::process::Command::new(program).args(arguments).kill_on_drop(true).output();
+        let done = tokio::time::timeout(WAIT_MAX, run).await.ok().and_then(Result::ok);
+        let done =
+            done.ok_or_else(|| reqsign_core::Error::unexpected("the program gave no answer"))?;
+        Ok(CommandOutput {
+            status: done.status.code().unwrap_or(-1),
+            stdout: done.stdout,
+            stderr: done.stderr,
+        })
+    }
+}

@@ -1,0 +1,120 @@
+// SPDX-License-Identifier: Apache-2.0
+//! List Blobs. An account with a hierarchical namespace answers in another order than that of keys,
+//! so it is walked directory by directory. It is known by the `ResourceType` of its entries.
+
+use http::Method;
+use larder_core::{Error, ErrorKind, Result, Status, UnixMillis};
+use percent_encoding::percent_decode_str;
+use roxmltree::{Document, Node};
+
+use super::store::{Azure, is_directory, status};
+use crate::{
+    ListRequest, ListStart,
+    adapter::{Level, Levels, Page, listed, rest},
+    http::Outgoing,
+};
+
+const PAGE_MAX: u32 = 5_000;
+
+impl Azure {
+    pub(super) async fn has_directories(&self) -> Result<bool> {
+        if self.is_tree.get().is_none() {
+            match self.page(&ListRequest { max: 1, ..ListRequest::default() }).await {
+                // Rights for a directory alone; a walk is right for any account.
+                Err(error) if error.kind() == ErrorKind::Denied => return Ok(true),
+                page => drop(page?),
+            }
+        }
+        Ok(self.is_tree.get() == Some(&true))
+    }
+
+    pub(super) async fn page(&self, request: &ListRequest) -> Result<Page> {
+        let start = match &request.start {
+            ListStart::Beginning => ("", None),
+            ListStart::After(name) => (
+                "startFrom",
+                Some(name.trim_end_matches(char::MAX)).filter(|it| it.starts_with(&request.prefix)),
+            ),
+            ListStart::Token(token) => ("marker", Some(&**token)),
+        };
+        let prefix = Some(&*request.prefix).filter(|it| !it.is_empty());
+        let asked =
+            rest::query(&[("prefix", prefix), ("delimiter", request.delimiter.as_deref()), start]);
+        let url = format!(
+            "{}?restype=container&comp=list&maxresults={}{asked}",
+            self.container, request.max
+        );
+        let body = self
+            .rest
+            .bytes(self.ask(rest::head(Method::GET, &url)?, Outgoing::none(), "").await?)
+            .await?;
+        let document = Document::parse(str::from_utf8(&body).map_err(rest::unreadable)?)
+            .map_err(rest::unreadable)?;
+        let blobs = find(document.root(), "Blobs").ok_or_else(|| rest::unreadable("no blobs"))?;
+        if find(blobs, "Properties").is_some() {
+            self.is_tree.get_or_init(|| find(blobs, "ResourceType").is_some());
+        }
+        let items = blobs.children().filter(Node::is_element).map(item).collect::<Option<_>>();
+        let items = items.ok_or_else(|| Error::unavailable("the store's listing can't be read"))?;
+        Ok(Page { items, next: text(document.root(), "NextMarker").map(str::to_owned) })
+    }
+}
+
+fn find<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> {
+    node.descendants().find(|it| it.has_tag_name(name))
+}
+
+fn text<'a>(node: Node<'a, 'a>, name: &str) -> Option<&'a str> {
+    find(node, name)?.text()
+}
+
+fn item(node: Node<'_, '_>) -> Option<(String, Option<Status>)> {
+    let name = match find(node, "Name")? {
+        name if name.attribute("Encoded") == Some("true") => {
+            percent_decode_str(name.text()?).decode_utf8().ok()?.into_owned()
+        }
+        name => name.text()?.to_owned(),
+    };
+    if node.has_tag_name("BlobPrefix") {
+        return Some((name, None));
+    }
+    if text(node, "ResourceType") == Some("directory") {
+        return Some((name + "/", None));
+    }
+    let modified =
+        UnixMillis::from_system_time(httpdate::parse_http_date(text(node, "Last-Modified")?).ok()?);
+    Some((
+        name,
+        Some(listed(text(node, "Content-Length")?.parse().ok()?, text(node, "Etag")?, modified)),
+    ))
+}
+
+impl Levels for Azure {
+    async fn level(&self, directory: &str) -> Result<Level> {
+        let mut request = ListRequest {
+            prefix: directory.to_owned(),
+            delimiter: Some("/".to_owned()),
+            start: ListStart::Beginning,
+            max: PAGE_MAX,
+        };
+        let mut level = Level::new();
+        loop {
+            let page = self.page(&request).await?;
+            level.extend(
+                page.items
+                    .into_iter()
+                    .map(|(name, it)| (name, it.unwrap_or_else(|| listed(0, "0", UnixMillis(0))))),
+            );
+            let Some(token) = page.next else { return Ok(level) };
+            request.start = ListStart::Token(token);
+        }
+    }
+
+    async fn marker(&self, directory: &str) -> Result<Option<Status>> {
+        let Some(name) = directory.strip_suffix('/') else { return Ok(None) };
+        match self.look(name).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            told => Some(told?).filter(is_directory).as_ref().map(status).transpose(),
+        }
+    }
+}

@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Azure Blob Storage, with and without a hierarchical namespace. The version is the entity tag.
+//!
+//! `account` finds endpoint and credentials, `store` reads, `list` lists and `write` writes.
+
+mod account;
+mod list;
+mod store;
+mod write;
+
+pub(crate) use account::Account;
+pub(crate) use store::Azure;

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One container, and reading it.
+
+use std::sync::OnceLock;
+
+use async_trait::async_trait;
+use http::{HeaderMap, Method, request::Parts};
+use larder_core::{Attributes, Error, Result, Span, Status};
+use reqsign_azure_storage::Credential;
+
+use super::account::Account;
+use crate::{
+    Condition, ListRequest, NewFile, Over, ReadOutcome,
+    adapter::{
+        Adapter, Identity, Levels, Page, Walker, listed,
+        rest::{self, Reply, Rest},
+        versioned,
+    },
+    http::{Asked, Outgoing, headers},
+};
+
+/// The first with `startFrom` in listings.
+const API: &str = "2026-02-06";
+/// The metadata that makes a blob a directory.
+pub(super) const FOLDER: &str = "x-ms-meta-hdi_isfolder";
+
+pub(crate) struct Azure {
+    pub(super) rest: Rest,
+    pub(super) identity: Identity<Credential>,
+    /// Its address.
+    pub(super) container: String,
+    /// Whether it has real directories, once a listing has shown that.
+    pub(super) is_tree: OnceLock<bool>,
+    pub(super) walker: Walker,
+}
+
+impl Azure {
+    pub(crate) fn new(rest: Rest, account: Account, container: &str) -> Self {
+        let container = format!("{}/{container}", account.endpoint);
+        Self {
+            identity: account.identity(&rest),
+            rest,
+            container,
+            is_tree: OnceLock::new(),
+            walker: Walker::default(),
+        }
+    }
+
+    /// Parameters can follow, each behind an `&`.
+    pub(super) fn url(&self, name: &str) -> String {
+        let (name, version) = versioned(name);
+        format!(
+            "{}/{}?{}",
+            self.container,
+            rest::path(name),
+            rest::query(&[("versionid", version)])
+        )
+    }
+
+    async fn send(&self, mut head: Parts, body: Outgoing, name: &str) -> Result<Reply> {
+        rest::set(&mut head, "x-ms-version", API)?;
+        let reply = self.identity.send(head, body).await?;
+        match rest::text(reply.headers(), "x-ms-error-code") {
+            Some("BlobAlreadyExists" | "PathAlreadyExists") => {
+                Err(Error::already_exists(format!("{name} is there")))
+            }
+            Some("DirectoryIsNotEmpty") => Err(Error::not_empty(format!("{name} has files"))),
+            Some("BlobArchived") => Err(Error::denied(format!("{name} is archived; rehydrate it"))),
+            _ => Ok(reply),
+        }
+    }
+
+    pub(super) async fn ask(&self, head: Parts, body: Outgoing, name: &str) -> Result<Reply> {
+        self.rest
+            .good(self.send(head, body, name).await?, &format!("{}/{name}", self.container))
+            .await
+    }
+
+    pub(super) async fn look(&self, name: &str) -> Result<HeaderMap> {
+        Ok(self
+            .ask(rest::head(Method::HEAD, &self.url(name))?, Outgoing::none(), name)
+            .await?
+            .into_parts()
+            .0
+            .headers)
+    }
+
+    /// The name of the real directory that a marker stands for.
+    pub(super) async fn directory<'a>(&self, name: &'a str) -> Result<Option<&'a str>> {
+        let Some(bare) = name.strip_suffix('/') else { return Ok(None) };
+        Ok(self.has_directories().await?.then_some(bare))
+    }
+}
+
+pub(super) fn is_directory(told: &HeaderMap) -> bool {
+    rest::text(told, "x-ms-resource-type") == Some("directory")
+}
+
+pub(super) fn status(told: &HeaderMap) -> Result<Status> {
+    let tag = rest::text(told, "etag").ok_or_else(|| rest::unreadable("no entity tag"))?;
+    let version_id = rest::text(told, "x-ms-version-id").map(str::to_owned);
+    let attributes =
+        Some(Box::new(Attributes { version_id, ..rest::attributes(told, "x-ms-meta-") }));
+    Ok(Status {
+        attributes,
+        ..listed(rest::length(told)?, tag, headers::modified(told).unwrap_or_default())
+    })
+}
+
+fn file(told: &HeaderMap) -> Result<Status> {
+    if is_directory(told) { Err(Error::not_found("that is a directory")) } else { status(told) }
+}
+
+#[async_trait]
+impl Adapter for Azure {
+    async fn stat(&self, name: &str) -> Result<Status> {
+        match self.directory(name).await? {
+            Some(_) => {
+                self.marker(name).await?.ok_or_else(|| Error::not_found("no such directory"))
+            }
+            None => file(&self.look(name).await?),
+        }
+    }
+
+    async fn read(&self, name: &str, asked: Asked<'_>) -> Result<ReadOutcome> {
+        if self.directory(name).await?.is_some() {
+            return asked.answer_without_bytes(self.stat(name).await?);
+        }
+        // Azure counts no range from the end.
+        let span = match asked.span {
+            Span::Last(count) => Span::From(self.stat(name).await?.length.saturating_sub(count)),
+            span => span,
+        };
+        let mut head = rest::get(&self.url(name), &Asked { span, ..asked })?;
+        match asked.condition {
+            Condition::Match(it) => rest::set(&mut head, "if-match", &it.to_etag())?,
+            Condition::NoneMatch(it) => rest::set(&mut head, "if-none-match", &it.to_etag())?,
+            Condition::None => {}
+        }
+        self.rest
+            .outcome(self.send(head, Outgoing::none(), name).await?, asked, file, self.stat(name))
+            .await
+    }
+
+    async fn list(&self, request: &ListRequest) -> Result<Page> {
+        if self.has_directories().await? {
+            self.walker.page(self, request).await
+        } else {
+            self.page(request).await
+        }
+    }
+
+    async fn write(&self, name: &str, file: NewFile<'_>) -> Result<Status> {
+        let over = file.over;
+        Box::pin(self.put(name, file)).await.map_err(|error| rest::taken(error, over, name))
+    }
+
+    async fn delete(&self, name: &str) -> Result<()> {
+        // There a file and a directory have the same kind of name.
+        if self.has_directories().await? {
+            self.stat(name).await?;
+        }
+        let head =
+            rest::head(Method::DELETE, &self.url(self.directory(name).await?.unwrap_or(name)))?;
+        self.ask(head, Outgoing::none(), name).await.map(drop)
+    }
+
+    async fn copy(
+        &self,
+        from: &str,
+        to: &str,
+        attributes: Option<&Attributes>,
+        over: Over<'_>,
+    ) -> Result<Status> {
+        Box::pin(self.copy_blob(from, to, attributes, over))
+            .await
+            .map_err(|error| rest::taken(error, over, to))
+    }
+}

@@ -1,0 +1,320 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Google Cloud Storage. The version of an object is its generation.
+//!
+//! Reads go by the XML API, which tells metadata with the bytes; all else by the JSON API. Each
+//! read accepts gzip, or an object stored so would be unpacked on its way.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::{HeaderMap, Method, request::Parts};
+use larder_core::{Attributes, Error, Random, Result, Status};
+use reqsign_core::{Context, ProvideCredential, Signer};
+use reqsign_google::{
+    Credential, DefaultCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
+};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Condition, ListRequest, ListStart, NewFile, Over, ReadOutcome,
+    adapter::{
+        Adapter, Identity, Page, listed,
+        rest::{self, Reply, Rest, query, word},
+        versioned,
+    },
+    environment::Environment,
+    http::{Asked, Outgoing, Source, headers},
+    settings::S3Config,
+};
+
+const FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+
+pub(crate) struct Google {
+    rest: Rest,
+    identity: Identity<Credential>,
+    endpoint: String,
+    bucket: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Listing {
+    items: Vec<Object>,
+    prefixes: Vec<String>,
+    next_page_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Object {
+    name: String,
+    size: Option<String>,
+    generation: String,
+    updated: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Rewritten {
+    resource: Option<Object>,
+    rewrite_token: Option<String>,
+}
+
+/// Application Default Credentials. A key is traded for a token once, not for each request.
+#[derive(Debug)]
+struct Tokens {
+    is_named: bool,
+}
+
+impl ProvideCredential for Tokens {
+    type Credential = Credential;
+
+    async fn provide_credential(
+        &self,
+        context: &Context,
+    ) -> reqsign_core::Result<Option<Credential>> {
+        let all = DefaultCredentialProvider::builder();
+        // A file that does not work must not make Larder somebody else.
+        let sources = if self.is_named { all.no_well_known().no_vm_metadata() } else { all };
+        match sources.build().provide_credential(context).await? {
+            Some(Credential { service_account: Some(account), token: None, .. }) => {
+                ServiceAccountTokenCredentialProvider::new(account)
+                    .provide_credential(context)
+                    .await
+            }
+            found => Ok(found),
+        }
+    }
+}
+
+impl Google {
+    pub(crate) fn new(
+        rest: Rest,
+        (endpoint, bucket): (String, String),
+        config: &S3Config,
+        environment: &Environment,
+    ) -> Self {
+        let environment =
+            environment.with(FILE, config.credentials_file.as_ref().and_then(|it| it.to_str()));
+        let is_named = environment.first(&[FILE]).is_some();
+        let make =
+            move |context| Signer::new(context, Tokens { is_named }, RequestSigner::new("storage"));
+        let advice = "set credentials_file or GOOGLE_APPLICATION_CREDENTIALS, or anonymous = true";
+        let identity =
+            Identity::new(&rest, &environment, (!config.anonymous).then_some(make), advice);
+        Self { rest, identity, endpoint, bucket }
+    }
+
+    fn what(&self, name: &str) -> String {
+        format!("gs://{}/{name}", self.bucket)
+    }
+
+    fn objects(&self) -> String {
+        format!("{}/storage/v1/b/{}/o", self.endpoint, self.bucket)
+    }
+
+    fn media(&self, name: &str) -> String {
+        let (name, generation) = versioned(name);
+        format!(
+            "{}/{}/{}?{}",
+            self.endpoint,
+            self.bucket,
+            rest::path(name),
+            query(&[("generation", generation)])
+        )
+    }
+
+    async fn fetch(&self, mut head: Parts) -> Result<Reply> {
+        rest::set(&mut head, "accept-encoding", "gzip")?;
+        self.identity.send(head, Outgoing::none()).await
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, head: Parts, body: Outgoing, name: &str) -> Result<T> {
+        self.rest
+            .json(self.rest.good(self.identity.send(head, body).await?, &self.what(name)).await?)
+            .await
+    }
+
+    /// The status of what was written, with attributes unless it is another one by now.
+    async fn written(&self, object: Object) -> Result<Status> {
+        let (name, status) = object.entry()?;
+        Ok(self
+            .stat(&name)
+            .await
+            .ok()
+            .filter(|now| now.version == status.version)
+            .unwrap_or(status))
+    }
+}
+
+impl Object {
+    fn entry(self) -> Result<(String, Status)> {
+        let length = self.size.map_or(Ok(0), |size| size.parse()).map_err(rest::unreadable)?;
+        Ok((self.name, listed(length, &self.generation, rest::instant(&self.updated))))
+    }
+}
+
+fn status(told: &HeaderMap) -> Result<Status> {
+    let generation =
+        rest::text(told, "x-goog-generation").ok_or_else(|| rest::unreadable("no generation"))?;
+    let mut attributes = Attributes {
+        version_id: Some(generation.to_owned()),
+        ..rest::attributes(told, "x-goog-meta-")
+    };
+    if rest::text(told, "x-goog-stored-content-encoding") == Some("gzip")
+        && attributes.content_encoding.is_none()
+    {
+        return Err(Error::unsupported(
+            "a proxy has the object unpacked; let it pass Accept-Encoding on",
+        ));
+    }
+    let sums = told
+        .get_all("x-goog-hash")
+        .iter()
+        .flat_map(|it| it.to_str().unwrap_or_default().split(','));
+    let sum = sums.filter_map(|it| it.trim().strip_prefix("crc32c="));
+    attributes
+        .passed_on
+        .extend(sum.map(|sum| ("x-amz-checksum-crc32c".to_owned(), sum.to_owned())));
+    Ok(Status {
+        attributes: Some(attributes.into()),
+        ..listed(rest::length(told)?, generation, headers::modified(told).unwrap_or_default())
+    })
+}
+
+fn resource(name: &str, attributes: &Attributes) -> String {
+    let it = rest::typed(name, attributes);
+    let metadata: Map<_, _> =
+        it.user.into_iter().map(|(name, value)| (name, Value::from(value))).collect();
+    json!({
+        "name": name, "metadata": metadata, "cacheControl": it.cache_control,
+        "contentType": it.content_type, "contentEncoding": it.content_encoding,
+        "contentLanguage": it.content_language, "contentDisposition": it.content_disposition,
+    })
+    .to_string()
+}
+
+fn condition(over: Over<'_>) -> String {
+    let generation = match over {
+        Over::Anything => None,
+        Over::Nothing => Some("0"),
+        Over::Version(version) => Some(version.as_str()),
+    };
+    query(&[("ifGenerationMatch", generation)])
+}
+
+#[async_trait]
+impl Adapter for Google {
+    async fn stat(&self, name: &str) -> Result<Status> {
+        let reply = self.fetch(rest::head(Method::HEAD, &self.media(name))?).await?;
+        status(self.rest.good(reply, &self.what(name)).await?.headers())
+    }
+
+    async fn read(&self, name: &str, asked: Asked<'_>) -> Result<ReadOutcome> {
+        let mut head = rest::get(&self.media(name), &asked)?;
+        match asked.condition {
+            Condition::Match(it) => {
+                rest::set(&mut head, "x-goog-if-generation-match", it.as_str())?
+            }
+            // The XML API has no such condition on generations.
+            Condition::NoneMatch(_) if let Some(same) = asked.judge(&self.stat(name).await?)? => {
+                return Ok(same);
+            }
+            _ => {}
+        }
+        self.rest.outcome(self.fetch(head).await?, asked, status, self.stat(name)).await
+    }
+
+    async fn list(&self, request: &ListRequest) -> Result<Page> {
+        let start = match &request.start {
+            ListStart::Beginning => ("", None),
+            ListStart::After(name) => ("startOffset", Some(&**name)),
+            ListStart::Token(token) => ("pageToken", Some(&**token)),
+        };
+        let fields = ("fields", Some("items(name,size,generation,updated),prefixes,nextPageToken"));
+        let asked = query(&[
+            ("prefix", Some(&request.prefix)),
+            ("delimiter", request.delimiter.as_deref()),
+            start,
+            fields,
+        ]);
+        let head = rest::head(
+            Method::GET,
+            &format!("{}?maxResults={}{asked}", self.objects(), request.max),
+        )?;
+        let told: Listing = self.ask(head, Outgoing::none(), "").await?;
+        let files =
+            told.items.into_iter().map(|it| it.entry().map(|(name, status)| (name, Some(status))));
+        let items = files
+            .chain(told.prefixes.into_iter().map(|it| Ok((it, None))))
+            .collect::<Result<_>>()?;
+        Ok(Page { items, next: told.next_page_token.filter(|it| !it.is_empty()) })
+    }
+
+    async fn write(&self, name: &str, file: NewFile<'_>) -> Result<Status> {
+        let (mark, source) = (
+            format!("{:x}{:x}", Random::new().next(), Random::new().next()),
+            Source::new(file.body, file.length),
+        );
+        if file.length == 0 {
+            source.ended().await?;
+        }
+        let part = |kind| format!("--{mark}\r\nContent-Type: application/{kind}\r\n\r\n");
+        let before = format!(
+            "{}{}\r\n{}",
+            part("json"),
+            resource(name, file.attributes),
+            part("octet-stream")
+        );
+        let behind = format!("\r\n--{mark}--");
+        let length = file.length + (before.len() + behind.len()) as u64;
+        let [before, behind] = [before, behind].map(|text| stream::iter([Ok(Bytes::from(text))]));
+        let body =
+            Source::new(before.chain(source.stream(file.length)).chain(behind).boxed(), length);
+        let url =
+            format!("{}/upload/storage/v1/b/{}/o?uploadType=multipart", self.endpoint, self.bucket);
+        let mut head = rest::head(Method::POST, &(url + &condition(file.over)))?;
+        rest::set(&mut head, "content-type", &format!("multipart/related; boundary={mark}"))?;
+        let object = self.ask(head, body.take(length), name).await;
+        self.written(object.map_err(|error| rest::taken(error, file.over, name))?).await
+    }
+
+    async fn delete(&self, name: &str) -> Result<()> {
+        let head = rest::head(Method::DELETE, &format!("{}/{}", self.objects(), word(name)))?;
+        self.rest
+            .good(self.identity.send(head, Outgoing::none()).await?, &self.what(name))
+            .await
+            .map(drop)
+    }
+
+    async fn copy(
+        &self,
+        from: &str,
+        to: &str,
+        attributes: Option<&Attributes>,
+        over: Over<'_>,
+    ) -> Result<Status> {
+        let ((source, generation), mut token) = (versioned(from), None);
+        let url = format!(
+            "{}/{}/rewriteTo/b/{}/o/{}?{}",
+            self.objects(),
+            word(source),
+            self.bucket,
+            word(to),
+            condition(over)
+        );
+        loop {
+            let more =
+                query(&[("sourceGeneration", generation), ("rewriteToken", token.as_deref())]);
+            let mut head = rest::head(Method::POST, &format!("{url}{more}"))?;
+            rest::set(&mut head, "content-type", "application/json")?;
+            let body =
+                attributes.map_or_else(Outgoing::none, |it| Outgoing::whole(resource(to, it)));
+            match self.ask(head, body, from).await.map_err(|error| rest::taken(error, over, to))? {
+                Rewritten { resource: Some(object), .. } => return self.written(object).await,
+                Rewritten { rewrite_token: None, .. } => return Err(rest::unreadable("no copy")),
+                Rewritten { rewrite_token, .. } => token = rewrite_token,
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+//! HDFS by its own protocol, with the settings in `HADOOP_CONF_DIR`. The library tells no file ids.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
+use hdfs_native::{
+    Client, ClientBuilder, HdfsError, WriteOptions, client::FileStatus, file::FileReader,
+};
+use larder_core::{ByteRange, Error, Result, Version};
+use quick_cache::sync::Cache;
+use tokio::{sync::OnceCell, time::timeout};
+
+use super::files::{Files, Inode, refusal};
+use crate::{ByteStream, http::Source, settings::S3Config};
+
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Files whose lists of blocks are kept.
+const READERS_MAX: usize = 256;
+/// Tries belong to the layer above, which counts and spaces them.
+const FAILOVER: [(&str, &str); 2] =
+    [("dfs.client.failover.max.attempts", "4"), ("dfs.client.failover.sleep.base.millis", "10")];
+
+pub(crate) struct Native {
+    url: String,
+    config: S3Config,
+    client: OnceCell<Client>,
+    readers: Arc<Cache<(String, Version), Arc<FileReader>>>,
+}
+
+impl Native {
+    pub(crate) fn new(authority: &str, config: &S3Config) -> Self {
+        Self {
+            url: format!("hdfs://{authority}"),
+            config: config.clone(),
+            client: OnceCell::new(),
+            readers: Arc::new(Cache::new(READERS_MAX)),
+        }
+    }
+
+    async fn client(&self) -> Result<&Client> {
+        self.client
+            .get_or_try_init(async || {
+                let mut builder = ClientBuilder::new().with_url(&self.url).with_config(FAILOVER);
+                if let Some(principal) = &self.config.profile {
+                    builder = builder.with_kerberos_principal(principal);
+                }
+                if let Some(keytab) = &self.config.credentials_file {
+                    builder = builder.with_kerberos_keytab(keytab.to_string_lossy());
+                }
+                builder.build().map_err(|error| {
+                    Error::invalid(format!(
+                        "{} can't be used ({error:?}); name a port, or set HADOOP_CONF_DIR",
+                        self.url
+                    ))
+                })
+            })
+            .await
+    }
+}
+
+fn failed(error: HdfsError, path: &str) -> Error {
+    match error {
+        HdfsError::RPCError(class, said) | HdfsError::FatalRPCError(class, said) => {
+            refusal(&class, &said, path)
+        }
+        HdfsError::FileNotFound(_) => Error::not_found(format!("/{path} does not exist in HDFS")),
+        HdfsError::AlreadyExists(_) => Error::already_exists(format!("/{path} is there")),
+        HdfsError::SASLError(_) | HdfsError::GSSAPIError(..) | HdfsError::NoSASLMechanism => {
+            Error::denied("HDFS wants Kerberos; run kinit, or name a keytab with credentials_file")
+                .with_source(error)
+        }
+        HdfsError::UnsupportedFeature(what) | HdfsError::UnsupportedErasureCodingPolicy(what) => {
+            Error::unsupported(format!("/{path}: {what}; mount it by webhdfs://"))
+        }
+        error => Error::unavailable(format!("HDFS can't serve /{path} now ({error:?})")),
+    }
+}
+
+fn bounded<T>(
+    path: &str,
+    call: impl Future<Output = hdfs_native::Result<T>>,
+) -> impl Future<Output = Result<T>> {
+    let call = timeout(WAIT_MAX, Box::pin(call));
+    async move {
+        call.await
+            .map_err(|_| Error::unavailable("HDFS did not answer in time"))?
+            .map_err(|error| failed(error, path))
+    }
+}
+
+fn inode(told: &FileStatus, asked: &str) -> Inode {
+    let name =
+        told.path.get(asked.len() + 1..).unwrap_or_default().trim_start_matches('/').to_owned();
+    Inode {
+        name,
+        is_directory: told.isdir,
+        id: 0,
+        length: told.length as u64,
+        modified: told.modification_time.cast_signed(),
+        permissions: told.permission,
+    }
+}
+
+#[async_trait]
+impl Files for Native {
+    async fn status(&self, path: &str) -> Result<Inode> {
+        Ok(inode(
+            &bounded(path, self.client().await?.get_file_info(&format!("/{path}"))).await?,
+            path,
+        ))
+    }
+
+    async fn entries(&self, path: &str) -> Result<Vec<Inode>> {
+        let (told, mut all) =
+            (self.client().await?.list_status_iter(&format!("/{path}"), false), Vec::new());
+        while let Some(one) = bounded(path, async { told.next().await.transpose() }).await? {
+            all.push(inode(&one, path));
+        }
+        Ok(all)
+    }
+
+    async fn open(&self, path: &str, version: &Version, range: ByteRange) -> Result<ByteStream> {
+        let key = (path.to_owned(), version.clone());
+        let opened = async {
+            bounded(path, self.client().await?.read(&format!("/{path}"))).await.map(Arc::new)
+        };
+        let reader = self.readers.get_or_insert_async(&key, opened).await?;
+        if range.end > reader.file_length() as u64 {
+            self.readers.remove(&key);
+            return Err(Error::unavailable(format!(
+                "/{path} is being written; read it when it is closed"
+            )));
+        }
+        let bytes = reader.read_range_stream(range.start as usize, range.length() as usize).boxed();
+        let bytes = stream::try_unfold((bytes, path.to_owned()), |(mut bytes, path)| async move {
+            Ok(bounded(&path, bytes.try_next()).await?.map(|it| (it, (bytes, path))))
+        });
+        // Its blocks may have moved, or their tokens expired.
+        let readers = Arc::clone(&self.readers);
+        Ok(bytes.inspect_err(move |_| drop(readers.remove(&key))).boxed())
+    }
+
+    async fn create(
+        &self,
+        path: &str,
+        permissions: u16,
+        source: Source,
+        length: u64,
+    ) -> Result<()> {
+        let options = WriteOptions::default().permission(permissions.into());
+        let mut writer =
+            bounded(path, self.client().await?.create(&format!("/{path}"), options)).await?;
+        let mut body = source.stream(length);
+        while let Some(bytes) = body.try_next().await? {
+            bounded(path, writer.write_bytes(bytes)).await?;
+        }
+        bounded(path, writer.close()).await
+    }
+
+    async fn make_directory(&self, path: &str) -> Result<()> {
+        bounded(path, self.client().await?.mkdirs(&format!("/{path}"), 0o755, true)).await
+    }
+
+    async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
+        bounded(to, self.client().await?.rename(&format!("/{from}"), &format!("/{to}"), replaces))
+            .await
+    }
+
+    async fn delete(&self, path: &str) -> Result<()> {
+        bounded(path, self.client().await?.delete(&format!("/{path}"), false)).await.map(drop)
+    }
+}

@@ -1,0 +1,223 @@
+// SPDX-License-Identifier: Apache-2.0
+//! WebHDFS and HttpFS. Of several NameNodes the one is asked that answered last.
+
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use http::Method;
+use larder_core::{ByteRange, Error, ErrorKind, Result, Version};
+use serde_json::Value;
+
+use super::files::{Files, Inode, refusal};
+use crate::{
+    ByteStream,
+    adapter::rest::{self, Reply, Rest, query},
+    environment::Environment,
+    http::{Asked, Outgoing, Source},
+};
+
+/// A DataNode sums a file up by asking for each of its blocks.
+const SUM_WAIT_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) struct WebHdfs {
+    rest: Rest,
+    nodes: Vec<String>,
+    active: AtomicUsize,
+    user: Option<String>,
+    /// Has a delegation token, and is read for each request: somebody else renews it.
+    token: Option<PathBuf>,
+    lacks_sums: AtomicBool,
+}
+
+impl WebHdfs {
+    pub(crate) fn new(
+        rest: Rest,
+        endpoints: &str,
+        token: Option<PathBuf>,
+        environment: &Environment,
+    ) -> Self {
+        let nodes =
+            endpoints.split(',').map(|it| it.trim().trim_end_matches('/').to_owned()).collect();
+        let user = environment
+            .first(&["HADOOP_USER_NAME", "USER"])
+            .filter(|_| token.is_none())
+            .map(str::to_owned);
+        Self {
+            rest,
+            nodes,
+            active: AtomicUsize::new(0),
+            user,
+            token,
+            lacks_sums: AtomicBool::new(false),
+        }
+    }
+
+    async fn ask(&self, method: Method, path: &str, operation: &str) -> Result<Reply> {
+        let token = self.token.as_deref().map(rest::read).transpose()?;
+        let who = query(&[("user.name", self.user.as_deref()), ("delegation", token.as_deref())]);
+        let (mut at, mut left) = (self.active.load(Relaxed), self.nodes.len());
+        loop {
+            let head = rest::head(
+                method.clone(),
+                &format!("{}/webhdfs/v1/{}?op={operation}{who}", self.nodes[at], rest::path(path)),
+            )?;
+            let reply = if method == Method::GET {
+                self.rest.follow(head).await
+            } else {
+                self.rest.send(head, Outgoing::none()).await
+            };
+            left -= 1;
+            match async { self.good(reply?, path).await }.await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && left > 0 => {
+                    at = (at + 1) % self.nodes.len()
+                }
+                reply => {
+                    self.active.store(at, Relaxed);
+                    return reply;
+                }
+            }
+        }
+    }
+
+    async fn good(&self, reply: Reply, path: &str) -> Result<Reply> {
+        match reply.status().as_u16() {
+            ..400 => Ok(reply),
+            401 => Err(Error::denied(
+                "WebHDFS wants to know who asks; name a delegation token with credentials_file, \
+                 or mount hdfs://",
+            )),
+            400..=404 | 500 => {
+                let told = self.rest.json::<Value>(reply).await?;
+                let text = |name| told["RemoteException"][name].as_str().unwrap_or_default();
+                let is_standby = text("message").contains("StandbyException");
+                Err(refusal(
+                    if is_standby { "Standby" } else { text("exception") },
+                    text("message"),
+                    path,
+                ))
+            }
+            _ => self.rest.good(reply, path).await,
+        }
+    }
+
+    async fn json(&self, path: &str, operation: &str) -> Result<Value> {
+        self.rest.json(self.ask(Method::GET, path, operation).await?).await
+    }
+}
+
+fn inode(told: &Value) -> Result<Inode> {
+    let read = || {
+        Some(Inode {
+            name: told["pathSuffix"].as_str()?.to_owned(),
+            is_directory: told["type"] == "DIRECTORY",
+            id: told["fileId"].as_u64().unwrap_or(0),
+            length: told["length"].as_u64()?,
+            modified: told["modificationTime"].as_i64()?,
+            permissions: u16::from_str_radix(told["permission"].as_str()?, 8).ok()?,
+        })
+    };
+    read().ok_or_else(|| rest::unreadable("no status"))
+}
+
+#[async_trait]
+impl Files for WebHdfs {
+    async fn status(&self, path: &str) -> Result<Inode> {
+        inode(&self.json(path, "GETFILESTATUS").await?["FileStatus"])
+    }
+
+    async fn entries(&self, path: &str) -> Result<Vec<Inode>> {
+        let mut all: Vec<Inode> = Vec::new();
+        loop {
+            let after = query(&[("startAfter", all.last().map(|it| &*it.name))]);
+            let told =
+                &self.json(path, &format!("LISTSTATUS_BATCH{after}")).await?["DirectoryListing"];
+            let some = told["partialListing"]["FileStatuses"]["FileStatus"]
+                .as_array()
+                .ok_or_else(|| rest::unreadable("no listing"))?;
+            for one in some {
+                all.push(inode(one)?);
+            }
+            if some.is_empty() || told["remainingEntries"] == 0 {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn open(&self, path: &str, _: &Version, range: ByteRange) -> Result<ByteStream> {
+        let reply = self
+            .ask(
+                Method::GET,
+                path,
+                &format!("OPEN&offset={}&length={}", range.start, range.length()),
+            )
+            .await?;
+        Ok(Asked::exactly(&self.rest.0, reply.into_body(), range.length(), path))
+    }
+
+    async fn create(
+        &self,
+        path: &str,
+        permissions: u16,
+        source: Source,
+        length: u64,
+    ) -> Result<()> {
+        let reply =
+            self.ask(Method::PUT, path, &format!("CREATE&permission={permissions:o}")).await?;
+        let mut head = rest::head(
+            Method::PUT,
+            rest::text(reply.headers(), "location")
+                .ok_or_else(|| rest::unreadable("no DataNode"))?,
+        )?;
+        rest::set(&mut head, "content-type", "application/octet-stream")?;
+        self.good(self.rest.send(head, source.take(length)).await?, path).await.map(drop)
+    }
+
+    async fn make_directory(&self, path: &str) -> Result<()> {
+        self.ask(Method::PUT, path, "MKDIRS").await.map(drop)
+    }
+
+    async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
+        let how = if replaces { "OVERWRITE" } else { "NONE" };
+        let reply = self
+            .ask(
+                Method::PUT,
+                from,
+                &format!("RENAME&renameoptions={how}&destination=/{}", rest::path(to)),
+            )
+            .await?;
+        // HttpFS knows no options, and says only that it did not.
+        match self.rest.json::<Value>(reply).await {
+            Ok(told) if told["boolean"] == false => Err(Error::already_exists(format!(
+                "/{to} is there, and this server replaces nothing"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn delete(&self, path: &str) -> Result<()> {
+        self.ask(Method::DELETE, path, "DELETE").await.map(drop)
+    }
+
+    async fn checksum(&self, path: &str) -> Option<(String, String)> {
+        if self.lacks_sums.load(Relaxed) {
+            return None;
+        }
+        let told = &tokio::time::timeout(SUM_WAIT_MAX, self.json(path, "GETFILECHECKSUM"))
+            .await
+            .ok()?
+            .ok()?["FileChecksum"];
+        // The usual one depends on the size of blocks, and no other store has it.
+        let kind = told["algorithm"].as_str()?.strip_prefix("COMPOSITE-");
+        self.lacks_sums.store(kind.is_none(), Relaxed);
+        let sum = u32::from_str_radix(told["bytes"].as_str()?, 16).ok()?;
+        Some((
+            format!("x-amz-checksum-{}", kind?.to_lowercase()),
+            BASE64_STANDARD.encode(sum.to_be_bytes()),
+        ))
+    }
+}

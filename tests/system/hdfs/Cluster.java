@@ -1,0 +1,70 @@
+// SPDX-License-Identifier: Apache-2.0
+// HDFS with two NameNodes: `Cluster.java DIRECTORY [kerberos]`. It writes its settings there, prints
+// the web addresses, and then obeys lines of its input until that ends.
+
+import java.io.*;
+import java.util.Scanner;
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.*;
+import org.apache.hadoop.hdfs.*;
+import org.apache.hadoop.hdfs.server.namenode.ha.HATestUtil;
+import org.apache.hadoop.minikdc.MiniKdc;
+import org.apache.hadoop.security.UserGroupInformation;
+
+public class Cluster {
+    public static void main(String[] arguments) throws Exception {
+        var home = new File(arguments[0]);
+        var told = new Configuration(false);
+        if (arguments.length > 1) secure(home, told);
+        var settings = new HdfsConfiguration();
+        told.forEach(it -> settings.set(it.getKey(), it.getValue()));
+        settings.set("dfs.checksum.combine.mode", "COMPOSITE_CRC");
+        settings.set("dfs.blocksize", "16m");
+        settings.set("dfs.ls.limit", "5");
+        settings.set("dfs.client.failover.proxy.provider.minidfs-ns",
+            "org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider");
+        UserGroupInformation.setConfiguration(settings);
+        var cluster = new MiniDFSCluster.Builder(settings, new File(home, "data"))
+            .nnTopology(MiniDFSNNTopology.simpleHATopology()).build();
+        // The DataNode answers WebHDFS as a client of the nameservice.
+        HATestUtil.setFailoverConfigurations(cluster, cluster.getDataNodes().get(0).getConf(), "minidfs-ns");
+        cluster.transitionToActive(0);
+        var files = cluster.getFileSystem(0);
+        for (var name : "/lake /web /suite /kept".split(" ")) files.mkdirs(new Path(name));
+        told.set("dfs.ha.namenodes.both", "0,1");
+        var addresses = "";
+        for (int at = 0; at < 2; at++) {
+            told.set("dfs.namenode.rpc-address.both." + at, "localhost:" + cluster.getNameNodePort(at));
+            addresses += " http://127.0.0.1:" + cluster.getNameNode(at).getHttpAddress().getPort();
+        }
+        try (var file = new FileOutputStream(new File(home, "core-site.xml"))) { told.writeXml(file); }
+        System.out.println("done" + addresses);
+        FSDataOutputStream open = null;
+        for (var input = new Scanner(System.in); input.hasNext(); System.out.println("done")) {
+            switch (input.next()) {
+                case "begin" -> { open = files.create(new Path("/kept/f")); open.writeBytes("half"); open.hflush(); }
+                case "close" -> { open.writeBytes(" and half"); open.close(); }
+                case "snapshot" -> { files.allowSnapshot(new Path("/kept")); files.createSnapshot(new Path("/kept"), "s"); }
+                default -> { cluster.shutdownNameNode(0); cluster.transitionToActive(1); }
+            }
+        }
+        Runtime.getRuntime().halt(0);
+    }
+
+    static void secure(File home, Configuration told) throws Exception {
+        var kdc = new MiniKdc(MiniKdc.createConf(), home);
+        kdc.start();
+        var keytab = new File(home, "keytab");
+        kdc.createPrincipal(keytab, "hdfs/localhost");
+        for (var node : "namenode datanode".split(" ")) {
+            told.set("dfs." + node + ".kerberos.principal", "hdfs/localhost@" + kdc.getRealm());
+            told.set("dfs." + node + ".keytab.file", keytab.getPath());
+        }
+        told.set("hadoop.security.authentication", "kerberos");
+        told.set("hadoop.rpc.protection", "privacy");
+        told.set("dfs.block.access.token.enable", "true");
+        told.set("dfs.encrypt.data.transfer", "true");
+        told.set("dfs.encrypt.data.transfer.cipher.suites", "AES/CTR/NoPadding");
+        told.set("ignore.secure.ports.for.testing", "true");
+    }
+}

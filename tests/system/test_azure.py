@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Azure: Azurite, and a small server for the tokens and the hierarchical namespace that it lacks."""
+
+import base64
+import time
+import urllib.parse
+
+import pytest
+from azure.storage.blob import ContainerClient, generate_container_sas
+from conftest import FULL
+from named_keys import get
+from stores import conforms, is_a_whole_store, mount, refusal, serving, started
+
+KEY = base64.b64encode(b"larder-secret").decode()
+
+
+@FULL
+@pytest.mark.timeout(900)
+def test_a_container_by_key_and_by_sas(make_larder, tmp_path):
+    with started("azurite.sh", tmp_path / "server") as url:
+        told = f"AccountName=larder;AccountKey={KEY};BlobEndpoint={url}/larder"
+        (container := ContainerClient.from_connection_string(told, "box")).create_container()
+        conforms("az://box/a prefix", {"AZURE_STORAGE_CONNECTION_STRING": told})
+        sas = generate_container_sas("larder", "box", KEY, permission="racwdl", expiry="2100-01-01T00:00:00Z")
+        config = mount("az://box/p", endpoint=f"{url}/larder", writable=True)
+        larder = make_larder({}, config=config, fuse=tmp_path / "mnt", environment={"AZURE_STORAGE_SAS_TOKEN": f"?{sas}"})
+        is_a_whole_store(larder, tmp_path)
+        larder.s3.put_object(Bucket="lake", Key="a.csv", Body=b"x", Metadata={"a-b": "c"})
+        about = container.get_blob_client("p/a.csv").get_blob_properties()
+        assert (about.metadata, about.content_settings.content_type) == ({"a_b": "c"}, "text/csv")
+        assert "sig=" not in larder.log.read_text() + larder.cli("--json", "status").stdout
+        wrong = {"AZURE_STORAGE_ACCOUNT": "larder", "AZURE_STORAGE_KEY": "b3RoZXI="}
+        assert "denies access" in refusal(make_larder({}, config=config, environment=wrong))
+
+
+@pytest.mark.parametrize("identity", ["workload", "managed"])
+def test_a_hierarchical_namespace_is_listed_in_the_order_of_keys(make_larder, tmp_path, identity):
+    # In the order and the form that Azure documents for such an account, one entry a page.
+    levels = {"": ["A/", "A-B", "empty/"], "A/": ["A/x", "A/y "], "empty/": []}
+    date = "Thu, 01 Jan 2026 00:00:00 GMT"
+
+    def answer(request):
+        path, _, query = request.path.partition("?")
+        if "token" in path:
+            assert (b"of-the-pod" in request.body) == (identity == "workload")
+            until = {"expires_on": str(int(time.time()) + 3600)} if identity == "managed" else {"expires_in": 3600}
+            return 200, {}, {"access_token": "good", **until}
+        assert request.headers["authorization"] == "Bearer good"
+        if not (query := dict(urllib.parse.parse_qsl(query))):
+            kind = "directory" if f"{path[5:]}/" in levels else "file"
+            return 200, {"etag": '"0x1"', "last-modified": date, "x-ms-resource-type": kind}, b"x" * (kind == "file")
+        names, at, entry = levels.get(query.get("prefix", ""), []), int(query.get("marker", 0)), ""
+        for name in names[at:at + 1]:
+            tag, kind = ("BlobPrefix", "directory") if name in levels else ("Blob", "file")
+            entry = f"""<{tag}><Name>{name}</Name><Properties><Last-Modified>{date}</Last-Modified><Etag>0x1</Etag>
+                <ResourceType>{kind}</ResourceType><Content-Length>1</Content-Length></Properties></{tag}>"""
+        marker = f"<NextMarker>{at + 1 if names[at + 1:] else ''}</NextMarker>"
+        return 200, {}, f"\ufeff<EnumerationResults><Blobs>{entry}</Blobs>{marker}</EnumerationResults>".encode()
+
+    with serving(answer) as url:
+        (tmp_path / "token").write_text("of-the-pod")
+        environment = {"PATH": "/none", "AZURE_IMDS_ENDPOINT": f"{url}/token", "AZURE_AUTHORITY_HOST": url}
+        if identity == "workload":
+            environment.update(AZURE_TENANT_ID="t", AZURE_CLIENT_ID="c", AZURE_FEDERATED_TOKEN_FILE=tmp_path / "token")
+        config = mount("abfss://box@account.dfs.core.windows.net", endpoint=url)
+        (larder := make_larder({}, config=config, environment=environment)).start()
+        pages = larder.s3.get_paginator("list_objects_v2").paginate(Bucket="lake", MaxKeys=2)
+        assert list(pages.search("Contents[].Key")) == ["A-B", "A/x", "A/y ", "empty/"]
+        assert get(larder.s3, "A") == "NoSuchKey"
+        for _ in range(2):
+            larder.cli("sync", "/lake", f"file://{tmp_path}/copy", "--delete")
+            assert sorted(it.name for it in (tmp_path / "copy").rglob("*") if it.is_file()) == ["A-B", "x", "y "]

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HDFS with two NameNodes, by its own protocol and by WebHDFS."""
+
+import contextlib
+import getpass
+import subprocess
+
+from conftest import FULL, ROOT, clean_environment
+from named_keys import code, get
+from stores import conforms, is_a_whole_store, mount, refusal
+
+pytestmark = FULL
+
+
+@contextlib.contextmanager
+def hdfs(home, *kind):
+    """The variables of a client, the web addresses, and what gives it orders."""
+    command = ["java", "-XX:TieredStopAtLevel=1", "--add-opens=java.base/java.lang=ALL-UNNAMED",
+               "--add-exports=java.security.jgss/sun.security.krb5=ALL-UNNAMED",
+               "-cp", f"{ROOT}/.tools/hdfs/*", ROOT / "tests/system/hdfs/Cluster.java", home, *kind]
+    with subprocess.Popen(command, cwd=home, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as java:
+        def order(word):
+            print(word, file=java.stdin, flush=True)
+            return next(line for line in java.stdout if line.startswith("done")).split()[1:]
+
+        try:
+            yield {"HADOOP_CONF_DIR": str(home), "HADOOP_USER_NAME": getpass.getuser()}, order(""), order
+        finally:
+            java.kill()
+
+
+def test_both_protocols_are_whole_stores(make_larder, tmp_path):
+    with hdfs(tmp_path) as (environment, web, _):
+        for uri, more in [("hdfs://both/lake", {}), ("webhdfs://both/web", {"endpoint": ",".join(web[::-1])})]:
+            conforms(uri, environment, **more)
+            larder = make_larder({}, config=mount(uri, writable=True, **more), environment=environment)
+            larder.fuse = larder.directory / "mnt"
+            is_a_whole_store(larder, larder.directory)
+
+
+def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bucket, stored, tmp_path):
+    with hdfs(tmp_path) as (environment, web, order):
+        make = lambda config: make_larder({"s3": f"s3://{bucket}"}, writable=["s3"], config=config, environment=environment)
+        larder = make(mount("hdfs://both/kept", freshness="always", writable=True)
+                      + mount("hdfs://both/kept", "summed", endpoint=",".join(web)))
+        larder.start()
+        order("begin")
+        assert get(larder.s3, "f") in (b"", b"half")
+        order("close")
+        assert get(larder.s3, "f") == b"half and half"
+        order("snapshot")
+        assert "ChecksumCRC32C" in larder.s3.head_object(Bucket="summed", Key="f", ChecksumMode="ENABLED")
+        larder.cli("verify", "/summed")
+        (standby := make(mount(f"webhdfs://{web[1][7:]}/kept"))).start()
+        assert "in standby" in standby.cli("cat", "/lake/f", check=False).stderr
+        assert "/none does not exist" in refusal(make(mount("hdfs://both/none")))
+        order("fail")
+        assert code(larder.s3.put_object, Bucket="lake", Key="f", Body=b"new") == "ok"
+        larder.cli("sync", "/summed", "/s3")
+        assert stored() == {"f": b"new"}
+        (old := make(mount("hdfs://both/kept/.snapshot/s"))).start()
+        assert get(old.s3, "f") == b"half and half" and "immutable" in old.cli("explain", "/lake/f").stdout
+
+
+def test_kerberos_by_keytab_and_by_ticket_with_encryption(make_larder, tmp_path):
+    with hdfs(tmp_path, "kerberos") as (environment, _, _):
+        environment.update(KRB5_CONFIG=next(tmp_path.glob("*/krb5.conf")), KRB5CCNAME=tmp_path / "ticket")
+        make = lambda **more: make_larder({}, config=mount("hdfs://both/lake", **more), environment=environment)
+        assert "run kinit" in refusal(make())
+        (writer := make(writable=True, profile="hdfs/localhost@EXAMPLE.COM", credentials_file=tmp_path / "keytab")).start()
+        writer.s3.put_object(Bucket="lake", Key="f", Body=b"secret" * 99_999)
+        subprocess.run(["kinit", "-kt", tmp_path / "keytab", "hdfs/localhost"], env=clean_environment() | environment, check=True)
+        (reader := make()).start()
+        assert get(reader.s3, "f") == b"secret" * 99_999

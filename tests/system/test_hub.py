@@ -1,0 +1,118 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Hugging Face as a store and as a face, and plain web servers."""
+
+import hashlib
+import os
+import pathlib
+import subprocess
+import sys
+import tempfile
+import types
+
+import pytest
+from conftest import FULL, clean_environment, free_port, is_free, until
+from named_keys import allow, get, give
+from stores import mount, refusal, serving
+
+
+def download(larder, repository, **variables):
+    """What the hub's own client gets on a machine that has nothing yet, or its last word."""
+    home = tempfile.mkdtemp(dir=larder.directory)
+    script = f"import huggingface_hub as hub; print(hub.snapshot_download('{repository}'))"
+    environment = {**clean_environment(), "HF_ENDPOINT": larder.http, "HF_HOME": home, **variables}
+    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True)
+    place = pathlib.Path(done.stdout.strip())
+    return done.stderr if done.returncode else {
+        str(it.relative_to(place)): it.read_bytes() for it in place.rglob("*") if it.is_file()}
+
+
+@pytest.fixture
+def hub():
+    """A hub with the model `org/model`, and a CDN whose first two answers are refusals."""
+    files = {"config.json": b"{}", "empty": b"", "in/model weights": os.urandom(300_000)}
+    it = types.SimpleNamespace(files=files, is_private=False, requests=0, trouble=[403, 429], sent=0)
+
+    def cdn(request):
+        assert "authorization" not in request.headers
+        if it.trouble:
+            return it.trouble.pop(), {}, b""
+        it.sent += len(body := files[request.path[1:].replace("%20", " ")])
+        return 200, {}, body
+
+    def answer(request):
+        it.requests += 1
+        sha = hashlib.sha1(repr(files).encode()).hexdigest()
+        tree = [{"type": "file", "path": name, "size": len(body), "oid": hashlib.sha1(body).hexdigest()}
+                for name, body in files.items()]
+        if it.is_private and request.headers["authorization"] != "Bearer hf_secret":
+            return 401, {}, {}
+        if request.path.startswith(f"/org/model/resolve/{sha}/"):
+            return 302, {"location": cdn_url + request.path.partition(sha)[2]}, b""
+        return {
+            "revision/main": (200, {}, {"sha": sha, "private": it.is_private, "gated": False}),
+            f"tree/{sha}?recursive=true": (200, {"link": f'<{it.url}/x?cursor=2>; rel="next"'}, tree),
+            f"tree/{sha}?cursor=2": (200, {}, [{"type": "directory", "path": "in", "oid": "0"}]),
+        }.get(request.path.removeprefix("/api/models/org/model/"), (404, {}, {}))
+
+    with serving(cdn) as cdn_url, serving(answer) as it.url:
+        yield it
+
+
+def test_a_second_machine_costs_the_hub_nothing(make_larder, hub, tmp_path):
+    config = mount("hf://models/org/model", endpoint=hub.url, anonymous=True)
+    (larder := make_larder({}, config=config, fuse=tmp_path / "mnt")).start()
+    assert download(larder, "org/model") == hub.files
+    hub.requests = hub.sent = 0
+    assert download(larder, "org/model") == hub.files
+    assert {name: (larder.fuse / "lake" / name).read_bytes() for name in hub.files} == hub.files
+    assert hub.requests == 0
+    larder.stop()
+    larder.config += 'freshness = "always"'
+    larder.start()
+    hub.files["config.json"] = b"[1]"
+    assert download(larder, "org/model") == hub.files and hub.sent == 3
+    assert "Larder has no such mount" in download(larder, "org/other")
+    wrong = make_larder({}, config=config.replace("org/model", "org/model@v9"))
+    assert "the revision v9 of models/org/model does not exist" in refusal(wrong)
+
+
+def test_a_private_model_is_for_keys(make_larder, hub, tmp_path):
+    hub.is_private, config = True, mount("hf://models/org/model", endpoint=hub.url)
+    assert "give a token" in refusal(make_larder({}, config=config, environment={"HF_HOME": tmp_path}))
+    (larder := make_larder({}, config=config, environment={"HF_TOKEN": "hf_secret"})).start()
+    token = ":".join(give(larder, "ana", [allow("*")]).values())
+    assert download(larder, "org/model", HF_TOKEN=token) == hub.files
+    assert "set HF_TOKEN" in download(larder, "org/model", HF_TOKEN=token[:-1])
+    give(larder, "ana", [allow("s3:ListBucket")], verb="set")
+    assert "403" in download(larder, "org/model", HF_TOKEN=token)
+
+
+@FULL
+def test_a_real_model(make_larder):
+    name = "sentence-transformers/all-MiniLM-L6-v2"
+    (larder := make_larder({}, config=mount(f"hf://models/{name}", anonymous=True))).start()
+    weights = download(larder, name)["model.safetensors"]
+    assert hashlib.sha256(weights).hexdigest() in larder.cli("stat", "/lake/model.safetensors").stdout
+
+
+@pytest.mark.parametrize("etag", ["on", "off"])
+def test_a_web_server(make_larder, tmp_path, etag):
+    (tmp_path / "data/d").mkdir(parents=True)
+    (file := tmp_path / "data/d/a ü").write_bytes(body := os.urandom(200_000))
+    (tmp_path / "names").write_text("\ufeff./d/a ü\r\n\r\n")
+    port = free_port()
+    (tmp_path / "conf").write_text(f"""daemon off; master_process off; pid pid; events {{}}
+        http {{ access_log off; gzip on; etag {etag}; server {{ listen 127.0.0.1:{port}; root .; }} }}""")
+    with subprocess.Popen(["/usr/sbin/nginx", "-p", tmp_path, "-e", "log", "-c", "conf"]) as nginx:
+        try:
+            until(lambda: not is_free(port))
+            url = f"http://127.0.0.1:{port}/data"
+            config = mount(url, names_file=tmp_path / "names", freshness="always") + mount(url, "bare")
+            (larder := make_larder({}, config=config, fuse=tmp_path / "mnt")).start()
+            assert larder.s3.get_object(Bucket="bare", Key="d/a ü", Range="bytes=-9")["Body"].read() == body[-9:]
+            assert [it.read_bytes() for it in (larder.fuse / "lake").glob("*/*")] == [body]
+            file.write_bytes(b"new")
+            assert [get(larder.s3, key) for key in ["d/a ü", "none", "../conf"]] == [b"new", "NoSuchKey", "NoSuchKey"]
+            assert "names_file" in larder.cli("ls", "/bare", check=False).stderr
+        finally:
+            nginx.terminate()
