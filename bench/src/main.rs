@@ -13,7 +13,8 @@ use larder_bench::{
         access_log, amplification, cluster, fuse_read, growth, jobs, memory, miss, mount, noise,
         pages, parquet,
         plan::{Effort, Plan, RealOrigin},
-        rights, s3_get, small_files, stat, steps, store_proxy, streams, trees, walk, write,
+        rights, s3_get, small_files, snapshot, stat, steps, store_proxy, streams, trees, walk,
+        write,
     },
     policy,
     process::larder::Store,
@@ -62,6 +63,8 @@ enum What {
     Rights,
     /// Ten times the work against once.
     Growth,
+    /// A snapshot against a listing.
+    Snapshot,
     /// Reads of a resident file by FUSE against the original.
     FuseRead,
     /// Small operations on the mount against s3fs.
@@ -132,7 +135,7 @@ fn main() -> ExitCode {
 }
 
 /// In the order of `all`: what the harness itself adds first.
-const BENCHES: [(What, Measure); 22] = [
+const BENCHES: [(What, Measure); 23] = [
     (What::Noise, noise::measure),
     (What::StoreProxy, store_proxy::measure),
     (What::Stat, stat::measure),
@@ -141,6 +144,7 @@ const BENCHES: [(What, Measure); 22] = [
     (What::AccessLog, access_log::measure),
     (What::Rights, rights::measure),
     (What::Growth, growth::measure),
+    (What::Snapshot, snapshot::measure),
     (What::FuseRead, fuse_read::measure),
     (What::Mount, mount::measure),
     (What::Miss, miss::measure),

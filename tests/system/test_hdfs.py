@@ -42,7 +42,7 @@ def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bu
     with hdfs(tmp_path) as (environment, web, order):
         make = lambda config: make_larder({"s3": f"s3://{bucket}"}, writable=["s3"], config=config, environment=environment)
         larder = make(mount("hdfs://both/kept", freshness="always", writable=True)
-                      + mount("hdfs://both/kept", "summed", endpoint=",".join(web)))
+                      + mount("hdfs://both/kept", "summed", writable=True, endpoint=",".join(web)))
         larder.start()
         order("begin")
         assert get(larder.s3, "f") in (b"", b"half")
@@ -54,10 +54,11 @@ def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bu
         (standby := make(mount(f"webhdfs://{web[1][7:]}/kept"))).start()
         assert "in standby" in standby.cli("cat", "/lake/f", check=False).stderr
         assert "/none does not exist" in refusal(make(mount("hdfs://both/none")))
+        assert ".snapshot/v/" in larder.cli("snapshot", "create", "summed", "v").stdout
         order("fail")
         assert code(larder.s3.put_object, Bucket="lake", Key="f", Body=b"new") == "ok"
         larder.cli("sync", "/summed", "/s3")
-        assert stored() == {"f": b"new"}
+        assert stored() == {"f": b"new"} and larder.cli("cat", "/summed@v/f").stdout == "half and half"
         (old := make(mount("hdfs://both/kept/.snapshot/s"))).start()
         assert get(old.s3, "f") == b"half and half" and "immutable" in old.cli("explain", "/lake/f").stdout
 

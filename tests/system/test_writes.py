@@ -296,7 +296,7 @@ def test_a_directory_takes_what_s3_clients_write(make_larder, bucket, origin, tm
     assert "Uploads" not in s3.list_multipart_uploads(Bucket="data", Prefix="other/")
     former = {"Bucket": "data", "Key": "big", "VersionId": "7"}
     assert refusal(s3.delete_object, **former)[0] == 501
-    assert refusal(s3.copy_object, Bucket="data", Key="c", CopySource=former)[0] == 501
+    assert refusal(s3.copy_object, Bucket="data", Key="c", CopySource=former)[0] == 400
     s3.upload_part(**part, PartNumber=1, Body=b"only")
     only = s3.list_parts(**part)["Parts"][0]
     done = {"Parts": [{"PartNumber": 1, "ETag": only["ETag"]}]}

@@ -21,6 +21,7 @@ pub mod rights;
 pub mod s3_get;
 pub mod scene;
 pub mod small_files;
+pub mod snapshot;
 pub mod stat;
 pub mod steps;
 pub mod store_proxy;

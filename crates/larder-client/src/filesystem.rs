@@ -26,8 +26,10 @@ use larder_rights::{Rights, action};
 
 use crate::{
     access::{AccessLog, Action, Caller},
+    broken::Broken,
     buckets::BucketChanges,
     buffer::BufferPool,
+    discover::Discoverer,
     local::CheckedFiles,
     map::Again,
     names::Names,
@@ -75,6 +77,8 @@ pub struct Filesystem {
     pub(crate) access_log: OnceLock<Arc<AccessLog>>,
     pub(crate) rights: OnceLock<Arc<Rights>>,
     pub(crate) vouched: Vouched,
+    pub(crate) broken: Broken,
+    pub(crate) discoverer: OnceLock<std::sync::Weak<dyn Discoverer>>,
 }
 
 /// By name; of equal names the last one given is kept.
@@ -114,6 +118,8 @@ impl Filesystem {
             access_log: OnceLock::new(),
             rights: OnceLock::new(),
             vouched: Vouched::default(),
+            broken: Broken::default(),
+            discoverer: OnceLock::new(),
         })
     }
 
@@ -178,6 +184,7 @@ impl Filesystem {
     /// # Errors
     /// `NotFound` when neither the mount nor such a file exists; else what the store answered.
     pub async fn stat(&self, caller: &Caller, request: StatRequest) -> Result<StatReply> {
+        self.discover(request.path.mount.as_str()).await?;
         let mut access = self.admit(caller, Action::Look, &request.path)?;
         let reply = match caller.face.is_judged_by_call() {
             true => self.vouched_status((caller, &mut access), request).await?,
@@ -197,6 +204,7 @@ impl Filesystem {
     /// # Errors
     /// `NotFound` for an unknown mount or a missing bucket; else what the store answered.
     pub async fn list(&self, caller: &Caller, request: ListRequest) -> Result<ListReply> {
+        self.discover(request.mount.as_str()).await?;
         let mut access = self.admit_listing(caller, &request.mount, &request.prefix)?;
         let vouched =
             self.vouch_names(caller, &request.mount, &request.prefix, request.delimiter.as_deref());

@@ -277,6 +277,7 @@ impl Filesystem {
         handle.tell_repeated();
         self.charge(handle.watch.as_ref(), &handle.path);
         self.fill(handle, range, ahead.min(self.ahead_allowed()), into).await?;
+        self.broken.note(&handle.path, handle.status.length, range.end, into);
         Ok(into.len())
     }
 

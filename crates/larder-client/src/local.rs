@@ -374,8 +374,8 @@ mod tests {
         assert_eq!(checked.recall(&identity, start + VAIN_FOR), None, "it may be in memory by now");
         let written = Identity { changed: (3, 5), ..identity };
         assert_eq!(checked.recall(&written, start), None, "another file by now");
-        checked.remember(identity, start, Remembered::Good(medium));
-        assert_eq!(checked.recall(&identity, start + VAIN_FOR), Some(Remembered::Good(medium)));
+        checked.remember(identity, start, Remembered::Good(Medium::Memory));
+        assert_eq!(checked.recall(&identity, start + VAIN_FOR), Some(Remembered::Good(Medium::Memory)));
         assert_eq!(checked.recall(&identity, start + GOOD_FOR), None);
     }
 }

@@ -127,6 +127,7 @@ impl Filesystem {
         path: &Path,
         options: ReadOptions,
     ) -> Result<Reading> {
+        self.discover(path.mount.as_str()).await?;
         // First: then no change of rights can come between the decision and the watch.
         let watch = self.watch(caller, Action::Read, path);
         let mut access = self.admit(caller, Action::Read, path)?;
@@ -308,6 +309,7 @@ impl BodyReader {
             return Err(Error::internal("the worker sent more bytes than were asked for"));
         }
         self.rest.start += bytes.len() as u64;
+        self.filesystem.broken.note(&self.path, self.status.length, self.rest.start, &bytes);
         self.access.gave(bytes.len() as u64);
         Ok(BodyBytes::Bytes(bytes))
     }

@@ -235,7 +235,7 @@ impl Backend {
         }
         let answered = match path.as_str() {
             HELLO => self.hello(&body),
-            PIECE => self.piece(&body, lent),
+            PIECE => self.piece(&body, lent).await,
             MOUNTS => self.mounts(&body),
             JOBS => self.jobs(&body),
             REGISTER => self.register(&body).await,
@@ -274,13 +274,18 @@ impl Backend {
     async fn ask(&self, body: &[u8]) -> Result<Response<Body>> {
         let asked: Asked = parse(body)?;
         let answers = Arc::clone(&self.larder.answers);
-        let answer = self.readers.spawn(async move { answers.answer(asked).await });
+        let filesystem = Arc::clone(&self.larder.filesystem);
+        let answer = self.readers.spawn(async move {
+            filesystem.discover(asked.mount.as_str()).await?;
+            answers.answer(asked).await
+        });
         written(&answer.await.map_err(abandoned)??)
     }
 
     /// Answers at once; the bytes follow as they come.
-    fn piece(&self, body: &[u8], lent: Option<Lent>) -> Result<Response<Body>> {
+    async fn piece(&self, body: &[u8], lent: Option<Lent>) -> Result<Response<Body>> {
         let request: PieceRequest = parse(body)?;
+        self.larder.filesystem.discover(request.path.mount.as_str()).await?;
         let (kept, missing) = self.larder.answers.kept(&request)?;
         let PieceRequest { path, version, length, range, only_kept, doubted, .. } = request;
         let end = if only_kept { range.start + kept } else { range.end };

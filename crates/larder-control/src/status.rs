@@ -34,6 +34,12 @@ pub struct StatusDocument {
     pub mounts: Vec<MountRecord>,
     /// How each worker is doing.
     pub workers: Vec<WorkerReport>,
+    /// Parquet files that were read since the start and have no footer,
+    #[serde(default)]
+    pub broken_files: usize,
+    /// and some of them.
+    #[serde(default)]
+    pub broken: Vec<String>,
     /// What waits on this machine for its store. Absent where the disk that has it does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitingReport>,

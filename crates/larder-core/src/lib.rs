@@ -11,6 +11,7 @@ pub mod error;
 pub mod extent;
 pub mod fault;
 pub mod file_id;
+pub mod footer;
 pub mod freshness;
 pub mod hub;
 pub mod link;

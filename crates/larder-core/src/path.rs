@@ -23,7 +23,18 @@ const VERSION_ID_MAX: usize = 512;
 #[serde(try_from = "String", into = "String")]
 pub struct MountName(Arc<str>);
 
+/// Where a mount keeps its snapshots. No wider listing shows it, and no named key reaches it.
+pub const SNAPSHOTS: &str = ".snapshots-of-larder/";
+
 impl MountName {
+    /// As people write it: a snapshot is `lake@NAME`, which no bucket can be called.
+    ///
+    /// # Errors
+    /// As [`MountName::new`].
+    pub fn typed(name: &str) -> Result<Self> {
+        Self::new(&name.replacen('@', "--", 1))
+    }
+
     /// Checks `name`.
     ///
     /// # Errors
@@ -153,7 +164,7 @@ impl FromStr for Path {
     fn from_str(text: &str) -> Result<Self> {
         let bare = text.strip_prefix('/').unwrap_or(text);
         let (mount, key) = bare.split_once('/').unwrap_or((bare, ""));
-        Ok(Self { mount: MountName::new(mount)?, key: Key::new(key)? })
+        Ok(Self { mount: MountName::typed(mount)?, key: Key::new(key)? })
     }
 }
 

@@ -18,6 +18,8 @@ pub enum StoreKind {
     Hub,
     /// A web server.
     Site,
+    /// A named version of another mount.
+    Snapshot,
 }
 
 impl StoreKind {
@@ -27,7 +29,7 @@ impl StoreKind {
         match self {
             Self::Directory | Self::Objects => None,
             Self::Hdfs => Some("keeps no metadata and no links, and copies go through Larder"),
-            Self::Hub => Some("can only be read"),
+            Self::Hub | Self::Snapshot => Some("can only be read"),
             Self::Site => Some("can only be read, and lists only what names_file names"),
         }
     }

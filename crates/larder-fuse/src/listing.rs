@@ -152,6 +152,6 @@ impl Listing {
 fn mounts(filesystem: &Filesystem) -> DirectoryPage {
     let mounts = filesystem.mounts();
     let entry = |name: &str| DirectoryEntry { name: name.to_owned(), node: Node::Directory };
-    let entries = mounts.iter().map(|record| entry(record.name.as_str())).collect();
+    let entries = mounts.iter().map(|record| entry(&record.shown_name())).collect();
     DirectoryPage { entries, ..DirectoryPage::default() }
 }

@@ -63,7 +63,7 @@ impl Namespace {
 
     fn resolve_mount(&self, name: &str) -> Result<Resolved> {
         let nothing = |_| Error::not_found(format!("there is no mount '{name}'"));
-        let mount = MountName::new(name).map_err(nothing)?;
+        let mount = MountName::typed(name).map_err(nothing)?;
         self.filesystem.mount(&mount)?;
         let inode = Inode::Directory(directory::root(mount));
         Ok(Resolved { inode, believed: MOUNT_BELIEVED })

@@ -15,7 +15,7 @@ use larder_core::{Error, Key, MountName, Path, Result};
 
 use crate::{
     attribute::MOUNT_BELIEVED,
-    inode::Inode,
+    inode::{Inode, ROOT},
     namespace::Resolved,
     program::{Program, asker},
     tree::{Name, Tree},
@@ -67,7 +67,7 @@ impl Tree {
             Some(above) => {
                 Ok(Path::new(above.mount, Key::new(&format!("{}{text}{end}", above.key))?))
             }
-            None => MountName::new(&text)
+            None => MountName::typed(&text)
                 .map(directory::root)
                 .map_err(|_| Error::not_found("no such mount")),
         }
@@ -76,6 +76,11 @@ impl Tree {
     /// Looks a name up for a program. It learns of files that it may list, read or change, and of
     /// the directories on the way to them.
     pub(crate) async fn lookup_shown(self: &Arc<Self>, name: Name<'_>) -> Result<Resolved> {
+        if name.parent == ROOT
+            && let Ok(mount) = MountName::typed(&name.name.to_string_lossy())
+        {
+            self.filesystem().discover(mount.as_str()).await?;
+        }
         let Some(caller) = self.restricted() else { return self.lookup(name).await };
         let shows_file = Box::pin(self.permit_lookup(&caller, name)).await?;
         match Box::pin(self.lookup(name)).await? {
@@ -140,7 +145,9 @@ impl Tree {
     ) -> bool {
         let (filesystem, caller) = (self.filesystem(), asker());
         let Some(holder) = filesystem.holder(&caller) else { return true };
-        let Some(directory) = directory else { return filesystem.shows_mount(&caller, name) };
+        let Some(directory) = directory else {
+            return filesystem.shows_mount(&caller, &name.replace('@', "--"));
+        };
         let key = [directory.key.as_str(), name, if is_directory { "/" } else { "" }].concat();
         !holder.hides(&wish(LIST, directory), &key, None)
     }

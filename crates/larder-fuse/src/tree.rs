@@ -411,7 +411,7 @@ impl Entries {
     fn entry(&self, behind: u64, listed: &DirectoryEntry) -> Option<Entry> {
         let path = match &self.directory {
             Some(directory) => directory::child(directory, &listed.name, &listed.node).ok()?,
-            None => directory::root(larder_core::MountName::new(&listed.name).ok()?),
+            None => directory::root(larder_core::MountName::typed(&listed.name).ok()?),
         };
         let inode = match &listed.node {
             Node::Directory => Inode::Directory(path),

@@ -26,6 +26,8 @@ pub struct Facts {
     pub jobs: Jobs,
     /// Keys and purges.
     pub register: Arc<Register>,
+    /// Named versions.
+    pub snapshots: Option<Arc<larder_snapshots::Snapshots>>,
     /// What still has to happen.
     pub readiness: Readiness,
     /// Where each face answers.
@@ -37,7 +39,10 @@ pub struct Facts {
 /// Asks the worker; what can't be learnt, it says.
 pub(crate) async fn gather(facts: &Facts) -> Result<StatusDocument> {
     let reason = facts.readiness.reason();
+    let (broken_files, broken) = facts.filesystem.broken(100);
     Ok(StatusDocument {
+        broken_files,
+        broken,
         version: facts.version.to_owned(),
         pid: std::process::id(),
         ready: reason.is_none(),
@@ -53,6 +58,7 @@ pub(crate) async fn gather(facts: &Facts) -> Result<StatusDocument> {
 /// out and what waits to be uploaded name files, the text of an error may name hosts, accounts and
 /// files, and neither the control socket nor where the cache lies is anybody else's business.
 pub(crate) fn for_everybody(mut document: StatusDocument) -> StatusDocument {
+    document.broken.clear();
     document.faces.retain(|face| face.face != "control");
     for worker in &mut document.workers {
         worker.rules.clear();

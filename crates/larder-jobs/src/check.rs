@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_client::{Caller, Filesystem, MountRecord, message::ListStart};
-use larder_core::{Clock, Error, Path, Result, UnixMillis};
+use larder_core::{Clock, Error, Path, Result, StoreKind, UnixMillis};
 use larder_protocol::wire::job::{Compare, Copy, Sameness, Work};
 use larder_ufs::mount::Seams;
 
@@ -47,7 +47,8 @@ fn place(name: &str, filesystem: &Filesystem) -> Result<(Option<String>, String)
     }
     let path: Path = name.parse()?;
     let record = MountRecord { endpoint: None, ..filesystem.mount(&path.mount)? };
-    let endpoint = filesystem.mount(&path.mount)?.endpoint;
+    let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
+    let endpoint = apart.or(filesystem.mount(&path.mount)?.endpoint);
     Ok((endpoint, record.file_uri(&path.key)))
 }
 
@@ -64,9 +65,10 @@ pub(crate) async fn check(
     match work {
         Work::Load { path } => {
             let path: Path = path.parse()?;
+            filesystem.discover(path.mount.as_str()).await?;
             filesystem.mount(&path.mount).map(drop)
         }
-        Work::Scan { path } => place(path, filesystem).map(drop),
+        Work::Scan { path } | Work::Check { path } => place(path, filesystem).map(drop),
         Work::Remove { path } => writable(path),
         Work::Leave => filesystem.leave(false).await.map(drop),
         Work::Verify(Compare { from, to, .. }) => {

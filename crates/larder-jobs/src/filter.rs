@@ -12,6 +12,7 @@
 use globset::{GlobBuilder, GlobMatcher};
 use larder_core::{ByteSize, Error, Result, Status, UnixMillis};
 use larder_protocol::wire::job::Choice;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Patterns of a job at most: each file is compared with each.
 const PATTERNS_MAX: usize = 1_000;
@@ -24,6 +25,8 @@ pub(crate) struct Filter {
     sizes: std::ops::RangeInclusive<u64>,
     /// When a file was written.
     dates: std::ops::RangeInclusive<i64>,
+    /// Millionths of the files, and what chooses them.
+    sample: Option<(u32, u64)>,
 }
 
 impl Filter {
@@ -56,7 +59,13 @@ impl Filter {
         let exclude = exclude.iter().filter(|it| include.is_empty() || !is_all(it));
         let include = include.iter().map(|it| compile(it)).collect::<Result<_>>()?;
         let exclude = exclude.map(|it| compile(it)).collect::<Result<_>>()?;
-        Ok(Self { include, exclude, sizes, dates })
+        Ok(Self {
+            include,
+            exclude,
+            sizes,
+            dates,
+            sample: choice.sample.zip(Some(began.0.cast_unsigned())),
+        })
     }
 
     /// Whether the job is about a file. `path`: below the directory that the job is about.
@@ -66,6 +75,9 @@ impl Filter {
             && self.dates.contains(&status.modified.0)
             && (self.include.is_empty() || matches(&self.include))
             && !matches(&self.exclude)
+            && self.sample.is_none_or(|(share, seed)| {
+                xxh3_64_with_seed(path.as_bytes(), seed) % 1_000_000 < share.into()
+            })
     }
 }
 

@@ -43,7 +43,7 @@ impl Errand {
                 tally.fetched_bytes = here.read_bytes;
             }
             What::Remove => here.cheap = 1,
-            What::Scan => (here.cheap, here.read_bytes) = (1, length),
+            What::Scan | What::Check(_) => (here.cheap, here.read_bytes) = (1, length),
             What::Verify { to, .. } => {
                 here.cheap = 1;
                 to.charge(&Requests { cheap: 1, ..Requests::default() }, tally);

@@ -36,6 +36,7 @@ mod named;
 mod pace;
 mod place;
 mod plan;
+mod quality;
 mod range;
 mod room;
 mod run;

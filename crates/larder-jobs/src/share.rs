@@ -165,7 +165,10 @@ impl Room {
     /// What the mounts of some work stand for, and whether only this node can do it.
     pub(crate) fn places(&self, work: &Work) -> Result<(BTreeMap<MountName, String>, bool)> {
         let names: Vec<&String> = match work {
-            Work::Load { path } | Work::Remove { path } | Work::Scan { path } => vec![path],
+            Work::Load { path }
+            | Work::Remove { path }
+            | Work::Scan { path }
+            | Work::Check { path } => vec![path],
             Work::Copy(Copy { from, to, .. }) | Work::Verify(Compare { from, to, .. }) => {
                 vec![from, to]
             }

@@ -133,7 +133,10 @@ fn failed_keys(JobReport { job, state, tally, .. }: &JobReport) -> Option<Vec<St
     let from = match &job.work {
         Work::Copy(Copy { removes_extra: Some(_), .. }) | Work::Leave => return None,
         Work::Copy(Copy { from, .. }) | Work::Verify(Compare { from, .. }) => from,
-        Work::Load { path } | Work::Remove { path } | Work::Scan { path } => path,
+        Work::Load { path }
+        | Work::Remove { path }
+        | Work::Scan { path }
+        | Work::Check { path } => path,
     };
     if *state != Course::Done || tally.faults.len() as u64 != tally.failed_files {
         return None;

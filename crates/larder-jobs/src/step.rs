@@ -28,6 +28,7 @@ use crate::{
     named::Named,
     pace::Pace,
     place::{Entry, Place},
+    quality::Neighbours,
     run::may_pass,
     same::{Proof, Verdict, kept},
     window::Window,
@@ -66,6 +67,7 @@ pub(crate) enum What {
     Load { filesystem: Arc<Filesystem>, caller: Caller },
     Remove,
     Scan,
+    Check(Option<Arc<Neighbours>>),
     Copy { to: Place, moves: bool },
     Verify { to: Place, reads: bool },
 }
@@ -112,6 +114,7 @@ impl Errand {
                 (open(from)?, What::Verify { to: open(to)?, reads: *reads })
             }
             Work::Scan { path } => (open(path)?, What::Scan),
+            Work::Check { path } => (open(path)?, What::Check(job.names_files.then(Arc::default))),
             Work::Leave => return Ok(None),
         };
         let (choice, clock) = (job.choice.clone(), filesystem.clock().clone());
@@ -182,7 +185,9 @@ impl Errand {
         };
         match &self.what {
             What::Copy { to, .. } | What::Verify { to, .. } => merge(from, entries(to)),
-            What::Load { .. } | What::Remove | What::Scan => merge(from, stream::empty().boxed()),
+            What::Load { .. } | What::Remove | What::Scan | What::Check(_) => {
+                merge(from, stream::empty().boxed())
+            }
         }
     }
 
@@ -200,6 +205,9 @@ impl Errand {
             _ => return Done::default(),
         };
         let outcome = match &self.what {
+            What::Check(neighbours) if !self.choice.is_dry_run => {
+                return Box::pin(self.check(from, neighbours.as_deref())).await;
+            }
             What::Copy { .. } => self.patiently(|| self.bring(from, &item, notes)).await,
             _ => self.deal(from, item.to.as_ref(), round).await.map(|tally| (tally, None)),
         };
@@ -250,7 +258,7 @@ impl Errand {
                 compare(self, from, to, there).await?;
                 tally = right(from.status.length);
             }
-            What::Copy { .. } => {}
+            What::Copy { .. } | What::Check(_) => {}
         }
         Ok(tally)
     }
@@ -381,6 +389,6 @@ fn dealt_with(bytes: u64) -> Tally {
     Tally { files: 1, bytes, ..Tally::default() }
 }
 
-fn right(same_bytes: u64) -> Tally {
+pub(crate) fn right(same_bytes: u64) -> Tally {
     Tally { same_files: 1, same_bytes, ..Tally::default() }
 }

@@ -85,6 +85,14 @@ impl Prices {
 }
 
 impl MountRecord {
+    /// Its name as people write it.
+    #[must_use]
+    pub fn shown_name(&self) -> String {
+        let parts =
+            self.name.as_str().rsplit_once("--").filter(|_| self.kind == StoreKind::Snapshot);
+        parts.map_or_else(|| self.name.to_string(), |(mount, name)| format!("{mount}@{name}"))
+    }
+
     /// The canonical URI of a file, by which every process knows it: two mounts of one bucket give
     /// one object one URI, and equal bucket names at different endpoints stay apart. A prefix ends
     /// with a slash, written or not; more than one are part of the keys.

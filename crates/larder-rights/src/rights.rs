@@ -5,7 +5,7 @@
 //! keys, and is looked up again when there is another.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
     sync::{
         Arc, OnceLock, PoisonError, RwLock,
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, KeyPair, Result, UnixMillis};
+use larder_core::{Clock, Error, KeyPair, Result, UnixMillis, path::SNAPSHOTS};
 
 use crate::{
     Limits, Policy, Scope, Verdict, Wish, action, limit::Spent, policy::ROLE, register::KeyRecord,
@@ -49,6 +49,7 @@ pub struct Rights {
     keys: RwLock<Arc<Keys>>,
     edition: AtomicU64,
     stand_ins: OnceLock<StandIns>,
+    snapshots: Arc<RwLock<HashSet<String>>>,
     pub(crate) owners: OnceLock<Vec<KeyPair>>,
 }
 
@@ -63,6 +64,7 @@ struct Keys {
 #[derive(Debug, Clone)]
 pub struct Holder {
     proof: Proof,
+    snapshots: Arc<RwLock<HashSet<String>>>,
     edition: u64,
     /// `None`: there is no such key, or no more.
     key: Option<Arc<NamedKey>>,
@@ -96,6 +98,11 @@ impl Rights {
         }
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
         self.edition.fetch_add(1, Ordering::Release);
+    }
+
+    /// A mount of this name is judged as the one that it is a snapshot of.
+    pub fn note_snapshot(&self, name: &str) {
+        self.snapshots.write().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 
     /// Grows with each change.
@@ -193,7 +200,13 @@ impl Rights {
                     .is_some_and(|it| it.may_assume(&key.name, *from).allowed)
             })
         });
-        Arc::new(Holder { proof, edition: keys.edition, key: key.cloned(), session })
+        Arc::new(Holder {
+            proof,
+            snapshots: Arc::clone(&self.snapshots),
+            edition: keys.edition,
+            key: key.cloned(),
+            session,
+        })
     }
 }
 
@@ -252,6 +265,10 @@ impl Holder {
 
     /// Decides. Where `store_decides`, the policy of his key need not allow it, but may forbid it.
     pub fn judge(&self, wish: &Wish<'_>, from: Option<IpAddr>, store_decides: bool) -> Verdict {
+        if wish.scope.key().contains(SNAPSHOTS) {
+            return Verdict { allowed: false, statement: Some("the place of snapshots".into()) };
+        }
+        let wish = &Wish { mount: self.origin(wish.mount), ..*wish };
         let verdict = match (&self.proof, self.key()) {
             (Proof::Owner, _) => Verdict::by("owner"),
             (_, None) => Verdict::default(),
@@ -266,6 +283,16 @@ impl Holder {
         }
     }
 
+    fn origin<'a>(&self, mount: &'a str) -> &'a str {
+        let is_snapshot =
+            || self.snapshots.read().unwrap_or_else(PoisonError::into_inner).contains(mount);
+        if mount.contains("--") && is_snapshot() {
+            mount.rsplit_once("--").unwrap_or_default().0
+        } else {
+            mount
+        }
+    }
+
     fn session_policy(&self) -> Option<&Policy> {
         self.session.as_ref()?.1.as_ref()
     }
@@ -277,17 +304,19 @@ impl Holder {
     /// Whether he has rights to something below a directory, whose key is empty or ends with `/`.
     pub fn leads_below(&self, mount: &str, directory: &str, from: Option<IpAddr>) -> bool {
         let is_known = self.key.is_some() || matches!(self.proof, Proof::Owner);
-        is_known && self.policies().all(|it| it.leads_below(mount, directory, from))
+        is_known && self.policies().all(|it| it.leads_below(self.origin(mount), directory, from))
     }
 
     /// Whether a listing that he may ask for could have names that he may not see.
     pub fn hides_some(&self, listing: &Wish<'_>) -> bool {
+        let listing = &Wish { mount: self.origin(listing.mount), ..*listing };
         self.policies()
             .any(|it| it.hidden(listing).any(|it| it.matches_some_from(listing.scope.key())))
     }
 
     /// Whether this is such a name.
     pub fn hides(&self, listing: &Wish<'_>, name: &str, from: Option<IpAddr>) -> bool {
+        let listing = &Wish { mount: self.origin(listing.mount), ..*listing };
         let delimiter =
             if let Scope::Names(_, delimiter) = listing.scope { delimiter } else { None };
         let wish = Wish { scope: Scope::Names(Some(name), delimiter), ..*listing };

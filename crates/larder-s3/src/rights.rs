@@ -19,7 +19,7 @@ use crate::{
     query::Query,
     refusal::Refusal,
     resource::Resource,
-    source::copy_source,
+    source::{COPY_SOURCE, copy_source},
 };
 
 /// What clients ask before anything else. Any right in the mount is enough for it.
@@ -60,6 +60,12 @@ pub(crate) async fn admit(
     headers: &HeaderMap,
 ) -> Result<Option<&'static str>, Refusal> {
     face.filesystem.take_turn(caller).await.map_err(|error| Refusal::of(&error))?;
+    face.filesystem.discover(call.address.bucket()).await.map_err(|error| Refusal::of(&error))?;
+    if headers.contains_key(COPY_SOURCE)
+        && let Ok(CopySource::Bucket { bucket, .. }) = copy_source(headers)
+    {
+        face.filesystem.discover(&bucket).await.map_err(|error| Refusal::of(&error))?;
+    }
     match call.operation {
         Some(Operation::GetObject | Operation::HeadObject) => Ok(None),
         _ => Box::pin(permit(face, caller, call, headers)).await,
@@ -92,7 +98,7 @@ pub(crate) async fn permit(
             }
         }
     }
-    if headers.contains_key("x-amz-copy-source") {
+    if headers.contains_key(COPY_SOURCE) {
         permit_source(face, caller, copy_source(headers)?)
             .await
             .map_err(|error| Refusal::of(&error))?;

@@ -29,11 +29,13 @@ mod profile;
 mod remote;
 mod s3;
 mod settings;
+mod shown;
 mod site;
 pub mod under_storage;
 
 pub use http::Web;
 pub use local::Print;
+pub use shown::list_shown;
 pub use under_storage::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, Over,
     PartInfo, ReadOutcome, UnderStorage,

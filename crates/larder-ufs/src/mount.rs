@@ -83,10 +83,14 @@ pub struct MountedStore {
     local: Option<LocalStore>,
     /// Where it is neither.
     remote: Option<Arc<Rooted>>,
+    view: Option<View>,
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
     changes: Arc<Semaphore>,
 }
+
+/// Shows a store as another one.
+pub type View = Arc<dyn Fn(Arc<dyn UnderStorage>) -> Arc<dyn UnderStorage> + Send + Sync>;
 
 /// A file that its store is to copy.
 #[derive(Debug, Clone, Copy)]
@@ -128,7 +132,19 @@ impl MountedStore {
     fn of(layers: Layers) -> Self {
         let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
         let changes = Arc::new(Semaphore::new(places_for_changes(DEFAULT_MAX_CONCURRENT_REQUESTS)));
-        Self { layers, left_out, own, s3: None, local: None, remote: None, changes }
+        Self { layers, left_out, own, s3: None, local: None, remote: None, view: None, changes }
+    }
+
+    /// Another store that is made of this one, within its budget.
+    #[must_use]
+    pub fn viewed(&self, view: View) -> Self {
+        Self { view: Some(view), ..Self::of(self.layers.clone()) }
+    }
+
+    /// Has a store with snapshots of its own make or remove one; whether it did.
+    pub async fn own_snapshot(&self, name: &str, is_wanted: bool) -> bool {
+        let Some(remote) = &self.remote else { return false };
+        remote.adapter.snapshot(name, is_wanted).await
     }
 
     /// Whether it is a directory of this machine.
@@ -290,14 +306,15 @@ impl MountedStore {
     /// The store for requests of one purpose.
     #[must_use]
     pub fn with(&self, priority: &Priority) -> Arc<dyn UnderStorage> {
-        match &self.layers {
+        let store: Arc<dyn UnderStorage> = match &self.layers {
             Layers::None(store) => Arc::clone(store),
             Layers::Budgeted { store, share, clock, random } => {
                 let budgeted = Budgeted::new(Arc::clone(store), share.clone(), priority.clone());
                 let (priority, random) = (priority.clone(), Arc::clone(random));
                 Arc::new(Retried::with(budgeted, priority, clock.clone(), random))
             }
-        }
+        };
+        self.view.iter().fold(store, |store, view| view(store))
     }
 
     /// The store for requests that somebody waits for.

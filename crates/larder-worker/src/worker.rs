@@ -169,6 +169,14 @@ impl Worker {
         }
     }
 
+    /// The store of a mount.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown one.
+    pub fn storage(&self, name: &MountName) -> Result<larder_ufs::mount::MountedStore> {
+        Ok(self.mounts.get(name)?.storage.clone())
+    }
+
     /// From now on there is no such mount. What is resident of it stays until others need the room.
     pub fn unmount(&self, name: &MountName) {
         self.mounts.remove(name);

@@ -81,6 +81,11 @@ pub(crate) enum Command {
     Leave,
     /// What the cache holds of one file and why, without asking the store.
     Explain(Explain),
+    /// Named versions of a mount.
+    #[command(subcommand)]
+    Snapshot(crate::snapshot_arguments::SnapshotCommand),
+    /// Name files that are broken, empty, twice there, or unlike their neighbours.
+    Check(Load),
     /// Named keys, and what each may.
     #[command(subcommand)]
     Keys(crate::key_arguments::KeysCommand),
@@ -172,7 +177,7 @@ pub(crate) struct Explain {
     pub(crate) from: Option<String>,
 }
 
-/// Arguments of `load`.
+/// Arguments of `load` and `check`.
 #[derive(Debug, Args)]
 pub(crate) struct Load {
     /// `/mount/key`.

@@ -34,6 +34,9 @@ pub(crate) struct Choose {
     /// The place is one file and no directory.
     #[arg(skip)]
     pub(crate) is_one_file: bool,
+    /// Only such a share of the files, other ones each time.
+    #[arg(long, value_name = "PERCENT%", value_parser = share)]
+    sample: Option<u32>,
     /// Only files of at least so many bytes, such as 10M.
     #[arg(long, value_name = "SIZE")]
     min_size: Option<ByteSize>,
@@ -79,7 +82,21 @@ enum Metadata {
     StorageClass,
 }
 
+/// In millionths.
+fn share(text: &str) -> Result<u32, &'static str> {
+    let percent = text
+        .strip_suffix('%')
+        .and_then(|it| it.parse().ok())
+        .filter(|it| (0.0001..=100.0).contains(it));
+    percent.map(|it: f64| (it * 1e4).round() as u32).ok_or("write a share such as 1% or 0.5%")
+}
+
 impl Choose {
+    /// All files, compared by their content.
+    pub(crate) fn by_checksum(dry_run: bool) -> Self {
+        Self { checksum: true, dry_run, ..Self::default() }
+    }
+
     /// Nothing but a report.
     pub(crate) fn reporting(report: Option<PathBuf>) -> Self {
         Self { report, ..Self::default() }
@@ -108,6 +125,7 @@ impl Choose {
             is_dry_run: self.dry_run,
             window: self.window.clone(),
             named_files: None,
+            sample: self.sample,
             same_by: (self.checksum.then_some(Sameness::Checksum))
                 .or(self.size_only.then_some(Sameness::Length))
                 .or(self.no_overwrite.then_some(Sameness::Name)),
@@ -145,6 +163,7 @@ pub(crate) fn typed(choice: &Choice) -> String {
         ("min-age", choice.min_age_seconds.map(|seconds| format!("{seconds}s"))),
         ("max-age", choice.max_age_seconds.map(|seconds| format!("{seconds}s"))),
         ("bwlimit", choice.bytes_per_second.as_ref().map(size)),
+        ("sample", choice.sample.map(|it| format!("{}%", f64::from(it) / 1e4))),
         ("window", choice.window.clone()),
         ("files-from", choice.named_files.map(|count| format!("({count})"))),
         ("metadata", choice.with_tags.then(|| "tags".to_owned())),

@@ -16,6 +16,7 @@ mod key_arguments;
 mod logging;
 mod machine;
 mod output;
+mod snapshot_arguments;
 mod state;
 mod up;
 

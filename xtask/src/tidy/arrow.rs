@@ -9,7 +9,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// What a crate of the workspace may use of the workspace.
-const ARROWS: [(&str, &[&str]); 18] = [
+const ARROWS: [(&str, &[&str]); 20] = [
     ("larder-core", &[]),
     ("larder-ufs", &["larder-core"]),
     ("larder-pages", &["larder-core"]),
@@ -24,11 +24,23 @@ const ARROWS: [(&str, &[&str]); 18] = [
     ),
     ("larder-fuse", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
-    ("larder-jobs", &["larder-core", "larder-ufs", "larder-protocol", "larder-client"]),
+    ("larder-formats", &["larder-core"]),
+    ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
+    (
+        "larder-jobs",
+        &["larder-core", "larder-formats", "larder-ufs", "larder-protocol", "larder-client"],
+    ),
     ("larder-control", &["larder-core", "larder-protocol"]),
     (
         "larder-http",
-        &["larder-core", "larder-client", "larder-staging", "larder-control", "larder-jobs"],
+        &[
+            "larder-core",
+            "larder-client",
+            "larder-staging",
+            "larder-control",
+            "larder-jobs",
+            "larder-snapshots",
+        ],
     ),
     ("larder-cluster", &["larder-core", "larder-protocol", "larder-client"]),
     ("larder", ROOMS),
@@ -53,6 +65,8 @@ const ROOMS: &[&str] = &[
     "larder-control",
     "larder-http",
     "larder-cluster",
+    "larder-formats",
+    "larder-snapshots",
 ];
 
 /// What a face's tests may use beside that: they stand in for the worker, whose interface is there.

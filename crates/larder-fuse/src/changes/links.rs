@@ -38,7 +38,10 @@ const ASKING_MAX: Duration = Duration::from_secs(5);
 impl Tree {
     /// Whether the store of `path` has objects and no names of its own.
     pub(crate) fn is_object(&self, path: &Path) -> bool {
-        self.namespace.filesystem().kind(&path.mount) == StoreKind::Objects
+        matches!(
+            self.namespace.filesystem().kind(&path.mount),
+            StoreKind::Objects | StoreKind::Snapshot
+        )
     }
 
     /// Asks a directory about a name; answers the link that has it then.

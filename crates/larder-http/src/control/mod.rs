@@ -6,6 +6,7 @@ mod change;
 mod jobs;
 mod rights;
 mod routes;
+mod snapshots;
 mod socket;
 
 pub use socket::ControlFace;

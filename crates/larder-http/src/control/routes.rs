@@ -27,7 +27,7 @@ use larder_control::{FreeBody, StatAnswer, StatusDocument};
 use larder_core::{ByteRange, Error, Path, Span};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{change, jobs, rights};
+use super::{change, jobs, rights, snapshots};
 use crate::{Facts, problem::Refused, status::gather};
 
 /// Entries of a listing page at most, as S3 has it.
@@ -67,6 +67,7 @@ pub(super) fn router(facts: Facts) -> Router {
         .route("/v1/explain", get(explain))
         .route("/v1/free", post(free))
         .route("/v1/cache", post(cache))
+        .route("/v1/snapshots", post(snapshots::order))
         .merge(change::router())
         .merge(jobs::router())
         .merge(rights::router())

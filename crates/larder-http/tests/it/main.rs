@@ -63,6 +63,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
         Clock::system(),
     );
     Facts {
+        snapshots: None,
         register: register.expect("there is none"),
         filesystem,
         waiting,

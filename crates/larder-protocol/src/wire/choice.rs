@@ -35,6 +35,9 @@ pub struct Choice {
     /// The time of day in which files are begun, by the clock of each node: `22:00-06:00`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<String>,
+    /// Only so many of a million files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sample: Option<u32>,
     /// Only so many files, whose names the node that was asked has. It sets this by itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_files: Option<u64>,

@@ -101,6 +101,11 @@ pub enum Work {
         /// As the source of a copy.
         path: String,
     },
+    /// Look for files that are broken or empty; where files are named, for odd ones too.
+    Check {
+        /// As the source of a copy.
+        path: String,
+    },
     /// Remove all files below a directory.
     Remove {
         /// `/mount/directory/`.

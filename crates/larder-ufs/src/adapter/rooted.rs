@@ -42,6 +42,11 @@ pub(crate) trait Adapter: Send + Sync {
         Err(read_only())
     }
 
+    /// Makes or removes a snapshot of the mount; whether it did.
+    async fn snapshot(&self, _name: &str, _is_wanted: bool) -> bool {
+        false
+    }
+
     /// Gives a file or a directory another name in one step.
     async fn rename(&self, _from: &str, _to: &str, _replaces: bool) -> Result<()> {
         Err(Error::unsupported("this store renames nothing; copy it and remove it"))

@@ -42,6 +42,11 @@ pub(crate) trait Files: Send + Sync {
     /// A file, or an empty directory.
     async fn delete(&self, path: &str) -> Result<()>;
 
+    /// Makes or removes one; whether it did.
+    async fn snapshot(&self, _path: &str, _name: &str, _is_wanted: bool) -> bool {
+        false
+    }
+
     /// The CRC of all its bytes as a header of S3, where the cluster tells one.
     async fn checksum(&self, _path: &str) -> Option<(String, String)> {
         None

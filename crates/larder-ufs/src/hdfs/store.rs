@@ -196,6 +196,10 @@ impl Adapter for Hdfs {
         }
     }
 
+    async fn snapshot(&self, name: &str, is_wanted: bool) -> bool {
+        self.names.snapshot(self.root.trim_end_matches('/'), name, is_wanted).await
+    }
+
     async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
         self.files.rename(legal(from)?, legal(to)?, replaces).await
     }

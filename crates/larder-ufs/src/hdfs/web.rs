@@ -203,6 +203,14 @@ impl Files for WebHdfs {
         self.ask(Method::DELETE, path, "DELETE").await.map(drop)
     }
 
+    async fn snapshot(&self, path: &str, name: &str, is_wanted: bool) -> bool {
+        let (method, verb) =
+            if is_wanted { (Method::PUT, "CREATE") } else { (Method::DELETE, "DELETE") };
+        self.ask(method, path, &format!("{verb}SNAPSHOT&snapshotname={}", rest::word(name)))
+            .await
+            .is_ok()
+    }
+
     async fn checksum(&self, path: &str) -> Option<(String, String)> {
         if self.lacks_sums.load(Relaxed) {
             return None;

@@ -9,6 +9,14 @@ use larder_meta::{Fact, Known};
 use crate::{Worker, mount::Mount};
 
 impl Worker {
+    /// What the store said last of a file, however long ago.
+    pub fn last_status(&self, path: &Path) -> Option<larder_core::Status> {
+        match self.known(path)?.fact {
+            Fact::Present(status) => Some(status),
+            Fact::Absent => None,
+        }
+    }
+
     /// What is known of a file. A metadata store that fails knows nothing.
     pub(crate) fn known(&self, path: &Path) -> Option<Known> {
         self.meta.status(path).unwrap_or_else(|error| {

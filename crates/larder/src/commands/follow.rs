@@ -67,13 +67,20 @@ impl Begin<'_> {
         report.map_or(Ok(()), Report::end).and(outcome)
     }
 
+    fn is_check(&self) -> bool {
+        matches!(self.work, Work::Check { .. }) && !self.choose.dry_run
+    }
+
     fn is_load(&self) -> bool {
         matches!(self.work, Work::Load { .. })
     }
 
     /// Whether each file is said on stdout.
     fn tells_files(&self) -> bool {
-        !self.detach && (self.choose.dry_run || (self.format == Format::Json && !self.is_load()))
+        !self.detach
+            && (self.choose.dry_run
+                || self.is_check()
+                || (self.format == Format::Json && !self.is_load()))
     }
 
     fn names_files(&self) -> bool {
@@ -141,7 +148,19 @@ impl Begin<'_> {
                     report.add(&line)?;
                 }
                 let Line { mark, path, length, why } = &line;
-                if *mark == Mark::Failed || why.is_some() || !self.tells_files() {
+                match (why, self.format) {
+                    (Some(_), Format::Json)
+                        if self.is_check() || self.choose.choice().sample.is_some() =>
+                    {
+                        telling.json(&line)
+                    }
+                    (Some(why), Format::Text) if self.is_check() && *mark != Mark::Failed => {
+                        telling.line(&format!("{path}: {why}"))
+                    }
+                    _ => {}
+                }
+                if self.is_check() || *mark == Mark::Failed || why.is_some() || !self.tells_files()
+                {
                     continue;
                 }
                 match self.format {
@@ -257,7 +276,8 @@ pub(super) fn conclude(last: &JobReport, missing: &str, format: Format) -> Resul
 fn summary(last: &JobReport) -> String {
     let tally = &last.tally;
     let took = shown::duration(last.since.since(last.job.began));
-    let verifies = matches!(last.job.work, Work::Verify(_) | Work::Scan { .. });
+    let verifies =
+        matches!(last.job.work, Work::Verify(_) | Work::Scan { .. } | Work::Check { .. });
     if verifies && !last.job.choice.is_dry_run {
         let (files, bytes) = (tally.same_files, HumanBytes(tally.same_bytes));
         let unsure = match tally.files {

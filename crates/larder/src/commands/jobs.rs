@@ -122,6 +122,7 @@ fn what(work: &Work) -> String {
         Work::Copy(Copy { from, to, by_date: true, .. }) => format!("sync {from} {to}"),
         Work::Copy(Copy { from, to, .. }) => format!("cp -r {from} {to}"),
         Work::Verify(Compare { from, to, .. }) => format!("verify {from} {to}"),
+        Work::Check { path } => format!("check {path}"),
         Work::Scan { path } => format!("verify {path}"),
         Work::Leave => "leave".to_owned(),
     }

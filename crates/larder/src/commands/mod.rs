@@ -25,6 +25,7 @@ mod places;
 mod purge;
 mod put;
 mod shown;
+mod snapshot;
 mod stat;
 mod status;
 mod sync;
@@ -96,6 +97,8 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
             asking(state()?, async |control| cache::run(control, &asked, format).await)
         }
         Command::Leave => block_on(leave::run(&state()?, format)),
+        Command::Snapshot(asked) => block_on(snapshot::run(&state()?, asked, format)),
+        Command::Check(options) => block_on(sync::check(&state()?, &options, format)),
         Command::Keys(asked) => block_on(keys::run(&state()?, asked, format)),
         Command::Purge(one) => asking(state()?, async |it| purge::run(it, &one.path, format).await),
         Command::Explain(one) if one.key.is_some() => {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder sync` and `larder verify`: directories or files, each of a mount or of this machine.
+//! `larder sync`, `verify` and `check`: directories or files, each of a mount or of this machine.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::{
     places::{Kind, Places, source},
 };
 use crate::{
-    arguments::{Sync, Verify},
+    arguments::{Load, Sync, Verify},
     exit::Failure,
     output::Format,
 };
@@ -38,4 +38,13 @@ pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> Re
     };
     let choose = &kind.chosen(choose);
     Begin { state, work, seen, choose, missing, detach: *detach, format }.run().await
+}
+
+pub(super) async fn check(state: &Path, options: &Load, format: Format) -> Result<(), Failure> {
+    let Load { path, detach, choose } = options;
+    let (kind, missing) = (Kind::of(state, path).await?, &nothing(path));
+    let ((path, seen), choose) = (source(path, kind)?, &kind.chosen(choose));
+    Begin { state, work: Work::Check { path }, seen, choose, missing, detach: *detach, format }
+        .run()
+        .await
 }

@@ -25,7 +25,14 @@ sections! {
             scrub: Scrub,
             cluster: Cluster,
         }
-        many { cache: Cache, mount: Mount, rules: PathRule, sync: ScheduledSync, issuer: Issuer, }
+        many {
+            cache: Cache,
+            mount: Mount,
+            rules: PathRule,
+            sync: ScheduledSync,
+            check: ScheduledCheck,
+            issuer: Issuer,
+        }
     }
 }
 
@@ -308,5 +315,15 @@ settings! {
         jwks_file: Option<PathBuf>,
         /// A PEM file of authorities to trust beside the system's.
         ca_file: Option<PathBuf>,
+    }
+}
+
+settings! {
+    /// A directory that is looked through for broken and empty files again and again, by all nodes.
+    ScheduledCheck {
+        /// `/MOUNT/DIRECTORY`.
+        path: String,
+        /// From the beginning of one run to that of the next.
+        every: HumanDuration,
     }
 }

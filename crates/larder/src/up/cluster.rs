@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use larder_cluster::{About, ClusterKey, Larder, Nodes, PeerFace, Settings};
-use larder_core::{Clock, Error, Random, Result};
+use larder_core::{Clock, Error, Random, Result, StoreKind};
 use larder_protocol::member::{Member, WorkerId};
 use tokio::task::JoinSet;
 
@@ -144,7 +144,8 @@ impl Joining {
         // Asked each time, for buckets come and go.
         let shared = move || -> BTreeMap<_, _> {
             let mounts = mounted.mounts();
-            let shared = mounts.iter().filter(|mount| mount.is_shared);
+            let shared =
+                mounts.iter().filter(|mount| mount.is_shared && mount.kind != StoreKind::Snapshot);
             shared.map(|mount| (mount.name.clone(), mount.place())).collect()
         };
         let about = move || About {

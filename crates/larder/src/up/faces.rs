@@ -6,6 +6,7 @@
 
 use std::{future::Future, path::PathBuf, sync::Arc};
 
+use futures::FutureExt;
 use larder_client::Filesystem;
 use larder_cluster::ClusterKey;
 use larder_control::FaceAddress;
@@ -13,11 +14,12 @@ use larder_core::{Error, Result};
 use larder_fuse::FuseFace;
 use larder_http::{ControlFace, Facts, HttpSettings, PublicFace, Readiness};
 use larder_s3::{Keys, S3Face};
+use larder_snapshots::Snapshots;
 use larder_staging::Waiting;
 use tokio::{runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{adopted::Served, signals::Signals, tls::Tls};
+use super::{adopted::Served, signals::Signals, snapshots::Hosting, tls::Tls};
 use crate::{
     config::Config,
     credentials,
@@ -51,19 +53,15 @@ impl Faces {
         state: &State,
         served: Served,
     ) -> Result<Self, Failure> {
-        let Served { filesystem, jobs, register, held, .. } = &served;
+        let Served { filesystem, jobs, register, held, worker, .. } = &served;
+        let snapshots =
+            Snapshots::open(filesystem, Box::new(Hosting(Arc::clone(worker))), state.path(""));
         register.catch_up().await?;
         let control = ControlFace::bind(&state.socket()).await?;
         let tls = Tls::of(config, filesystem.clock())?;
         let http = PublicFace::bind(HttpSettings { listen: config.http.listen.0 }).await?;
         let http = http.encrypted(tls.http.clone());
-        let credentials = state.path("credentials");
-        credentials::ensure_own_pair(&credentials)?;
-        let cluster_credentials = state.path("cluster-credentials");
-        if let Some(secret) = &secret {
-            credentials::write_cluster_pair(&cluster_credentials, secret)?;
-        }
-        let cluster_credentials = secret.map(|_| cluster_credentials);
+        let (credentials, cluster_credentials) = own_pairs(state, secret)?;
         let own = [Some(&credentials), cluster_credentials.as_ref()];
         let own: Vec<&PathBuf> = own.into_iter().flatten().collect();
         let s3 = bind_s3(config, &tls, &own, state.path(UPLOADS), filesystem).await?;
@@ -83,6 +81,7 @@ impl Faces {
         let facts = Facts {
             waiting: Arc::clone(held.waiting.get_or_init(|| Arc::new(waiting))),
             register: Arc::clone(register),
+            snapshots: Some(Arc::clone(&snapshots)),
             filesystem: Arc::clone(filesystem),
             jobs: jobs.clone(),
             readiness: readiness.clone(),
@@ -94,8 +93,12 @@ impl Faces {
         let mut running = JoinSet::new();
         running.spawn(named("control", control.run(facts.clone(), end())));
         running.spawn(named("http", http.run(facts, end())));
-        let keeping = stopping.clone().run_until_cancelled_owned(Arc::clone(register).run());
-        running.spawn(named("register", async { keeping.await.unwrap_or(()) }));
+        for (name, work) in [
+            ("register", Arc::clone(register).run().boxed()),
+            ("snapshots", snapshots.run().boxed()),
+        ] {
+            running.spawn(named(name, stopping.clone().run_until_cancelled_owned(work).map(drop)));
+        }
         let s3 = s3.run(end());
         running.spawn(named("s3", async move {
             if let Err(error) = s3.await {
@@ -139,6 +142,18 @@ impl Faces {
         let ended = async { while self.running.join_next().await.is_some() {} };
         tokio::join!(unmounted, ended);
     }
+}
+
+/// The files with Larder's own pair, and with that of its cluster.
+fn own_pairs(state: &State, secret: Option<ClusterKey>) -> Result<(PathBuf, Option<PathBuf>)> {
+    let credentials = state.path("credentials");
+    credentials::ensure_own_pair(&credentials)?;
+    let cluster_credentials = state.path("cluster-credentials");
+    if let Some(secret) = &secret {
+        credentials::write_cluster_pair(&cluster_credentials, secret)?;
+    }
+    let cluster_credentials = secret.map(|_| cluster_credentials);
+    Ok((credentials, cluster_credentials))
 }
 
 async fn named(name: &'static str, face: impl Future<Output = ()>) -> &'static str {

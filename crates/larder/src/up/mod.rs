@@ -18,6 +18,7 @@ mod rights;
 mod rules;
 mod schedules;
 mod signals;
+mod snapshots;
 mod tls;
 mod worker;
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! From `[[sync]]` to jobs that begin by themselves.
+//! From `[[sync]]` and `[[check]]` to jobs that begin by themselves.
 
 use std::time::Duration;
 
@@ -20,7 +20,11 @@ pub(super) fn of_config(config: &Config) -> Result<Vec<Schedule>> {
     let one = |sync: &ScheduledSync| {
         schedule(sync, config).map_err(|error| error.context(format!("sync of {}", sync.from)))
     };
-    config.sync.iter().map(one).collect()
+    let checks = config.check.iter().map(|it| {
+        let (path, _) = place(&it.path, config).map_err(|error| error.context("check"))?;
+        Ok(Schedule { wish: Wish::of(Work::Check { path }), every: it.every.0.max(EVERY_MIN) })
+    });
+    config.sync.iter().map(one).chain(checks).collect()
 }
 
 /// Does the jobs that there are and begins those of the schedules, until the answer is dropped.

@@ -1,0 +1,220 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Making a snapshot. Its blocks wait in a local file. A second listing is held against them, and
+//! shows what changed meanwhile.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, SeekFrom},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, StoreKind, Untold, Version};
+use larder_ufs::{NewFile, Over, mount::Copied, priority::Urgency};
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt},
+};
+use tokio_util::io::ReaderStream;
+
+use crate::{
+    compare::differences,
+    manifest::{BLOCK, Entry, Index, key_of, pack, unpack},
+    order::{About, Listener},
+    shelf::{AT_ONCE, Shelf, optional},
+};
+
+/// Changed files that a manifest names.
+const NAMED_MAX: usize = 1_000;
+/// Where file systems show snapshots of their own.
+const OWN: [&str; 3] = [".snapshot", ".zfs/snapshot", ".snap"];
+
+pub(crate) struct Making<'a> {
+    pub(crate) shelf: &'a Shelf,
+    pub(crate) kind: StoreKind,
+    pub(crate) keep: bool,
+    /// What Larder has heard of a file.
+    pub(crate) known: &'a (dyn Fn(&Key) -> Option<Status> + Sync),
+    pub(crate) listener: &'a Listener,
+}
+
+pub(crate) fn local(error: io::Error) -> Error {
+    Error::unavailable("the state directory does not take the manifest").with_source(error)
+}
+
+impl Making<'_> {
+    pub(crate) async fn run(mut self, about: About, mut file: File) -> Result<()> {
+        let (store, key, name) = (&self.shelf.store, key_of(&about.name)?, about.name.clone());
+        let is_free = async || match optional(store.stat(&key).await)? {
+            Some(_) => Err(Error::already_exists(format!(
+                "there is or was a snapshot {name}; choose another name"
+            ))),
+            None => Ok(()),
+        };
+        is_free().await?;
+        let mut index = Index {
+            about,
+            made_own: self.shelf.mounted.own_snapshot(&name, true).await,
+            blocks: Vec::new(),
+        };
+        for root in OWN.map(|it| format!("{it}/{name}/")) {
+            if self.kind != StoreKind::Objects
+                && let Ok(Some(_)) = self.shelf.files(&root, "").try_next().await
+            {
+                (index.about.own, self.keep) = (root, false);
+            }
+        }
+        let changed = self.write_blocks(&mut index, &mut file).await?;
+        if index.about.files == 0 {
+            return Err(Error::not_found("there is no file; name another directory"));
+        }
+        self.list_again(&mut index, &mut file, changed).await?;
+        let end = index.packed();
+        let length = index.end() + end.len() as u64;
+        file.rewind().await.map_err(local)?;
+        let body = ReaderStream::with_capacity(file, 1 << 20)
+            .map_err(local)
+            .chain(stream::iter([Ok(end.into())]))
+            .boxed();
+        // Some stores can't judge that by themselves.
+        is_free().await?;
+        store
+            .write(
+                &key,
+                NewFile { length, body, attributes: &Attributes::default(), over: Over::Nothing },
+            )
+            .await
+            .map(drop)
+    }
+
+    /// Answers the files that were other ones than their listing said.
+    async fn write_blocks(&self, index: &mut Index, file: &mut File) -> Result<BTreeSet<Key>> {
+        let files = self.shelf.files(&index.about.own, &index.about.path);
+        let mut blocks =
+            files.map_ok(|it| self.complete(it)).try_buffered(AT_ONCE).chunks(BLOCK).boxed();
+        let (mut changed, mut last) = (BTreeSet::new(), None);
+        while let Some(block) = blocks.next().await {
+            let mut entries = Vec::new();
+            for item in block {
+                let (listed, entry) = item?;
+                if last.replace(listed.key.clone()).is_some_and(|last| last >= listed.key) {
+                    return Err(Error::unsupported("the store does not list in the order of keys"));
+                }
+                if entry.as_ref().is_none_or(|it| {
+                    listed.status.version.is_told() && it.status.version != listed.status.version
+                }) {
+                    changed.insert(listed.key);
+                }
+                entries.extend(entry);
+            }
+            for it in &entries {
+                let about = &mut index.about;
+                let is_safe = it.kept.is_some()
+                    || it.version_id().is_some()
+                    || it.status.length == 0
+                    || !about.own.is_empty();
+                about.files += 1;
+                about.bytes += it.status.length;
+                about.unprotected_files += u64::from(!is_safe);
+            }
+            let Some(first) = entries.first() else { continue };
+            let (member, bytes) = pack(&entries, index.end());
+            file.write_all(&bytes).await.map_err(local)?;
+            index.blocks.push((first.key.clone(), member));
+        }
+        file.flush().await.map_err(local)?;
+        Ok(changed)
+    }
+
+    /// A listed file, and the same with its version id, checksums and copy; `None` if it is gone.
+    async fn complete(&self, listed: Entry) -> Result<(Entry, Option<Entry>)> {
+        let is_enough = |it: &Status| {
+            it.version == listed.status.version
+                && it
+                    .attributes
+                    .as_ref()
+                    .is_some_and(|it| it.untold != Untold::All || it.version_id.is_some())
+        };
+        let status = match (self.known)(&listed.key).filter(is_enough) {
+            None if self.kind == StoreKind::Objects => {
+                optional(self.shelf.store.stat(&listed.key).await)?
+            }
+            known => known.or_else(|| Some(listed.status.clone())),
+        };
+        let mut entry = status.map(|status| Entry { status, ..listed.clone() });
+        if let Some(entry) = entry.as_mut().filter(|it| self.keep && it.status.length > 0) {
+            entry.kept = match Box::pin(self.copy(entry)).await {
+                // The second listing names it.
+                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
+                    None
+                }
+                copied => Some(copied?),
+            };
+        }
+        entry
+            .iter_mut()
+            .flat_map(|it| &mut it.status.attributes)
+            .for_each(|it| it.untold = Untold::Nothing);
+        Ok((listed, entry))
+    }
+
+    async fn copy(&self, entry: &Entry) -> Result<Version> {
+        let (Shelf { mounted, store }, to, Entry { key, status, .. }) =
+            (self.shelf, entry.copy()?, entry);
+        if let Some(there) = optional(store.stat(&to).await)? {
+            return Ok(there.version);
+        }
+        let from = Copied {
+            store: mounted,
+            key,
+            status,
+            attributes: &Attributes::default(),
+            urgency: Urgency::Bulk,
+        };
+        let copy = mounted.copy_from(from, &to, Over::Anything).await?;
+        if !mounted.speaks_s3()
+            && optional(store.stat(key).await)?.is_none_or(|it| it.version != status.version)
+        {
+            store.delete(&to).await?;
+            return Err(Error::stale("it changed while it was copied"));
+        }
+        Ok(copy.version)
+    }
+
+    async fn list_again(
+        &self,
+        index: &mut Index,
+        file: &mut File,
+        mut changed: BTreeSet<Key>,
+    ) -> Result<()> {
+        let Index { about, blocks, .. } = index;
+        let written = stream::try_unfold((file, &blocks[..]), |(file, blocks)| async move {
+            let [(_, block), rest @ ..] = blocks else { return Ok(None) };
+            let mut bytes = vec![0; block.range.length() as usize];
+            file.seek(SeekFrom::Start(block.range.start)).await?;
+            file.read_exact(&mut bytes).await?;
+            Ok(Some((
+                stream::iter(unpack(&bytes).ok_or(io::ErrorKind::InvalidData)?).map(Ok),
+                (file, rest),
+            )))
+        });
+        let mut all = differences(
+            written.map_err(local).try_flatten().boxed(),
+            self.shelf.files(&about.own, &about.path),
+        )
+        .fuse();
+        while let Some((what, key)) = all
+            .try_next()
+            .await?
+            .map(|(what, it)| (what, it.key))
+            .or_else(|| Some(("changed", changed.first()?.clone())))
+        {
+            changed.remove(&key);
+            self.listener.found(what, key.as_str(), "while the snapshot was made".to_owned()).await;
+            about.changed_files += 1;
+            if about.changed.len() < NAMED_MAX {
+                about.changed.push(key.to_string());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,18 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Named versions of a mount. A snapshot is one `manifest` in the store itself, and is read as a
+//! mount of its own (`view`) whose pages are those of the first.
+//!
+//! [`Snapshots`] mounts them and takes each [`Order`]: `create`, `compare` and `remove` do the
+//! work. A name is never used twice, so what is cached under it stays true.
+
+mod compare;
+mod create;
+mod manifest;
+mod order;
+mod remove;
+mod room;
+mod shelf;
+mod view;
+
+pub use order::{About, Finding, Order, Told};
+pub use room::{Host, Snapshots};

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What one mount has at its store: files, manifests, and the marks of who works on copies.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use larder_core::{Attributes, Error, ErrorKind, Key, Result, path::SNAPSHOTS};
+use larder_ufs::{
+    ListRequest, ListStart, NewFile, UnderStorage, list_shown,
+    mount::MountedStore,
+    priority::{Priority, Urgency},
+};
+
+use crate::{
+    manifest::{Entries, Entry},
+    view::View,
+};
+
+/// Requests under way; they wait behind readers.
+pub(crate) const AT_ONCE: usize = 64;
+
+pub(crate) struct Shelf {
+    pub(crate) mounted: MountedStore,
+    pub(crate) store: Arc<dyn UnderStorage>,
+}
+
+pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Shelf {
+    pub(crate) fn of(mounted: MountedStore) -> Self {
+        Self { store: mounted.with(&Priority::new(Urgency::Bulk)), mounted }
+    }
+
+    pub(crate) fn view(&self, name: &str) -> View {
+        View {
+            store: Arc::clone(&self.store),
+            name: name.to_owned(),
+            speaks_s3: self.mounted.speaks_s3(),
+            manifest: Arc::default(),
+        }
+    }
+
+    /// The files below `root` whose keys, counted from there, begin with `path`.
+    pub(crate) fn files(&self, root: &str, path: &str) -> Entries<'_> {
+        let (cut, first) = (
+            root.len(),
+            ListRequest { prefix: [root, path].concat(), max: 1_000, ..ListRequest::default() },
+        );
+        let pages = stream::try_unfold(Some(first), move |request| async move {
+            let Some(request) = request else { return Ok::<_, Error>(None) };
+            let page = list_shown(&*self.store, request.clone()).await?;
+            let mut entries = Vec::new();
+            for it in page.entries {
+                let key = &it.key.as_str()[cut..];
+                if !key.is_empty() && !key.starts_with(SNAPSHOTS) {
+                    entries.push(Key::new(key).map(|key| Entry {
+                        key,
+                        status: it.status,
+                        kept: None,
+                    }));
+                }
+            }
+            Ok(Some((
+                stream::iter(entries),
+                page.next.map(|it| ListRequest { start: ListStart::Token(it), ..request }),
+            )))
+        });
+        pages.try_flatten().boxed()
+    }
+
+    /// Those of its snapshots. One that was removed has an empty manifest.
+    pub(crate) async fn names(&self) -> Result<Vec<String>> {
+        let all: Vec<_> = self.files(&format!("{SNAPSHOTS}manifests/"), "").try_collect().await?;
+        Ok(all
+            .iter()
+            .filter(|it| it.status.length > 0)
+            .filter_map(|it| it.key.as_str().strip_suffix(".jsonl.gz"))
+            .map(str::to_owned)
+            .collect())
+    }
+
+    pub(crate) async fn write_empty(&self, key: &Key) -> Result<()> {
+        self.store
+            .write(key, NewFile::new(0, stream::empty().boxed(), &Attributes::default()))
+            .await
+            .map(drop)
+    }
+
+    /// Does work on copies while nobody does for another snapshot, in any cluster. Each leaves his
+    /// mark before he looks for others, so of two at least one gives way.
+    pub(crate) async fn alone(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let marks = format!("{SNAPSHOTS}busy/");
+        let mark = Key::new(&format!("{marks}{name}"))?;
+        self.write_empty(&mark).await?;
+        let done = async {
+            let all: Vec<_> = self.files(&marks, "").try_collect().await?;
+            let Some(other) = all.iter().find(|it| it.key.as_str() != name) else {
+                return work.await;
+            };
+            Err(Error::unavailable(format!(
+                "the snapshot {} is being made or removed; wait, or if that broke off, repeat it",
+                other.key
+            )))
+        };
+        done.await.and(self.store.delete(&mark).await)
+    }
+}

@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder snapshot`.
+
+use std::path::Path;
+
+use larder_control::{
+    Control,
+    job::{Copy, Work},
+};
+use larder_core::{ByteSize, Error, MountName};
+use larder_snapshots::{About, Finding, Order, Told};
+
+use super::{follow::Begin, shown::instant};
+use crate::{
+    choose::Choose,
+    exit::{Exit, Failure},
+    output::{self, Format},
+    snapshot_arguments::SnapshotCommand,
+};
+
+fn named(text: &str) -> Result<MountName, Error> {
+    MountName::typed(text.trim_matches('/'))
+}
+
+pub(super) async fn run(
+    state: &Path,
+    asked: SnapshotCommand,
+    format: Format,
+) -> Result<(), Failure> {
+    let order = match asked {
+        SnapshotCommand::Create { mount, name, path, keep } => {
+            let mount = named(&mount)?;
+            let snapshot = MountName::new(&format!("{mount}--{name}"))
+                .ok()
+                .filter(|_| MountName::new(&name).is_ok() && !name.contains("--"));
+            let advice =
+                "use a-z, 0-9, '.', '_' and single '-', 61 at most together with the mount's";
+            let snapshot = snapshot.ok_or_else(|| {
+                Error::invalid(format!("{name:?} is no name of a snapshot; {advice}"))
+            })?;
+            let path = format!("{}/", path.trim_end_matches('/'));
+            let path = path
+                .strip_prefix(&format!("/{mount}/"))
+                .unwrap_or(&path)
+                .trim_start_matches('/')
+                .to_owned();
+            Order::Create { snapshot, path, keep }
+        }
+        SnapshotCommand::List { mount } => Order::List(named(&mount)?),
+        SnapshotCommand::Show { snapshot } => Order::Show(named(&snapshot)?),
+        SnapshotCommand::Diff { old, new } => Order::Diff(named(&old)?, named(&new)?),
+        SnapshotCommand::Verify { snapshot } => Order::Verify(named(&snapshot)?),
+        SnapshotCommand::Remove { snapshot } => Order::Remove(named(&snapshot)?),
+        SnapshotCommand::Restore { snapshot, delete, yes } => {
+            return restore(state, named(&snapshot)?, delete, yes, format).await;
+        }
+    };
+    let is_list = matches!(order, Order::List(_));
+    ask(state, &order, format, |about| match format {
+        Format::Json => output::json(&about),
+        Format::Text => tell(&about, is_list),
+    })
+    .await
+}
+
+/// Prints the findings; any of them is exit code 1.
+async fn ask(
+    state: &Path,
+    order: &Order,
+    format: Format,
+    mut each: impl FnMut(About) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (mut lines, mut outcome) =
+        (Control::connect(state).await?.post_stream("/v1/snapshots", order).await?.lines(), Ok(()));
+    while let Some(line) = lines.next().await? {
+        match line {
+            Told::Working => {}
+            Told::Snapshot(about) => each(about)?,
+            Told::Finding(finding) => {
+                outcome = Err(Failure::silent(Exit::Failed));
+                let Finding { what, path, why } = &finding;
+                match format {
+                    Format::Json => output::json(&finding)?,
+                    Format::Text => output::line(format!("{what:8} {path}  {why}").trim_end())?,
+                }
+            }
+            Told::End(failure) => {
+                return failure.map_or(outcome, |(kind, why)| Err(Error::new(kind, why).into()));
+            }
+        }
+    }
+    Err(Failure::new(Exit::Unavailable, "the running larder ended before it was done; repeat it"))
+}
+
+fn tell(about: &About, is_short: bool) -> Result<(), Failure> {
+    let About {
+        name, id, path, files, unprotected_files: open, changed_files: changed, own, ..
+    } = about;
+    let mut lines = vec![
+        format!(
+            "{name:20} {}  {files} files, {} of /{path}",
+            instant(about.created),
+            ByteSize(about.bytes)
+        ),
+        format!("id {id}"),
+    ];
+    lines.extend((!own.is_empty()).then(|| format!("the store keeps its files in {own}")));
+    lines.extend((*open > 0).then(|| {
+        format!(
+            "{open} files have no version at the store, and are \
+     lost when they change; --keep copies such files"
+        )
+    }));
+    lines.extend(
+        (*changed > 0)
+            .then(|| format!("{changed} files changed while it was made; --json names them")),
+    );
+    output::line(&lines[..if is_short { 1 } else { lines.len() }].join("\n"))
+}
+
+async fn restore(
+    state: &Path,
+    snapshot: MountName,
+    delete: bool,
+    yes: bool,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut path = String::new();
+    ask(state, &Order::Show(snapshot.clone()), format, |about| {
+        path = about.path;
+        Ok(())
+    })
+    .await?;
+    let mount = snapshot.as_str().rsplit_once("--").unwrap_or_default().0;
+    let (from, to) = (format!("/{snapshot}/{path}"), format!("/{mount}/{path}"));
+    let work =
+        Work::Copy(Copy { from, to, removes_extra: delete.then_some(100), ..Copy::default() });
+    let choose = &Choose::by_checksum(!yes);
+    Begin { state, work, seen: None, choose, missing: "it has no files", detach: false, format }
+        .run()
+        .await?;
+    if !yes {
+        output::say("nothing was changed; --yes restores it");
+    }
+    Ok(())
+}

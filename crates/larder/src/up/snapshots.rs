@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The worker, as snapshots need it.
+
+use std::sync::Arc;
+
+use larder_client::MountRecord;
+use larder_core::{MountName, Path, Result, Status};
+use larder_snapshots::Host;
+use larder_ufs::mount::MountedStore;
+use larder_worker::{Store, Worker};
+
+#[derive(Debug)]
+pub(super) struct Hosting(pub(super) Arc<Worker>);
+
+impl Host for Hosting {
+    fn storage(&self, mount: &MountName) -> Result<MountedStore> {
+        self.0.storage(mount)
+    }
+
+    fn last_status(&self, path: &Path) -> Option<Status> {
+        self.0.last_status(path)
+    }
+
+    fn set(&self, record: MountRecord, storage: Option<MountedStore>) {
+        match storage {
+            Some(storage) => self.0.mount(Store { record, storage }),
+            None => self.0.unmount(&record.name),
+        }
+    }
+}
