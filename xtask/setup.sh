@@ -69,3 +69,13 @@ have_release() {
         && mv "$source/target/debug/larder" "$binary" && rm -rf "$source" \
         || complain "Larder of $1 could not be built"
 }
+
+# helm and kubeconform, from PATH or built once into .tools/bin.
+have_kubernetes_tools() {
+    local module name
+    for module in helm.sh/helm/v4/cmd/helm@v4.3.2 github.com/yannh/kubeconform/cmd/kubeconform@v0.7.0; do
+        name=${module##*/}; name=${name%@*}
+        command -v "$name" >/dev/null || GOBIN=$PWD/.tools/bin timeout 1200 go install "$module" \
+            || echo "$name could not be built (it takes Go); the chart is not tested"
+    done
+}

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chores of the house that are more than one shell line: `cargo xtask tidy` checks what the
 //! compiler and clippy do not; `cargo xtask config-docs` keeps `docs/configuration.md` true to the
-//! code.
+//! code; `cargo xtask dist` makes the packages.
 //!
 //! It knows the tree only as files; it links nothing of Larder, so that it builds in seconds.
 
@@ -11,12 +11,12 @@ mod tidy;
 use std::{
     env,
     path::{Path, PathBuf},
-    process::ExitCode,
+    process::{Command, ExitCode},
 };
 
 use anyhow::{Result, bail};
 
-const USAGE: &str = "usage: cargo xtask tidy | config-docs [--check]";
+const USAGE: &str = "usage: cargo xtask tidy | config-docs [--check] | dist [BINARY DIRECTORY]";
 
 fn main() -> ExitCode {
     match run() {
@@ -47,6 +47,7 @@ fn run() -> Result<bool> {
         }
         ["config-docs"] => config_docs::write(&root()),
         ["config-docs", "--check"] => config_docs::check(&root()),
+        ["dist", rest @ ..] => Ok(Command::new(root().join("packaging/dist.sh")).args(rest).status()?.success()),
         _ => bail!(USAGE),
     }
 }

@@ -111,6 +111,7 @@ impl Filesystem {
     ) -> Result<Access> {
         let name = key.split('\0').next().unwrap_or_default();
         let mut access = self.note(caller, action, mount, name);
+        let count = |_: &Error| self.usage.account(caller, mount.as_str(), name).refused();
         if let Some(holder) = self.holder(caller).filter(|_| caller.permitted.is_none()) {
             let scope = match action {
                 Action::List => Scope::Names(Some(name), Some("/")),
@@ -119,12 +120,12 @@ impl Filesystem {
             let wish = Wish { action: action.right(key), mount: mount.as_str(), scope };
             let verdict = self.judge_holder(&holder, caller, &wish);
             if verdict.allowed || action == Action::Read || caller.face.is_judged_by_call() {
-                access.enforce(&holder, &wish, verdict)?;
+                access.enforce(&holder, &wish, verdict).inspect_err(count)?;
             }
         }
         let is_writable = self.with_mount(mount, |mount| mount.is_writable);
         access.ended(match is_writable {
-            Ok(false) if action.changes() => Err(read_only(mount)),
+            Ok(false) if action.changes() => Err(read_only(mount)).inspect_err(count),
             known => known.map(drop),
         })?;
         Ok(access)

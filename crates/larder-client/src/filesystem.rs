@@ -24,7 +24,7 @@ use larder_protocol::{
 };
 use larder_rights::{Rights, action};
 
-use crate::{
+use crate::{usage::Usage,
     access::{AccessLog, Action, Caller},
     broken::Broken,
     buckets::BucketChanges,
@@ -78,6 +78,7 @@ pub struct Filesystem {
     pub(crate) rights: OnceLock<Arc<Rights>>,
     pub(crate) vouched: Vouched,
     pub(crate) broken: Broken,
+    pub(crate) usage: Usage,
     pub(crate) discoverer: OnceLock<std::sync::Weak<dyn Discoverer>>,
 }
 
@@ -118,7 +119,7 @@ impl Filesystem {
             access_log: OnceLock::new(),
             rights: OnceLock::new(),
             vouched: Vouched::default(),
-            broken: Broken::default(),
+            broken: Broken::default(), usage: Usage::default(),
             discoverer: OnceLock::new(),
         })
     }

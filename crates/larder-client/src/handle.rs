@@ -30,6 +30,7 @@ use crate::{
     prefetch::{SequentialReads, Stepper},
     read::next_chunk,
     rot::Suspicion,
+    usage::Account,
     watch::Watch,
     window::{self, Window},
 };
@@ -52,6 +53,7 @@ pub struct Handle {
     reads: Mutex<Reads>,
     /// Of who opened it, until he closes it.
     access: Access,
+    account: Arc<Account>,
     pub(crate) watch: Option<Watch>,
 }
 
@@ -153,6 +155,7 @@ impl Handle {
             (take(&mut reads.repeated), take(&mut reads.repeated_bytes))
         };
         if reads > 0 {
+            self.account.read(reads, bytes, Outcome::Hit);
             self.worker.note(RepeatedReads { mount: self.path.mount.clone(), reads, bytes });
         }
     }
@@ -195,6 +198,7 @@ impl Filesystem {
             worker: Arc::clone(&self.worker),
             reads: Mutex::default(),
             access,
+ account: self.usage.account(caller, path.mount.as_str(), path.key.name()),
             watch,
         })
     }
@@ -300,6 +304,7 @@ impl Filesystem {
             let request = handle.request(rest, ahead, take(&mut suspects));
             let ReadReply { head, body } = self.bounded(self.worker.read(request)).await?;
             if rest == range {
+handle.account.read(1, range.length(), head.outcome);
                 self.run_ahead(handle, range, head.outcome);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
@@ -333,6 +338,8 @@ impl Filesystem {
         // Who has to come again is noted then.
         range.is_empty().then(|| {
             handle.note(asked);
+handle.account.read(1, asked.length(), Outcome::Hit);
+self.broken.note(&handle.path, handle.status.length, asked.end, into);
             handle.access.gave(asked.length());
             into.len()
         })

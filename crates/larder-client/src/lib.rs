@@ -31,6 +31,7 @@ mod rot;
 mod shown;
 mod summed;
 mod tree;
+pub mod usage;
 mod vouch;
 mod watch;
 mod window;

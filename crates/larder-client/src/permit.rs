@@ -79,6 +79,9 @@ impl Filesystem {
         };
         // A request that names no mount has a line by its head.
         let mount = MountName::new(wish.mount).or_else(|_| MountName::new("none"))?;
+        if !verdict.allowed {
+            self.usage.account(caller, mount.as_str(), wish.scope.key()).refused();
+        }
         self.note(caller, action, &mount, wish.scope.key()).enforce(&holder, wish, verdict)
     }
 

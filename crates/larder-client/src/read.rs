@@ -145,6 +145,8 @@ impl Filesystem {
             access.ended(self.read_version(path, options).await)?
         };
         access.found(&reading.head.status, reading.head.outcome);
+        let account = self.usage.account(caller, path.mount.as_str(), path.key.name());
+        account.read(1, reading.head.range.map_or(0, ByteRange::length), reading.head.outcome);
         if let Some(BodyBytes::Bytes(first)) = &reading.first {
             access.gave(first.len() as u64);
         }

@@ -26,6 +26,7 @@ use hyper_util::{
 };
 use larder_client::{Caller, Filesystem, ReadOptions, Summed, rights::Register};
 use larder_core::{ByteRange, Error, ErrorKind, Path, Result, Span, Status, UnixMillis};
+use larder_overview::Observer;
 use larder_protocol::wire::{
     job::Hears,
     neighbour::{Answers, Asked, PieceRequest},
@@ -45,7 +46,7 @@ use crate::{
     lent::{Lending, Lent},
     nodes::Nodes,
     speak::{
-        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, Whose,
+        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, VIEW, Whose,
     },
     tls::Tls,
 };
@@ -91,6 +92,8 @@ pub struct Larder {
     pub answers: Arc<dyn Answers>,
     /// Who hears of work that all nodes share.
     pub jobs: Arc<dyn Hears>,
+    /// Its figures.
+    pub observer: Arc<Observer>,
     /// Keys and purges.
     pub register: Arc<Register>,
     /// The mounts, for nodes that name none; empty: this one does not tell.
@@ -219,7 +222,7 @@ impl Backend {
         let proof = request.headers().get(PROOF).and_then(|proof| proof.to_str().ok());
         let (proof, path) = (proof.unwrap_or_default().to_owned(), request.uri().path().to_owned());
         if request.method() != Method::POST
-            || !matches!(path.as_str(), HELLO | PIECE | ASK | MOUNTS | JOBS | REGISTER)
+            || !matches!(path.as_str(), HELLO | PIECE | ASK | MOUNTS | JOBS | REGISTER | VIEW)
         {
             return refusal(
                 StatusCode::NOT_FOUND,
@@ -239,6 +242,7 @@ impl Backend {
             MOUNTS => self.mounts(&body),
             JOBS => self.jobs(&body),
             REGISTER => self.register(&body).await,
+            VIEW => self.view(&body).await,
             _ => self.ask(&body).await,
         };
         let mut response = answered.unwrap_or_else(|error| refusal(code(&error), error.message()));
@@ -269,6 +273,12 @@ impl Backend {
     async fn register(&self, body: &[u8]) -> Result<Response<Body>> {
         let answer = self.readers.spawn(Arc::clone(&self.larder.register).answer(parse(body)?));
         written(&answer.await.map_err(abandoned)??)
+    }
+
+    async fn view(&self, body: &[u8]) -> Result<Response<Body>> {
+        let (observer, seconds) = (Arc::clone(&self.larder.observer), parse(body)?);
+        let view = self.readers.spawn(async move { written(&observer.view(seconds).await?) });
+        view.await.map_err(abandoned)?
     }
 
     async fn ask(&self, body: &[u8]) -> Result<Response<Body>> {

@@ -19,6 +19,7 @@ mod lent;
 mod members;
 mod mounts;
 mod nodes;
+mod overview;
 mod pulse;
 mod register;
 mod report;

@@ -29,6 +29,8 @@ use crate::{
 
 /// How long a node that does not answer keeps its place.
 pub(crate) const PLACE_KEPT: Duration = Duration::from_secs(600);
+/// How long people are told of it.
+const LOST_TOLD: Duration = Duration::from_secs(24 * 3_600);
 /// Nodes of a cluster at most.
 const NODES_MAX: usize = 1_000;
 /// So many nodes that are away keep their places: of the owners that a slot has one is left, and
@@ -45,6 +47,8 @@ pub(crate) struct Members {
     pub(crate) me: Member,
     pub(crate) about: About,
     pub(crate) others: BTreeMap<WorkerId, Other>,
+    /// Who lost its place without leaving, and when it answered last.
+    pub(crate) lost: Vec<(Member, Duration)>,
     /// Where another process said that it is this node, and when.
     pub(crate) twin: Option<(String, Duration)>,
     /// Who is greeted next.
@@ -91,6 +95,7 @@ impl Members {
             me,
             about,
             others: BTreeMap::new(),
+            lost: Vec::new(),
             twin: None,
             next: 0,
             rings,
@@ -205,6 +210,7 @@ impl Members {
     /// Who was at the address of a node that has just answered, under another identity, is gone: a
     /// process with a new state directory took its place.
     fn forget_former(&mut self, now: &Member) {
+        self.lost.retain(|(it, _)| it.id != now.id && it.address != now.address);
         let before = self.others.len();
         self.others.retain(|id, other| {
             *id == now.id || other.member.address != now.address || other.heard.is_none()
@@ -233,8 +239,15 @@ impl Members {
     /// Forgets who has been away for too long.
     pub(crate) fn forget_lost(&mut self, now: Duration) {
         let before = self.others.len();
+        self.lost.retain(|(_, heard)| now.saturating_sub(*heard) <= LOST_TOLD);
         self.others.retain(|_, other| match other.heard {
-            Some(heard) => !other.is_away || now.saturating_sub(heard) <= PLACE_KEPT,
+            Some(heard) if !other.is_away || now.saturating_sub(heard) <= PLACE_KEPT => true,
+            Some(heard) => {
+                if !other.member.leaves && self.lost.len() < NODES_MAX {
+                    self.lost.push((other.member.clone(), heard));
+                }
+                false
+            }
             // Who told of it will tell again while it is there.
             None => {
                 let is_called = other.called.is_some_and(|called| called + PLACE_KEPT > now);

@@ -407,7 +407,7 @@ impl Neighbours for Nodes {
     }
 
     fn report(&self) -> Vec<NodeReport> {
-        report(&self.members(), self.settings.clock.elapsed())
+        report(&self.members(), self.settings.clock.elapsed(), self.settings.clock.now())
     }
 }
 

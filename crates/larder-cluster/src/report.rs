@@ -3,6 +3,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use larder_core::UnixMillis;
 use larder_protocol::{member::Member, wire::neighbour::NodeReport};
 
 use crate::{
@@ -12,11 +13,14 @@ use crate::{
 
 /// Nodes may see different others for so long before that is told.
 const DISAGREES_MAX: Duration = Duration::from_secs(10);
+/// A node that calls so long after its last answer is alive.
+const CALLS_ON: Duration = Duration::from_secs(3);
 /// Clocks may differ by so many seconds before that is told.
 const CLOCK_MAX_S: u64 = 30;
 
-/// All nodes, this one first.
-pub(crate) fn report(members: &Members, now: Duration) -> Vec<NodeReport> {
+/// All nodes that have not left, this one first.
+pub(crate) fn report(members: &Members, now: Duration, time: UnixMillis) -> Vec<NodeReport> {
+    let time_of = |then: Duration| UnixMillis(time.0 - now.saturating_sub(then).as_millis() as i64);
     let of = |member: &Member, about: &About| NodeReport {
         id: member.id.to_string(),
         address: member.address.clone(),
@@ -31,7 +35,8 @@ pub(crate) fn report(members: &Members, now: Duration) -> Vec<NodeReport> {
         differs: twin(members, now).into_iter().collect(),
         ..of(&members.me, &members.about)
     };
-    let others = members.others.values().map(|other| {
+    let others = members.others.values().filter(|it| !(it.is_away && it.member.leaves));
+ let others = others.map(|other| {
         let state = match (other.is_away, other.member.leaves) {
             (true, _) => "away",
             (false, true) => "leaving",
@@ -39,12 +44,15 @@ pub(crate) fn report(members: &Members, now: Duration) -> Vec<NodeReport> {
         };
         NodeReport {
             state: state.to_owned(),
+away_since: other.heard.filter(|_| other.is_away).map(time_of),
             read_bytes: other.read_bytes.load(Ordering::Relaxed),
             differs: differences(members, other, now),
             ..of(&other.member, &other.about)
         }
     });
-    std::iter::once(me).chain(others).collect()
+    let lost = members.lost.iter().filter(|(it, _)| !members.others.contains_key(&it.id));
+    let lost = lost.map(|(member, heard)| NodeReport { state: "away".to_owned(), away_since: Some(time_of(*heard)), ..of(member, &About::default()) });
+    std::iter::once(me).chain(others).chain(lost).collect()
 }
 
 fn twin(members: &Members, now: Duration) -> Option<String> {
@@ -57,7 +65,8 @@ fn twin(members: &Members, now: Duration) -> Option<String> {
 fn differences(members: &Members, other: &Other, now: Duration) -> Vec<String> {
     let mut differs = Vec::new();
     if other.is_away {
-        if other.called.is_some_and(|called| now.saturating_sub(called) <= DISAGREES_MAX) {
+        let called = other.called.filter(|it| other.heard.is_none_or(|heard| *it > heard + CALLS_ON));
+        if called.is_some_and(|called| now.saturating_sub(called) <= DISAGREES_MAX) {
             differs.push(format!(
                 "it reaches this node, which can't reach it at {}; is that port open, and the \
                  address right?",

@@ -19,6 +19,8 @@ pub(crate) const MOUNTS: &str = "/v1/mounts";
 pub(crate) const JOBS: &str = "/v1/jobs";
 /// Where it is told of keys and purges, and asked for them.
 pub(crate) const REGISTER: &str = "/v1/register";
+/// How a node is doing.
+pub(crate) const VIEW: &str = "/v1/view";
 /// The header of proofs.
 pub(crate) const PROOF: &str = "larder-proof";
 /// The header that says how many bytes are kept from the start of the range on.

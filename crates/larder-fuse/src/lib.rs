@@ -72,6 +72,7 @@ mod settings;
 mod tree;
 
 pub use mount::FuseFace;
+pub use mountpoint::{MARK, mark};
 pub use passthrough::{Passthrough, passthrough_obstacle};
 pub use places::WAITING_READS_MAX;
 pub use settings::Settings;

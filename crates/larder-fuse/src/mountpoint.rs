@@ -19,13 +19,15 @@ use std::{
 
 use larder_core::{Error, Result};
 use rustix::{
-    fs::statfs,
+    fs::{IFlags, ioctl_getflags, ioctl_setflags, statfs},
     io::Errno,
     mount::{UnmountFlags, unmount},
 };
 
 /// What the kernel calls our mounts.
 pub(crate) const SUBTYPE: &str = "larder";
+/// The one file of a marked mount point.
+pub const MARK: &str = "LARDER-IS-NOT-MOUNTED";
 /// How long a mount that lies there may take to answer.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Dead mounts that may lie on top of each other.
@@ -64,6 +66,27 @@ pub(crate) fn prepare(directory: &Path) -> Result<PathBuf> {
         "more than {DEAD_MOUNTS_MAX} dead mounts lie on {}; unmount them with `umount -l`",
         absolute.display()
     )))
+}
+
+/// Makes a mount point in which not even root can write while nothing is mounted there.
+///
+/// # Errors
+/// One sentence that says what is in the way.
+pub fn mark(directory: &Path) -> Result<()> {
+    // It fails on a dead mount, which the next step takes away; all else that step explains.
+    let _ = fs::create_dir_all(directory);
+    let point = prepare(directory)?;
+    let marked = || -> io::Result<()> {
+        if !point.join(MARK).exists() {
+            fs::write(point.join(MARK), "")?;
+        }
+        let open = fs::File::open(&point)?;
+        Ok(ioctl_setflags(&open, ioctl_getflags(&open)? | IFlags::IMMUTABLE)?)
+    };
+    marked().map_err(|error| {
+        let shown = point.display();
+        Error::invalid(format!("{shown} can't be marked; that takes root, and ext4, XFS or btrfs")).with_source(error)
+    })
 }
 
 /// What is mounted exactly at `point`, topmost; the path is absolute and without links.
@@ -217,7 +240,7 @@ fn check_directory(point: &Path) -> Result<PathBuf> {
             "the mount point {shown} is not a directory; choose an empty directory"
         )));
     }
-    if fs::read_dir(point).map_err(wrong)?.next().is_some() {
+    if fs::read_dir(point).map_err(wrong)?.any(|it| !it.is_ok_and(|it| it.file_name() == MARK)) {
         return Err(Error::not_empty(format!(
             "the mount point {shown} is not empty; what is in it would be hidden, so choose an \
              empty directory"

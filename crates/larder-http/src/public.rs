@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The TCP listener: `/healthz`, `/readyz`, `/metrics`, `/api/v1/status`.
+//! The TCP listener: the page, `/healthz`, `/readyz`, `/metrics`, `/api/v1`.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::rustls::ServerConfig;
 
 use crate::{
-    Facts,
+    Facts, api, page,
     hub::{Asked, Hub},
     problem::Refused,
     scrape::{self, Scrape},
@@ -93,7 +93,7 @@ struct Served {
 type Shared = State<Arc<Served>>;
 
 const NO_PAGE: &str =
-    "there is no such page; there are /healthz, /readyz, /metrics and /api/v1/status";
+    "there is no such page; there are /, /healthz, /readyz, /metrics and /api/v1/status";
 
 fn router(facts: Facts) -> Router {
     let scrape = Scrape::new(facts.filesystem.metrics(), facts.version);
@@ -103,6 +103,7 @@ fn router(facts: Facts) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/api/v1/status", get(status))
+        .merge(api::router(served.facts.clone()))
         .fallback(no_page)
         .layer(middleware::from_fn_with_state(Arc::clone(&served), count))
         .with_state(served)
@@ -116,6 +117,9 @@ async fn no_page(State(served): Shared, request: Request) -> Response {
     let presigned = request.uri().query().is_some_and(|query| query.contains("X-Amz-Signature="));
     let is_s3 = signed || presigned || request.headers().contains_key("x-amz-date");
     let request = request.into_parts().0;
+    if !is_s3 && request.method.is_safe() && request.uri.path() == "/" {
+ return page::answer();
+}
     if !is_s3 && let Some(asked) = Asked::of(&request) {
         return served.hub.answer(&served.facts.filesystem, &request, asked).await.into_response();
     }
@@ -143,6 +147,7 @@ async fn metrics(State(served): Shared) -> Result<Response, Refused> {
     // A worker that does not answer must not hide the counters.
     if let Ok(report) = filesystem.report().await {
         scrape::refresh(filesystem.metrics(), &report);
+ served.scrape.refresh_health(&report);
     }
     if let Some(waiting) = served.facts.waiting.report().await {
         scrape::refresh_waiting(filesystem.metrics(), &waiting);
@@ -164,7 +169,8 @@ async fn count(State(served): Shared, request: Request, next: Next) -> Response 
         Some("/readyz") => "readyz",
         Some("/metrics") => "metrics",
         Some("/api/v1/status") => "status",
-        _ => "other",
+        Some(_) => "api",
+        None => "other",
     };
     let response = next.run(request).await;
     let code = response.status();

@@ -26,6 +26,8 @@ pub struct Facts {
     pub jobs: Jobs,
     /// Keys and purges.
     pub register: Arc<Register>,
+    /// Figures of now and of the past.
+    pub observer: Arc<larder_overview::Observer>,
     /// Named versions.
     pub snapshots: Option<Arc<larder_snapshots::Snapshots>>,
     /// What still has to happen.

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
     sync::{
-        Arc, OnceLock, PoisonError, RwLock,
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -50,11 +50,13 @@ pub struct Rights {
     edition: AtomicU64,
     stand_ins: OnceLock<StandIns>,
     snapshots: Arc<RwLock<HashSet<String>>>,
-    pub(crate) owners: OnceLock<Vec<KeyPair>>,
+    /// Held while the next edition is made.
+    editing: Mutex<()>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Keys {
+    owners: Vec<KeyPair>,
     edition: u64,
     by_name: HashMap<Arc<str>, Arc<NamedKey>>,
     by_access_key: HashMap<Arc<str>, Arc<NamedKey>>,
@@ -85,10 +87,10 @@ impl Rights {
         Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// From now on these are the keys. One caller at a time.
+    /// From now on these are the keys.
     pub(crate) fn set<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Arc<KeyRecord>)>) {
-        let former = self.keys();
-        let mut keys = Keys { edition: former.edition + 1, ..Keys::default() };
+        self.edit(|former| {
+        let mut keys = Keys { owners: former.owners.clone(), ..Keys::default() };
         for (name, record) in records {
             let same = former.by_name.get(name).filter(|it| it.record == *record).cloned();
             let Some(key) = same.or_else(|| NamedKey::of(name, record)) else { continue };
@@ -96,6 +98,13 @@ impl Rights {
                 .extend(record.pairs().map(|it| (it.access_key_id.clone(), key.clone())));
             keys.by_name.insert(key.name.clone(), key);
         }
+keys });
+    }
+
+    fn edit(&self, next: impl FnOnce(&Keys) -> Keys) {
+        let _alone = self.editing.lock().unwrap_or_else(PoisonError::into_inner);
+        let former = self.keys();
+        let keys = Keys { edition: former.edition + 1, ..next(&former) };
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
         self.edition.fetch_add(1, Ordering::Release);
     }
@@ -118,8 +127,13 @@ impl Rights {
     /// The access keys that may everything. No named key gets one of them: when it is removed,
     /// its holder would have more than before.
     pub fn set_owners(&self, owners: Vec<KeyPair>) {
-        self.owners.get_or_init(|| owners);
+        self.edit(|former| Keys { owners, ..former.clone() });
     }
+
+    /// Those.
+    pub fn owners(&self) -> Vec<KeyPair> {
+ self.keys().owners.clone()
+}
 
     /// Whether users of the mount have different rights.
     pub fn tells_users_apart(&self) -> bool {
@@ -144,8 +158,8 @@ impl Rights {
     }
 
     /// The pair of an owner.
-    pub fn owner(&self, access_key: &str) -> Option<&KeyPair> {
-        self.owners.get()?.iter().find(|it| *it.access_key_id == *access_key)
+    pub fn owner(&self, access_key: &str) -> Option<KeyPair> {
+        self.keys().owners.iter().find(|it| *it.access_key_id == *access_key).cloned()
     }
 
     /// The pair of a named key.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
-use larder_client::{Caller, Filesystem, rights::Issuer};
+use larder_client::{FaceKind, Principal, Caller, Filesystem, rights::Issuer};
 use larder_core::{Error, ErrorKind, Freshness, MountName, Path, Random, metric::FaceLabels};
 use larder_staging::Uploads;
 use prometheus_client::metrics::counter::Counter;
@@ -189,6 +189,10 @@ impl Face {
                 counter.inc();
             }
             (operation, code) => {
+                if let Some("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken") = code {
+                    let nobody = Caller::new(FaceKind::S3, Principal::Anonymous);
+                    self.filesystem.usage().account(&nobody, "", "").refused();
+                }
                 let name = operation.map_or(OTHER, Operation::name);
                 let labels = labels(name, code.unwrap_or("ok").to_owned());
                 self.filesystem.metrics().face_requests.get_or_create(&labels).inc();

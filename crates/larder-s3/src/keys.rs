@@ -4,7 +4,7 @@
 //! Those that are inserted here are the *owners*, which may everything. Named keys come and go
 //! while the face runs, and temporary ones are made of either.
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use async_trait::async_trait;
 use http::StatusCode;
@@ -29,7 +29,6 @@ pub(crate) const TOKEN: &str = "x-amz-security-token";
 /// Access keys and their secrets.
 #[derive(Clone, Default)]
 pub struct Keys {
-    secrets: HashMap<Arc<str>, Arc<str>>,
     pub(crate) rights: Arc<Rights>,
 }
 
@@ -54,22 +53,29 @@ impl Keys {
         if secret.is_empty() {
             return Err(Error::invalid(format!("the secret of access key {access_key} is empty")));
         }
-        self.secrets.insert(access_key.into(), secret.into());
+        let mut owners = self.rights.owners();
+        owners.retain(|it| *it.access_key_id != *access_key);
+        owners.push(KeyPair { access_key_id: access_key.into(), secret_access_key: secret.into() });
+        self.rights.set_owners(owners);
         Ok(())
     }
 
+    /// From now on these are the owners there, and no others.
+    pub fn own(&self, rights: &Rights) {
+rights.set_owners(self.rights.owners());
+}
+
     /// These, and the named ones.
     pub(crate) fn with(self, rights: &Arc<Rights>) -> Self {
-        rights.set_owners(self.secrets.keys().filter_map(|id| self.pair(id)).collect());
-        Self { rights: Arc::clone(rights), ..self }
+        self.own(rights);
+        Self { rights: Arc::clone(rights) }
     }
 
     /// The lasting pair behind an access key, and whether it has a name.
     fn parent(&self, access_key: &str) -> Option<(KeyPair, bool)> {
         let lasting = session::parent_of(access_key).unwrap_or(access_key);
         self.rights.pair(lasting).map(|pair| (pair, true)).or_else(|| {
-            let (id, secret) = self.secrets.get_key_value(lasting)?;
-            Some((KeyPair { access_key_id: id.clone(), secret_access_key: secret.clone() }, false))
+Some((self.rights.owner(lasting)?, false))
         })
     }
 
@@ -118,7 +124,7 @@ impl Keys {
     /// Whether nobody can sign.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.secrets.is_empty()
+        self.rights.owners().is_empty()
     }
 }
 
@@ -132,7 +138,7 @@ fn own_pair(parent: &KeyPair, access_key: &str) -> KeyPair {
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.secrets.keys()).finish()
+        f.debug_set().entries(self.rights.owners().iter().map(|it| &it.access_key_id)).finish()
     }
 }
 

@@ -176,6 +176,12 @@ impl fmt::Display for Location {
     }
 }
 
+/// A key of a credentials file, without the quotes that people put around it.
+#[must_use]
+pub fn unquoted(key: &str) -> &str {
+    ['"', '\''].into_iter().find_map(|it| key.strip_prefix(it)?.strip_suffix(it)).unwrap_or(key)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

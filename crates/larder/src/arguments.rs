@@ -44,7 +44,17 @@ pub(crate) enum Command {
     /// Serve mounts through S3, HTTP and FUSE until SIGTERM or SIGINT.
     Up(Up),
     /// How the running larder is doing.
-    Status,
+    Status {
+        /// Show instead how the whole cluster did in this time, such as 1h or 7d; 31d at most.
+        #[arg(long, value_name = "TIME")]
+        since: Option<String>,
+    },
+    /// The prefixes, keys and clients that miss the cache most, on all nodes.
+    Top {
+        /// In this time, such as 1h or 7d; 31d at most.
+        #[arg(long, value_name = "TIME", default_value = "1h")]
+        since: String,
+    },
     /// What half, twice and four times the cache would have saved, estimated from a sample of the
     /// reads since the start.
     Advise,
@@ -79,7 +89,7 @@ pub(crate) enum Command {
     Cache(CacheCommand),
     /// Hand over what this node holds to the others of its cluster, then end it.
     Leave,
-    /// What the cache holds of one file and why, without asking the store.
+    /// What the cache holds of one file and why.
     Explain(Explain),
     /// Named versions of a mount.
     #[command(subcommand)]
@@ -114,6 +124,10 @@ pub(crate) enum Command {
 pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) overrides: Overrides,
+    /// Make the directory of the mount and bar it, so that nobody writes there while nothing is
+    /// mounted. Needs root; `chattr -i DIR` undoes it.
+    #[arg(long)]
+    pub(crate) mark_mountpoint: bool,
 }
 
 /// Flags that go over the configuration file.
@@ -329,6 +343,9 @@ pub(crate) struct Copy {
 /// Arguments of `rm`.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
+    /// Do not ask before all files of a mount are removed.
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     /// `/mount/key`.
     pub(crate) path: String,
     /// All files below the directory.
@@ -379,7 +396,11 @@ pub(crate) enum CacheCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Look for mistakes, name each with its line, and end with 2 if there are any.
-    Check(Overrides),
+    Check {
+        /// The file, instead of --config.
+        file: Option<PathBuf>,
+ #[command(flatten)]
+ overrides: Overrides },
     /// Print the effective configuration and where each value came from.
     Show(Overrides),
     /// Print the reference of all settings as Markdown, with `--json` as data.

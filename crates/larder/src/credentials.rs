@@ -2,11 +2,12 @@
 //! The key pairs of the S3 face: Larder's own, made at the first start, and those of files in
 //! the AWS credentials format. No secret gets into an error: mistakes are named by line.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
+use std::{fs, io, os::unix::fs::PermissionsExt, path::{Path, PathBuf}};
 
 use larder_cluster::ClusterKey;
 use larder_core::{Error, ErrorKind, KeyPair, Result};
 use larder_s3::Keys;
+use larder_ufs::location::unquoted;
 
 use crate::state::{random_bytes, write_private};
 
@@ -48,6 +49,13 @@ fn write_pair(path: &Path, bytes: &[u8]) -> Result<()> {
     write_private(path, &text).map_err(|error| {
         Error::invalid(format!("can't write {}", path.display())).with_source(error)
     })
+}
+
+/// The pairs of all these files.
+pub(crate) fn of_files<'a>(mut files: impl Iterator<Item = &'a PathBuf>) -> Result<Keys> {
+    let mut keys = Keys::new();
+    files.try_for_each(|file| add_file(&mut keys, file))?;
+    Ok(keys)
 }
 
 /// Adds every pair of a credentials file to `keys`.
@@ -101,7 +109,7 @@ struct ProfileLines {
 fn parse(text: &str) -> Result<Vec<Pair>> {
     let mut pairs = Vec::new();
     let mut draft: Option<ProfileLines> = None;
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let line = line.trim();
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
@@ -122,7 +130,7 @@ fn parse(text: &str) -> Result<Vec<Pair>> {
         let current = draft
             .as_mut()
             .ok_or_else(|| malformed(number, "a [profile] line must come before the keys"))?;
-        let value = value.trim().to_owned();
+        let value = unquoted(value.trim()).to_owned();
         match name.trim() {
             "aws_access_key_id" => current.access_key = Some(value),
             "aws_secret_access_key" => current.secret = Some(value),

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use larder_control::socket_of;
 use larder_core::{ByteSize, Error, Result};
 use larder_ufs::location::without_secret;
 use toml::Value;
@@ -16,6 +17,9 @@ use crate::{
     config::{Config, Layers, placed},
     output,
 };
+
+/// The state of the service that packages install. It is asked by those who have none of their own.
+const SERVICE_STATE: &str = "/var/lib/larder";
 
 /// The configuration with its layers and the directory of the state.
 #[derive(Debug, Clone)]
@@ -55,12 +59,7 @@ impl Effective {
             apply(&mut layers, overrides, origins)?;
         }
         let config = Config::from_layers(&layers)?;
-        let (s3, http) = (config.s3.listen.0, config.http.listen.0);
-        if s3 == http && s3.port() != 0 {
-            return Err(Error::invalid(format!(
-                "s3.listen and http.listen are both {s3}; give each its own port"
-            )));
-        }
+        check_ports(&config)?;
         let state = config.general.state.clone().map_or_else(state_of_user, Ok)?;
         Ok(Self { config, layers, file, state })
     }
@@ -83,7 +82,12 @@ impl Effective {
 /// `Invalid` when what is wrong leaves open where the state is.
 pub(crate) fn state_directory(everywhere: &Everywhere, origins: &Origins) -> Result<PathBuf> {
     let error = match Effective::gather(everywhere, None, origins) {
-        Ok(effective) => return Ok(effective.state),
+        Ok(effective) => {
+            let is_untold = effective.file.is_none() && effective.config.general.state.is_none();
+            let runs = |state: &Path| socket_of(state).exists();
+            let is_service = is_untold && !effective.state.exists() && runs(SERVICE_STATE.as_ref());
+            return Ok(if is_service { SERVICE_STATE.into() } else { effective.state });
+        }
         Err(error) => error,
     };
     let state = match &everywhere.state {
@@ -106,7 +110,18 @@ pub(crate) fn state_directory(everywhere: &Everywhere, origins: &Origins) -> Res
     Ok(state)
 }
 
-fn apply(layers: &mut Layers, overrides: &Overrides, origins: &Origins) -> Result<()> {
+pub(crate) fn check_ports(config: &Config) -> Result<()> {
+        let (s3, http) = (config.s3.listen.0, config.http.listen.0);
+        if s3 == http && s3.port() != 0 {
+            return Err(Error::invalid(format!(
+                "s3.listen and http.listen are both {s3}; give each its own port"
+            )));
+        }
+Ok(())
+}
+
+/// Puts the flags over what there is.
+pub(crate) fn apply(layers: &mut Layers, overrides: &Overrides, origins: &Origins) -> Result<()> {
     if let Some(address) = &overrides.s3 {
         layers.set("s3", "listen", address.as_str(), origins.of("s3"))?;
     }
@@ -194,7 +209,7 @@ fn text(path: &Path) -> Result<&str> {
     })
 }
 
-fn file_of_user() -> Option<PathBuf> {
+pub(crate) fn file_of_user() -> Option<PathBuf> {
     let directory = base_directory("XDG_CONFIG_HOME", ".config")?;
     Some(directory.join("larder/larder.toml")).filter(|file| file.exists())
 }

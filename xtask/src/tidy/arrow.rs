@@ -9,7 +9,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// What a crate of the workspace may use of the workspace.
-const ARROWS: [(&str, &[&str]); 20] = [
+const ARROWS: [(&str, &[&str]); 21] = [
     ("larder-core", &[]),
     ("larder-ufs", &["larder-core"]),
     ("larder-pages", &["larder-core"]),
@@ -30,6 +30,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
         "larder-jobs",
         &["larder-core", "larder-formats", "larder-ufs", "larder-protocol", "larder-client"],
     ),
+    ("larder-overview", &["larder-core", "larder-protocol", "larder-client", "larder-staging"]),
     ("larder-control", &["larder-core", "larder-protocol"]),
     (
         "larder-http",
@@ -39,10 +40,10 @@ const ARROWS: [(&str, &[&str]); 20] = [
             "larder-staging",
             "larder-control",
             "larder-jobs",
-            "larder-snapshots",
+            "larder-snapshots", "larder-overview",
         ],
     ),
-    ("larder-cluster", &["larder-core", "larder-protocol", "larder-client"]),
+    ("larder-cluster", &["larder-overview", "larder-core", "larder-protocol", "larder-client"]),
     ("larder", ROOMS),
     ("larder-bench", ROOMS),
     ("xtask", &[]),
@@ -66,7 +67,7 @@ const ROOMS: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
-    "larder-snapshots",
+    "larder-snapshots", "larder-overview",
 ];
 
 /// What a face's tests may use beside that: they stand in for the worker, whose interface is there.

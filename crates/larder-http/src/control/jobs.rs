@@ -86,7 +86,7 @@ async fn files(State(facts): State<Facts>, asked: Asked<JobQuery>) -> Result<Res
     Ok(([(CONTENT_TYPE, NDJSON)], Body::from_stream(lines)).into_response())
 }
 
-async fn order(
+pub(crate) async fn order(
     State(facts): State<Facts>,
     sent: Sent<OrderBody>,
 ) -> Result<Json<JobReport>, Refused> {

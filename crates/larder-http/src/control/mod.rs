@@ -9,4 +9,6 @@ mod routes;
 mod snapshots;
 mod socket;
 
+pub(crate) use jobs::order;
+pub(crate) use routes::{Asked, PathQuery, Sent, free, overview, parsed, received};
 pub use socket::ControlFace;

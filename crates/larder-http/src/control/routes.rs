@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The routes of the control API: parse, one call of the file system, reply.
 
+use std::time::Duration;
+
 use axum::{
     Extension, Json, Router,
     body::Body,
@@ -25,6 +27,7 @@ use larder_client::{
 };
 use larder_control::{FreeBody, StatAnswer, StatusDocument};
 use larder_core::{ByteRange, Error, Path, Span};
+use larder_overview::{Overview, Viewer};
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{change, jobs, rights, snapshots};
@@ -35,8 +38,14 @@ const LIST_MAX: u32 = 1_000;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PathQuery {
-    pub(super) path: String,
+pub(crate) struct SinceQuery {
+    seconds: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PathQuery {
+    pub(crate) path: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -61,6 +70,7 @@ struct ListQuery {
 pub(super) fn router(facts: Facts) -> Router {
     Router::new()
         .route("/v1/status", get(status))
+        .route("/v1/overview", get(overview))
         .route("/v1/list", get(list))
         .route("/v1/stat", get(stat))
         .route("/v1/cat", get(cat))
@@ -75,11 +85,20 @@ pub(super) fn router(facts: Facts) -> Router {
         .with_state(facts)
 }
 
-pub(super) type Asked<T> = Result<Query<T>, QueryRejection>;
-pub(super) type Sent<T> = Result<Json<T>, JsonRejection>;
+pub(crate) type Asked<T> = Result<Query<T>, QueryRejection>;
+pub(crate) type Sent<T> = Result<Json<T>, JsonRejection>;
 
 async fn status(State(facts): State<Facts>) -> Result<Json<StatusDocument>, Refused> {
     Ok(Json(gather(&facts).await?))
+}
+
+pub(crate) async fn overview(
+    State(facts): State<Facts>,
+    Extension(caller): Extension<Caller>,
+    asked: Asked<SinceQuery>,
+) -> Result<Json<Overview>, Refused> {
+    let since = Duration::from_secs(parsed(asked)?.seconds.unwrap_or(24 * 3_600));
+    Ok(Json(facts.observer.overview(since, facts.jobs.reports(), &Viewer::of(&caller)).await?))
 }
 
 async fn list(
@@ -152,7 +171,7 @@ async fn explain(
     Ok(Json(facts.filesystem.explain(&caller, &path).await?))
 }
 
-async fn free(
+pub(crate) async fn free(
     State(facts): State<Facts>,
     Extension(caller): Extension<Caller>,
     sent: Sent<FreeBody>,
@@ -169,10 +188,10 @@ async fn cache(
     Ok(Json(facts.filesystem.cache(received(sent)?).await?))
 }
 
-pub(super) fn parsed<T: DeserializeOwned>(asked: Asked<T>) -> Result<T, Refused> {
+pub(crate) fn parsed<T: DeserializeOwned>(asked: Asked<T>) -> Result<T, Refused> {
     asked.map(|Query(value)| value).map_err(|error| Error::invalid(error.body_text()).into())
 }
 
-pub(super) fn received<T>(sent: Sent<T>) -> Result<T, Refused> {
+pub(crate) fn received<T>(sent: Sent<T>) -> Result<T, Refused> {
     sent.map(|Json(value)| value).map_err(|error| Error::invalid(error.body_text()).into())
 }

@@ -14,5 +14,6 @@ pub mod message;
 pub mod neighbour;
 pub mod service;
 mod stat;
+mod typed;
 pub mod waiting;
 pub mod write;

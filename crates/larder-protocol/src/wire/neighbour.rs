@@ -240,6 +240,9 @@ pub struct NodeReport {
     pub address: String,
     /// `here`, `ok`, `leaving` or `away`.
     pub state: String,
+    /// When one that is away answered last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub away_since: Option<larder_core::UnixMillis>,
     /// How much of all files it owns, in thousandths.
     pub share: u32,
     /// Bytes that this node had from it.

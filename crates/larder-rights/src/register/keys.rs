@@ -116,7 +116,7 @@ impl Register {
                 }
             }
             if changes.iter().any(|it| it.verb != Verb::Remove) {
-                check(&next, self.rights.owners.get().map_or(&[], Vec::as_slice))?;
+                check(&next, &self.rights.owners())?;
             }
             self.take(&mut book, entries.clone());
         }

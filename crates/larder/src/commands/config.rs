@@ -1,34 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder config check | show | docs`.
 
-use larder_core::Result;
+use larder_core::{Error, Result};
 use serde::Serialize;
 
+use super::mistakes;
 use crate::{
-    arguments::{ConfigCommand, Overrides},
+    arguments::{ConfigCommand, Everywhere, Origins},
     config,
-    effective::Effective,
+    effective::{Effective, file_of_user},
     exit::Failure,
     output::{self, Format},
     up,
 };
 
-pub(super) fn run<'a>(
-    asked: &'a ConfigCommand,
-    format: Format,
-    gather: impl Fn(Option<&'a Overrides>) -> Result<Effective>,
-) -> Result<(), Failure> {
+pub(super) fn run(asked: &ConfigCommand, format: Format, mut everywhere: Everywhere, origins: &Origins) -> Result<(), Failure> {
     match asked {
         ConfigCommand::Docs if format == Format::Json => {
             config::documented().try_for_each(|setting| output::json(&setting))
         }
         ConfigCommand::Docs => output::data(config::reference().as_bytes()),
-        ConfigCommand::Check(overrides) => {
-            let checked = gather(Some(overrides))
+        ConfigCommand::Check { file, overrides } => {
+            everywhere.config = file.clone().or(everywhere.config).or_else(file_of_user);
+            let checked = Effective::gather(&everywhere, Some(overrides), origins)
                 .and_then(|effective| up::check(&effective.config).map(|()| effective));
-            tell(checked, format)
+            let Some(file) = &everywhere.config else { return tell(checked, Vec::new(), format) };
+            let mistakes::Found { mistakes, warnings } = mistakes::of(file, overrides, origins);
+            let all = |first| if mistakes.is_empty() { first } else { Error::invalid(mistakes.join("\n")) };
+            tell(checked.map_err(all), warnings, format)
         }
-        ConfigCommand::Show(overrides) => show(&gather(Some(overrides))?, format),
+        ConfigCommand::Show(overrides) => show(&Effective::gather(&everywhere, Some(overrides), origins)?, format),
     }
 }
 
@@ -41,18 +42,22 @@ struct Checked {
     mounts: usize,
     /// A sentence for each mistake.
     problems: Vec<String>,
+    /// The same for what works, and is hardly meant.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
-fn tell(outcome: Result<Effective>, format: Format) -> Result<(), Failure> {
+fn tell(outcome: Result<Effective>, warnings: Vec<String>, format: Format) -> Result<(), Failure> {
+warnings.iter().for_each(|it| output::say(&format!("larder: warning: {it}")));
     let checked = match &outcome {
         Ok(effective) => Checked {
             file: effective.file.as_deref().map(|file| file.display().to_string()),
             mounts: effective.config.mount.len(),
-            problems: Vec::new(),
+            problems: Vec::new(), warnings,
         },
         Err(error) => {
             let problems = error.to_string().lines().map(str::to_owned).collect();
-            Checked { problems, ..Checked::default() }
+            Checked { problems, warnings, ..Checked::default() }
         }
     };
     if format == Format::Json {

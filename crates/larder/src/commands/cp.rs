@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder cp`, `larder mv` and `larder rm`: one file at once, all files of a directory as a job.
 
-use std::path::Path as Directory;
+use std::{io::{IsTerminal, stdin}, path::Path as Directory};
 
 use futures::stream;
 use larder_control::{
     Control, CopyBody, RemoveBody, StatAnswer,
     job::{Copy as CopyAll, Work},
 };
-use larder_core::{Key, Path, Status};
+use larder_core::{ByteSize, Key, Path, Status};
 
 use super::{
     follow::Begin,
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     arguments::{Copy, Remove},
     exit::{Exit, Failure},
-    output::Format,
+    output::{self, Format}, choose::Choose,
 };
 
 const ONE_FILE: &str = "are for whole directories; add --recursive";
@@ -46,6 +46,9 @@ pub(super) async fn copy(
         let detach = *detach;
         return Begin { state, work, seen, choose, missing, detach, format }.run().await;
     }
+    if choose.dry_run && source == Original::Goes {
+ return would(state, "move", &begin, choose, format).await;
+}
     choose.check_unused(ONE_FILE)?;
     if to == begin {
         let sentence = format!("{to} lies at or in {begin}; name another place");
@@ -102,13 +105,19 @@ pub(super) async fn remove(
     options: &Remove,
     format: Format,
 ) -> Result<(), Failure> {
-    let Remove { path, recursive, detach, choose } = options;
+    let Remove { path, recursive, detach, choose, yes } = options;
     let all = selected(path, *recursive)?;
     if *recursive {
+        if !yes && !choose.dry_run && all.parse::<Path>()?.key.is_root() {
+            confirm(&all)?;
+        }
         let (work, seen, missing) = (Work::Remove { path: all }, None, &nothing(path));
         let detach = *detach;
         return Begin { state, work, seen, choose, missing, detach, format }.run().await;
     }
+    if choose.dry_run {
+ return would(state, "remove", &all, choose, format).await;
+}
     choose.check_unused(ONE_FILE)?;
     each(format, &nothing(path), stream::iter([Ok(all)]), |path, _| async {
         let removed = async {
@@ -123,6 +132,30 @@ pub(super) async fn remove(
         (path, removed)
     })
     .await
+}
+
+/// Asks who sits at a terminal; a script is taken at its word.
+fn confirm(mount: &str) -> Result<(), Failure> {
+    if !(stdin().is_terminal() && output::watched()) {
+        return Ok(());
+    }
+    output::say(&format!("Remove all files of {mount} from its store? Type yes to go on."));
+    match stdin().lines().next() {
+        Some(Ok(answer)) if answer.trim() == "yes" => Ok(()),
+        _ => Err(Failure::new(Exit::Failed, "nothing was removed")),
+    }
+}
+
+/// A dry run for one file.
+async fn would(state: &Directory, verb: &str, path: &str, choose: &Choose, format: Format) -> Result<(), Failure> {
+    let mut rest = choose.clone();
+    rest.dry_run = false;
+    rest.check_unused(ONE_FILE)?;
+    let length = length(state, path).await?;
+    match format {
+        Format::Json => output::json(&serde_json::json!({"would": verb, "path": path, "length": length})),
+        Format::Text => output::line(&format!("would {verb} {path}, {}", ByteSize(length))),
+    }
 }
 
 async fn length(state: &Directory, path: &str) -> Result<u64, Failure> {

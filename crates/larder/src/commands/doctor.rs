@@ -13,12 +13,12 @@ use std::{
 use larder_client::message::DiskState;
 use larder_control::{Control, FaceAddress, StatusDocument};
 use larder_core::{ByteSize, Clock, MemoryBudget, Metrics};
-use larder_fuse::{Passthrough, passthrough_obstacle};
+use larder_fuse::{MARK, Passthrough, passthrough_obstacle};
 use larder_s3::Keys;
 use larder_ufs::{abilities::Abilities, mount::Seams};
 use serde::Serialize;
 
-use super::kept;
+use super::{kept, shown};
 use crate::{
     credentials::add_file,
     effective::Effective,
@@ -184,7 +184,7 @@ fn nodes(status: &StatusDocument) -> Vec<Check> {
     let nodes = status.workers.iter().flat_map(|worker| &worker.nodes);
     let checks = nodes.flat_map(|node| {
         let (id, address) = (&node.id, &node.address);
-        let away = (node.state == "away").then(|| format!("{id} at {address} does not answer"));
+        let away = (node.state == "away").then(|| format!("{id} at {address} does not answer{}", shown::since(node.away_since)));
         let differs = node.differs.iter().map(move |what| format!("{id} at {address}: {what}"));
         away.into_iter().chain(differs)
     });
@@ -301,13 +301,17 @@ fn mountpoint(effective: &Effective, running: Option<&StatusDocument>) -> Option
     let shown = absolute.display().to_string();
     let ours = |face: &FaceAddress| face.face == "fuse" && face.address == shown;
     if running.is_some_and(|status| status.faces.iter().any(ours)) {
+        if mounted_at(&absolute).is_none() {
+            let todo = format!("only larder sees {shown}; start larder-mount.service instead");
+            return Some(Check::new(Verdict::Fail, subject, todo));
+        }
         let finding = format!("{shown} is served by this larder");
         return Some(Check::new(Verdict::Ok, subject, finding));
     }
     let todo = if let Some(kind) = mounted_at(&absolute) {
         format!("{shown} is a mount point already ({kind}); unmount it or choose another directory")
     } else {
-        match fs::read_dir(&absolute).map(|mut entries| entries.next().is_some()) {
+        match fs::read_dir(&absolute).map(|mut entries| entries.any(|it| !it.is_ok_and(|it| it.file_name() == MARK))) {
             Ok(false) => {
                 let finding = format!("{shown} is an empty directory");
                 return Some(Check::new(Verdict::Ok, subject, finding));

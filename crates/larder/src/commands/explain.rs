@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder explain PATH`: what the cache holds of one file, and why.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use larder_client::{message::Explanation, rights::Verdict};
 use larder_core::ByteSize;
 
-use super::shown;
+use super::{one_file::is_directory, shown};
 use larder_control::Control;
 
 use crate::{
@@ -15,10 +15,15 @@ use crate::{
     output::{self, Format},
 };
 
-pub(super) async fn run(control: Control, path: &str, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(control: Control, state: &Path, path: &str, format: Format) -> Result<(), Failure> {
     let told: Explanation = control.get("/v1/explain", &[("path", path)]).await?;
     if format == Format::Json {
         return output::json(&told);
+    }
+    // It answers also while the store is away.
+    let asked = tokio::time::timeout(Duration::from_secs(2), is_directory(state, &told.path));
+    if told.status.is_none() && asked.await == Ok(true) {
+        return output::line(&format!("{path} is a directory; `larder ls {path}` names its files"));
     }
     let (version, length) = match &told.status {
         Some(status) => (status.version.to_string(), status.length.to_string()),

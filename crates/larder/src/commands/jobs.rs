@@ -6,7 +6,7 @@ use std::{path::Path, time::Duration};
 use indicatif::HumanBytes;
 use larder_control::{
     Control, OrderBody,
-    job::{Compare, Copy, Course, JobReport, Rate, Work},
+    job::{Course, JobReport, Rate},
 };
 
 use super::{
@@ -99,7 +99,7 @@ fn tell(report: &JobReport, format: Format) -> Result<(), Failure> {
         shown::instant(job.began),
         HumanBytes(tally.bytes_done()),
         HumanBytes(*bytes_found),
-        what(&job.work) + &typed(&job.choice),
+        job.work.to_string() + &typed(&job.choice),
     ))
 }
 
@@ -108,22 +108,4 @@ fn speed(Rate { files_per_second, bytes_per_second, seconds_left }: Rate) -> Str
         seconds_left.map(|it| format!(", {} left", shown::duration(Duration::from_secs(it))));
     let bytes = HumanBytes(bytes_per_second as u64);
     format!(", {files_per_second:.0} files/s, {bytes}/s{}", left.unwrap_or_default())
-}
-
-/// The work as it is typed.
-fn what(work: &Work) -> String {
-    match work {
-        Work::Load { path } => format!("load {path}"),
-        Work::Remove { path } => format!("rm -r {path}"),
-        Work::Copy(Copy { from, to, moves: true, .. }) => format!("mv -r {from} {to}"),
-        Work::Copy(Copy { from, to, removes_extra: Some(_), .. }) => {
-            format!("sync --delete {from} {to}")
-        }
-        Work::Copy(Copy { from, to, by_date: true, .. }) => format!("sync {from} {to}"),
-        Work::Copy(Copy { from, to, .. }) => format!("cp -r {from} {to}"),
-        Work::Verify(Compare { from, to, .. }) => format!("verify {from} {to}"),
-        Work::Check { path } => format!("check {path}"),
-        Work::Scan { path } => format!("verify {path}"),
-        Work::Leave => "leave".to_owned(),
-    }
 }

@@ -11,6 +11,7 @@ mod doctor;
 mod explain;
 mod follow;
 mod free;
+mod history;
 mod jobs;
 mod kept;
 mod keys;
@@ -20,6 +21,7 @@ mod load;
 mod ls;
 mod man;
 mod many;
+mod mistakes;
 mod one_file;
 mod places;
 mod purge;
@@ -36,7 +38,7 @@ use std::path::PathBuf;
 use larder_control::Control;
 
 use crate::{
-    arguments::{Arguments, Command, Copy, Origins},
+    arguments::{Arguments, Command, Copy, Explain, Origins},
     effective::{Effective, state_directory},
     exit::{Exit, Failure},
     output::Format,
@@ -54,10 +56,12 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
     match command {
         Command::Completions { shell } => completions::run(shell),
         Command::Man { directory } => man::run(directory.as_deref()),
-        Command::Config(asked) => config::run(&asked, format, gather),
-        Command::Up(options) => up::run(gather(Some(&options.overrides))?, format),
+        Command::Config(asked) => config::run(&asked, format, everywhere, origins),
+        Command::Up(it) => up::run(gather(Some(&it.overrides))?, it.mark_mountpoint, format),
         Command::Doctor(overrides) => doctor::run(gather(Some(&overrides))?, format),
-        Command::Status => block_on(status::run(&state()?, format)),
+        Command::Top { since } => block_on(history::top(&state()?, &since, format)),
+        Command::Status { since: Some(it) } => block_on(history::status(&state()?, &it, format)),
+        Command::Status { since: None } => block_on(status::run(&state()?, format)),
         Command::Advise => asking(state()?, async |control| advise::run(control, format).await),
         Command::Ls(options) => block_on(ls::run(&state()?, &options, format)),
         Command::Stat(one) => {
@@ -101,15 +105,16 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
         Command::Check(options) => block_on(sync::check(&state()?, &options, format)),
         Command::Keys(asked) => block_on(keys::run(&state()?, asked, format)),
         Command::Purge(one) => asking(state()?, async |it| purge::run(it, &one.path, format).await),
-        Command::Explain(one) if one.key.is_some() => {
-            asking(state()?, async |it| explain::rights(it, &one, format).await)
-        }
-        Command::Explain(one) => {
-            let verb = Verb { name: "explain", instead: "larder ls" };
-            let explain = async |control| explain::run(control, &one.path, format).await;
-            about(state()?, verb, &one.path, explain)
-        }
+        Command::Explain(one) => explain(state()?, &one, format),
     }
+}
+
+fn explain(state: PathBuf, one: &Explain, format: Format) -> Result<(), Failure> {
+    if one.key.is_some() {
+        return asking(state, async |it| explain::rights(it, one, format).await);
+    }
+    let verb = Verb { name: "explain", instead: "larder ls" };
+    about(state.clone(), verb, &one.path, async |it| explain::run(it, &state, &one.path, format).await)
 }
 
 fn copy(

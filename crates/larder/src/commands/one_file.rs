@@ -7,7 +7,7 @@ use std::path::Path as Directory;
 use larder_client::message::{Explanation, ListPage};
 use larder_core::Path;
 
-use larder_control::{Control, Refusal};
+use larder_control::{Control, Refusal, StatAnswer};
 
 use crate::exit::{Exit, Failure};
 
@@ -46,7 +46,7 @@ pub(super) async fn about(
 }
 
 /// Whether something lies below `path`. A store that does not say so leaves the error as it was.
-async fn is_directory(state: &Directory, path: &Path) -> bool {
+pub(super) async fn is_directory(state: &Directory, path: &Path) -> bool {
     let below = below(path);
     let Ok(control) = Control::connect(state).await else { return false };
     let query = [("path", below.as_str()), ("delimiter", "/"), ("max", "1")];
@@ -67,4 +67,15 @@ fn refused(verb: Verb, path: &Path, what: &str) -> Failure {
 fn below(path: &Path) -> String {
     let path = path.to_string();
     if path.ends_with('/') { path } else { path + "/" }
+}
+
+/// The target with a slash behind it, if it is a directory and no file.
+pub(super) async fn inside(state: &Directory, target: &str) -> String {
+    let Ok(path) = target.parse::<Path>() else { return target.to_owned() };
+    let is_file = async {
+        let Ok(control) = Control::connect(state).await else { return false };
+        control.get::<StatAnswer>("/v1/stat", &[("path", target)]).await.is_ok()
+    };
+    let is_inside = !target.ends_with('/') && is_directory(state, &path).await && !is_file.await;
+    if is_inside { below(&path) } else { target.to_owned() }
 }

@@ -17,7 +17,7 @@ use indicatif::ProgressBar;
 use larder_core::{ErrorKind, Status};
 use tokio::io::AsyncReadExt as _;
 
-use super::follow::Begin;
+use super::{follow::Begin, one_file::inside};
 use super::many::{each, target};
 use larder_control::{
     Control, Refusal, Seen,
@@ -57,6 +57,9 @@ struct Above {
 
 pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Result<(), Failure> {
     let Put { sources, target: to, recursive, detach, choose } = options;
+    // One directory is put *as* the target, so that the same command can be repeated.
+    let is_tree = matches!(&sources[..], [one] if one.is_dir());
+    let to = &if is_tree { to.clone() } else { inside(state, to).await };
     if sources.len() > 1 && !to.ends_with('/') {
         let sentence = format!("to put several files below {to}, write {to}/");
         return Err(Failure::new(Exit::Usage, sentence));

@@ -86,6 +86,22 @@ pub(super) fn rule_settings(rule: &RuleReport) -> String {
     if said.is_empty() { "nothing special".to_owned() } else { said.join(", ") }
 }
 
+/// `Mar 07 02:14`, in the zone of this machine.
+pub(super) fn local(at: UnixMillis) -> String {
+    let time = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
+    time.to_zoned(jiff::tz::TimeZone::system()).strftime("%b %d %H:%M").to_string()
+}
+
+/// The same behind ` since `, or nothing.
+pub(super) fn since(at: Option<UnixMillis>) -> String {
+    at.map(|at| format!(" since {}", local(at))).unwrap_or_default()
+}
+
+/// A name that others chose, which must not steer the terminal.
+pub(super) fn text(name: &str) -> String {
+    name.replace(char::is_control, "\u{fffd}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

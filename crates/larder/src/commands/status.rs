@@ -42,6 +42,10 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), Failure> {
         output::line(&format!("  {:8} {}", face.face, face.address))?;
     }
     status.workers.iter().try_for_each(worker)?;
+    if status.broken_files > 0 {
+        output::line(&format!("broken files that were read: {}", status.broken_files))?;
+        status.broken.iter().try_for_each(|it| output::line(&format!("  {}", shown::text(it))))?;
+    }
     let waiting = match &status.waiting {
         Some(waiting) => waiting::told(waiting, Clock::system().now()),
         None => Some("the disk of the state directory does not tell what waits there".to_owned()),
@@ -111,7 +115,7 @@ fn nodes(reports: &[NodeReport]) -> Table {
         nodes.add_row([
             node.id.clone(),
             node.address.clone(),
-            node.state.clone(),
+            node.state.clone() + &shown::since(node.away_since),
             ByteSize(node.capacity_bytes).to_string(),
             shown::percent(Some(f64::from(node.share) / 1000.0)),
             shown::percent(node.hit_ratio),

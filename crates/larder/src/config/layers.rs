@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The layers of configuration and, for each value, the layer it came from.
 
-use std::{collections::BTreeMap, fmt, fs, io, path::Path};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, fs, io, path::Path};
 
 use larder_core::{Error, Result};
 use larder_ufs::location::without_secret;
@@ -66,6 +66,21 @@ impl Entry {
 
     pub(super) fn get(&self, name: &str) -> Option<&(Value, SetBy)> {
         self.0.get(name)
+    }
+
+    /// The line of the key that a sentence speaks of, else the first; 0 where none is in a file.
+    pub(crate) fn line_of(&self, sentence: &str) -> usize {
+        let lines = self.0.iter().filter_map(|(name, (value, source))| {
+            let SetBy::File { line } = source else { return None };
+            let told = [Some(*name), value.as_str()].into_iter().flatten().filter(|it| sentence.contains(it));
+            Some((Reverse(told.map(str::len).sum::<usize>()), *line))
+        });
+        lines.min().map_or(0, |(_, line)| line)
+    }
+
+    /// The name of a mount.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.get("name")?.0.as_str()
     }
 
     fn parse<T: DeserializeOwned>(&self, section: &str) -> Result<T> {
@@ -216,6 +231,23 @@ impl Layers {
         }
         self.push(section, entry);
         Ok(())
+    }
+
+    /// Each table with its section.
+    pub(crate) fn tables(&self) -> Vec<(&'static str, &Entry)> {
+        self.0.iter().flat_map(|(section, all)| all.iter().map(|it| (*section, it))).collect()
+    }
+
+    /// The same layers with such tables.
+    pub(crate) fn with(&self, tables: &[(&'static str, &Entry)]) -> Self {
+        let mut layers = self.clone();
+        for (section, entry) in tables {
+            if described(section).shape != Shape::Many {
+                layers.clear(section);
+            }
+            layers.push(section, (*entry).clone());
+        }
+        layers
     }
 
     /// Forgets all tables of a list.

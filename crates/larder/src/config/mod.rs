@@ -16,7 +16,7 @@ mod tests;
 mod value;
 
 pub(crate) use file::{FileProblems, placed};
-pub(crate) use layers::{Layers, SetBy};
+pub(crate) use layers::{Entry, Layers, SetBy};
 pub(crate) use reference::{documented, reference};
 pub(crate) use settings::{Cache, Cluster, Config, Mount, ScheduledSync};
 pub(crate) use value::{Authorize, HumanDuration, LogFormat, Named, Rule};

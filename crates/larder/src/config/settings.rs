@@ -87,7 +87,7 @@ settings! {
 }
 
 settings! {
-    /// The HTTP face: health, readiness, metrics, status. It never gives file data.
+    /// The HTTP face: the page and its API, health, metrics, and the paths of Hugging Face.
     Http {
         /// Where it listens.
         listen: Listen = "127.0.0.1:9711",

@@ -11,6 +11,7 @@ use larder_client::{Filesystem, rights::Register};
 use larder_cluster::{Nodes, Told};
 use larder_core::{Error, MountName, Result};
 use larder_jobs::Jobs;
+use larder_overview::Observer;
 use larder_ufs::mount::Seams;
 use larder_worker::Worker;
 
@@ -44,6 +45,7 @@ pub(super) struct Served {
     pub(super) jobs: Jobs,
     pub(super) register: Arc<Register>,
     pub(super) held: Arc<super::rights::Held>,
+    pub(super) observer: Arc<Observer>,
     pub(super) seams: Seams,
 }
 

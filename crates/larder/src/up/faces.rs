@@ -13,7 +13,7 @@ use larder_control::FaceAddress;
 use larder_core::{Error, Result};
 use larder_fuse::FuseFace;
 use larder_http::{ControlFace, Facts, HttpSettings, PublicFace, Readiness};
-use larder_s3::{Keys, S3Face};
+use larder_s3::S3Face;
 use larder_snapshots::Snapshots;
 use larder_staging::Waiting;
 use tokio::{runtime, task::JoinSet};
@@ -53,7 +53,7 @@ impl Faces {
         state: &State,
         served: Served,
     ) -> Result<Self, Failure> {
-        let Served { filesystem, jobs, register, held, worker, .. } = &served;
+        let Served { filesystem, jobs, register, held, worker, observer, .. } = &served;
         let snapshots =
             Snapshots::open(filesystem, Box::new(Hosting(Arc::clone(worker))), state.path(""));
         register.catch_up().await?;
@@ -80,7 +80,7 @@ impl Faces {
         readiness.set_ready(PARTS[0]);
         let facts = Facts {
             waiting: Arc::clone(held.waiting.get_or_init(|| Arc::new(waiting))),
-            register: Arc::clone(register),
+            register: Arc::clone(register), observer: Arc::clone(observer),
             snapshots: Some(Arc::clone(&snapshots)),
             filesystem: Arc::clone(filesystem),
             jobs: jobs.clone(),
@@ -91,6 +91,7 @@ impl Faces {
         let stopping = CancellationToken::new();
         let end = || stopping.clone().cancelled_owned();
         let mut running = JoinSet::new();
+        running.spawn(named("history", Arc::clone(observer).run(Arc::clone(&facts.waiting), end())));
         running.spawn(named("control", control.run(facts.clone(), end())));
         running.spawn(named("http", http.run(facts, end())));
         for (name, work) in [
@@ -176,10 +177,7 @@ async fn bind_s3(
     uploads: PathBuf,
     filesystem: &Arc<Filesystem>,
 ) -> Result<S3Face, Failure> {
-    let mut keys = Keys::new();
-    for file in own.iter().copied().chain(config.s3.credentials_files.iter().flatten()) {
-        credentials::add_file(&mut keys, file)?;
-    }
+    let keys = credentials::of_files(own.iter().copied().chain(config.s3.credentials_files.iter().flatten()))?;
     let settings = larder_s3::Settings {
         address: config.s3.listen.0,
         anonymous: config.s3.anonymous,

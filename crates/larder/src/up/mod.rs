@@ -14,6 +14,7 @@ mod cluster;
 mod faces;
 mod mounts;
 mod probe;
+mod reload;
 mod rights;
 mod rules;
 mod schedules;
@@ -32,6 +33,7 @@ use larder_client::{
 use larder_core::{Clock, MemoryBudget, Metrics, Result};
 use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
+use larder_overview::Observer;
 use larder_ufs::mount::Seams;
 use larder_worker::{Rule, Store, Worker};
 use tokio::task::JoinSet;
@@ -51,7 +53,7 @@ use crate::{
 use adopted::Served;
 use faces::Faces;
 use probe::Questions;
-use rules::Reloading;
+use reload::Reloading;
 use signals::{Hangups, Signals};
 
 /// Threads that may block, beside those on which reads of silent stores wait.
@@ -62,7 +64,11 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(15);
 const MOUNTS_MIN: usize = 8;
 
 /// Serves until a signal.
-pub(crate) fn run(effective: Effective, format: Format) -> Result<(), Failure> {
+pub(crate) fn run(effective: Effective, marks: bool, format: Format) -> Result<(), Failure> {
+    if marks {
+        let point = effective.config.fuse.mountpoint.as_ref();
+        larder_fuse::mark(point.ok_or_else(|| Failure::new(Exit::Usage, "--mark-mountpoint needs --fuse DIR"))?)?;
+    }
     let log = logging::start(&effective.config.log.level.0, effective.config.log.format)?;
     run_with(&log, effective, format).map_err(|failure| {
         if !failure.message.is_empty() {
@@ -139,7 +145,6 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
     let _following = buckets::follow(config, &state, seams, &worker, &filesystem).await?;
     let (cluster, secret) = cluster.map(|cluster| cluster.begin(served.clone(), &told)).unzip();
     let secret = secret.flatten();
-    let reloading = Reloading::new(effective.file.clone(), config, &worker);
     let started = match questions.heard(&worker) {
         Ok(()) => Faces::start(config, secret, &state, served).await,
         Err(failure) => Err(failure),
@@ -147,6 +152,7 @@ async fn serve(serving: Serving<'_>, signals: &mut Signals) -> Result<(), Failur
     let outcome = match started {
         Ok(mut faces) => {
             announce::started(log, &faces, &filesystem, &caches, format);
+            let reloading = Reloading::new(&effective, &worker, &faces, filesystem.rights());
             let at_work = schedules::begin(&jobs, schedules);
             let end = until_end(&mut faces, &mut questions, &worker, signals);
             let outcome = tokio::select! {
@@ -203,7 +209,8 @@ async fn open(
         filesystem: Arc::clone(&filesystem),
         seams: seams.clone(),
     })?;
-    Ok(Served { worker, filesystem, jobs, register, held, seams })
+    let observer = Observer::new(&filesystem, state.path("history"));
+    Ok(Served { worker, filesystem, jobs, register, held, observer, seams })
 }
 
 /// Opens the access log, if one is wanted.

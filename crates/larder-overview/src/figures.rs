@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What was read, asked of stores and saved in some time.
+
+use larder_client::message::MountReport;
+use serde::{Deserialize, Serialize};
+
+/// Figures that can be added up over times, mounts and nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Figures {
+    /// Reads by clients.
+    pub reads: u64,
+    /// Those that a cache answered, of this node or another one.
+    pub hits: u64,
+    /// Requests that no store got.
+    pub saved_requests: u64,
+    /// Bytes that no store sent.
+    pub saved_bytes: u64,
+    /// What both would have cost, at mounts with prices.
+    pub saved_cost: f64,
+    /// Requests to stores.
+    pub store_requests: u64,
+    /// Bytes from stores.
+    pub store_bytes: u64,
+    /// What both cost.
+    pub cost: f64,
+    /// Replies of stores that asked to slow down.
+    pub throttled: u64,
+    /// Requests without the right, or with a wrong signature.
+    pub refusals: u64,
+}
+
+impl Figures {
+    /// Since the start of the process.
+    pub(crate) fn of(mount: &MountReport, throttled: u64) -> Self {
+        Self {
+            reads: mount.reads,
+            hits: mount.reads_hit,
+            saved_requests: mount.avoided_requests,
+            saved_bytes: mount.cache_read_bytes,
+            saved_cost: mount.cost_avoided.unwrap_or(0.0),
+            store_requests: mount.store_requests,
+            store_bytes: mount.store_read_bytes,
+            cost: mount.cost.unwrap_or(0.0),
+            throttled,
+            refusals: 0,
+        }
+    }
+
+    /// Nothing before the first read. What a node fetches ahead from another is a hit and no read.
+    #[must_use]
+    pub fn hit_ratio(&self) -> Option<f64> {
+        (self.reads > 0).then(|| (self.hits as f64 / self.reads as f64).min(1.0))
+    }
+
+    pub(crate) fn add(&mut self, more: Self) {
+        *self = self.with(more, u64::saturating_add, |one, other| one + other);
+    }
+
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        self.with(earlier, u64::saturating_sub, |one, other| (one - other).max(0.0))
+    }
+
+    fn with(self, other: Self, count: fn(u64, u64) -> u64, money: fn(f64, f64) -> f64) -> Self {
+        Self {
+reads: count(self.reads, other.reads),
+hits: count(self.hits, other.hits),
+saved_requests: count(self.saved_requests, other.saved_requests),
+saved_bytes: count(self.saved_bytes, other.saved_bytes),
+saved_cost: money(self.saved_cost, other.saved_cost),
+store_requests: count(self.store_requests, other.store_requests),
+store_bytes: count(self.store_bytes, other.store_bytes),
+cost: money(self.cost, other.cost),
+throttled: count(self.throttled, other.throttled),
+refusals: count(self.refusals, other.refusals),
+        }
+    }
+}

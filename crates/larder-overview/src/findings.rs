@@ -1,0 +1,79 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What is wrong, and which command helps. It is made of what the viewer sees anyway.
+
+use std::time::Duration;
+
+use larder_client::message::{DiskReport, DiskState};
+use larder_core::UnixMillis;
+use serde::{Deserialize, Serialize};
+
+use crate::{Overview, document::Node};
+
+/// A job that failed is told for so long.
+const JOB_TOLD: Duration = Duration::from_secs(24 * 3_600);
+
+/// Something that needs a person.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Finding {
+    /// Data can't be had or is in danger, or a disk is lost.
+    pub is_failure: bool,
+    /// A sentence without its full stop.
+    pub what: String,
+    /// Since when, where that is known.
+    pub since: Option<UnixMillis>,
+    /// What to run; on the node, if the sentence names one.
+    pub command: String,
+}
+
+fn warning(what: String, command: &str) -> Finding {
+    Finding { is_failure: false, what, since: None, command: command.to_owned() }
+}
+
+fn failure(what: String, command: &str) -> Finding {
+    Finding { is_failure: true, ..warning(what, command) }
+}
+
+pub(crate) fn of(overview: &Overview) -> Vec<Finding> {
+    let stores = overview.mounts.iter().filter(|it| it.error.is_some());
+    let stores = stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
+    let jobs = overview.jobs.iter().filter(|it| it.needs_care && overview.now.since(it.since) < JOB_TOLD);
+    let jobs = jobs.map(|it| warning(format!("Job {} has failures", it.id), &format!("larder jobs {}", it.id)));
+    let mut all: Vec<_> = stores.chain(overview.nodes.iter().flat_map(of_node)).chain(jobs).collect();
+    all.sort_by_key(|it| !it.is_failure);
+    all
+}
+
+fn of_node(node: &Node) -> Vec<Finding> {
+    let name = match node.report.address.as_str() {
+        "" => "this node",
+        address => address,
+    };
+    let disks = (1..).zip(&node.disks).filter_map(|(at, disk)| of_disk(name, at, disk));
+    let differs = node.report.differs.iter().map(|it| warning(format!("Node {name}: {it}"), "larder doctor"));
+    let state = match node.stuck_files {
+        _ if node.report.state == "away" => Some(Finding {
+            since: node.report.away_since,
+            ..warning(format!("Node {name} is away"), "systemctl status larder")
+        }),
+        _ if node.figures.is_none() => Some(warning(format!("The figures of {name} are missing"), "larder status")),
+        None => Some(failure(format!("The state directory of {name} does not answer"), "dmesg")),
+        Some(0) => None,
+        Some(_) => Some(failure(format!("Files written on {name} do not get to their store"), "larder status")),
+    };
+    let broken = (node.broken_files > 0).then(|| warning(format!("Broken Parquet files were read on {name}"), "larder status"));
+    disks.chain(state).chain(differs).chain(broken).collect()
+}
+
+fn of_disk(node: &str, number: usize, disk: &DiskReport) -> Option<Finding> {
+    let name = match disk.directory.as_str() {
+        "" => format!("Disk {number} of {node}"),
+        directory => format!("Disk {directory} of {node}"),
+    };
+    let rotten = disk.scrub.map_or(0, |it| it.rotten_pages);
+    match disk.state {
+        DiskState::Faulty => Some(failure(format!("{name} has failed"), "larder doctor")),
+        DiskState::Full => Some(warning(format!("{name} is filled by others"), "larder doctor")),
+        DiskState::Serving if rotten > 0 => Some(warning(format!("{name} had rotten pages and may be failing"), "larder doctor")),
+        _ => None,
+    }
+}

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! All that is wrong with a configuration file, or hardly meant, each with its line.
+//!
+//! A start ends at the first mistake that takes more than one value to see. Here the tables are
+//! added to an empty configuration, and each that spoils it is named and left out.
+
+use std::path::Path;
+
+use larder_core::ByteSize;
+
+use crate::{
+    arguments::{Origins, Overrides},
+    config::{Config, Entry, Layers},
+    effective::{apply, check_ports},
+    machine::Disk,
+    up,
+};
+
+/// Less than this is a number that lacks its unit.
+const CACHE_MIN: ByteSize = ByteSize(1 << 20);
+
+type Table<'a> = (&'static str, &'a Entry);
+
+pub(super) struct Found {
+    pub(super) mistakes: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) fn of(file: &Path, overrides: &Overrides, origins: &Origins) -> Found {
+    let mut layers = Layers::of_defaults();
+    let read = [layers.apply_file(file), apply(&mut layers, overrides, origins)];
+    let mut mistakes: Vec<_> = read.into_iter().filter_map(|it| Some(it.err()?.to_string())).collect();
+    let mut tables = layers.tables();
+    // Behind those that they speak of.
+    tables.sort_by_key(|(section, _)| match *section {
+        "rules" | "sync" | "check" => 2,
+        other => u8::from(other == "mount"),
+    });
+    let at = |entry: &Entry, sentence: &str| match entry.line_of(sentence) {
+        0 => sentence.to_owned(),
+        line => format!("{}:{line}: {sentence}", file.display()),
+    };
+    let spoilt = sift(&mut Layers::of_defaults(), &tables);
+    let mounts = || tables.iter().filter_map(|(_, entry)| entry.name());
+    let follows = |why: &str| mounts().any(|name| why.contains(&format!("no mount '{name}'")));
+    mistakes.extend(spoilt.iter().filter(|it| !follows(&it.1)).map(|(entry, why)| at(entry, why)));
+    let warnings = tables.iter().flat_map(|table| {
+        let alone = Config::from_layers(&Layers::of_defaults().with(&[*table]));
+        alone.map(|it| doubts(&it)).into_iter().flatten().map(|why| at(table.1, &why))
+    });
+    Found { mistakes, warnings: warnings.collect() }
+}
+
+/// Adds the good tables, and answers the others.
+fn sift<'a>(good: &mut Layers, tables: &[Table<'a>]) -> Vec<(&'a Entry, String)> {
+    let tried = good.with(tables);
+    let checked = Config::from_layers(&tried).map(|it| check_ports(&it).and_then(|()| up::check(&it)));
+    match (checked, tables) {
+        (Ok(Ok(())), _) => {
+            *good = tried;
+            Vec::new()
+        }
+        (Ok(Err(why)), [(_, entry)]) => vec![(entry, why.to_string())],
+        // A value is missing, which the reader of the file has said.
+        (_, [] | [_]) => Vec::new(),
+        _ => tables.chunks(tables.len().div_ceil(2)).flat_map(|half| sift(good, half)).collect(),
+    }
+}
+
+fn doubts(config: &Config) -> Vec<String> {
+    let sizes = config.cache.iter().filter_map(|cache| match cache.size? {
+        size if size < CACHE_MIN => Some(format!("size is {0} bytes; add a unit, as in \"{0}GiB\"", size.0)),
+        size => {
+            let total = Disk::of(&cache.path).ok()?.total;
+            (size > total).then(|| format!("size is {size} and its disk has {total}; lower it"))
+        }
+    });
+    let files = config.mount.iter().filter_map(|it| it.credentials_file.as_ref());
+    let files = files.chain(config.s3.credentials_files.iter().flatten()).filter(|it| !it.exists());
+    let files = files.map(|it| format!("there is no {}; correct credentials_file", it.display()));
+    let rules = config.rules.iter().map(|it| it.path.0.to_string()).filter(|it| it.contains('*'));
+    let rules = rules.map(|it| format!("the * in the path {it} is no pattern; name the directory"));
+    sizes.chain(files).chain(rules).collect()
+}

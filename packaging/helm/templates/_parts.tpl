@@ -1,0 +1,94 @@
+{{/* No name and no selector holds a version: an upgrade could not change them. */}}
+{{- define "larder.name" -}}
+{{ ternary .Release.Name (print .Release.Name "-larder") (contains "larder" .Release.Name) | trunc 50 | trimSuffix "-" }}
+{{- end }}
+
+{{- define "larder.labels" -}}
+app.kubernetes.io/name: larder
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "larder.args" -}}
+- up
+- --config=/etc/larder/config/larder.toml
+- --cluster-key=/etc/larder/secret/cluster-key
+- --join={{ include "larder.name" . }}-peers.{{ .Release.Namespace }}.svc:9712
+- --peer-listen=0.0.0.0:9712
+- --peer-advertise=$(POD_IP):9712
+{{- end }}
+
+{{- define "larder.env" -}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+- {name: LARDER_STATE, value: /var/lib/larder/state}
+{{- range .Values.env }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "larder.volumeMounts" -}}
+- {name: data, mountPath: /var/lib/larder}
+- {name: config, mountPath: /etc/larder/config}
+- {name: secret, mountPath: /etc/larder/secret}
+{{- range .Values.volumeMounts }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "larder.volumes" -}}
+- {name: config, configMap: {name: {{ include "larder.name" . }}}}
+- {name: secret, secret: {secretName: {{ .Values.existingSecret | quote }}, defaultMode: 288}}
+{{- range .Values.volumes }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* What the StatefulSet and the DaemonSet share. Takes the root, and "server" or "mount". */}}
+{{- define "larder.pods" -}}
+{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $own := get $root.Values $role }}{{ $image := $root.Values.image }}
+{{- $labels := set (include "larder.labels" $root | fromYaml) "app.kubernetes.io/component" $role }}
+{{- $sum := print $root.Values.config $own.settings | sha256sum -}}
+updateStrategy: {{ toJson $own.updateStrategy }}
+selector:
+  matchLabels: {{ toJson $labels }}
+template:
+  metadata:
+    labels: {{ merge (dict) $labels $own.labels | toJson }}
+    annotations: {{ merge (dict "checksum/config" $sum) $own.annotations | toJson }}
+  spec:
+    {{- mergeOverwrite (dict "enableServiceLinks" false) $own.pod | toYaml | nindent 4 }}
+    containers:
+      - name: larder
+        image: {{ print $image.repository ":" (default $root.Chart.AppVersion $image.tag) | quote }}
+        imagePullPolicy: {{ $image.pullPolicy }}
+        args:
+          {{- include "larder.args" $root | nindent 10 }}
+          - --cache=/var/lib/larder/cache:{{ $own.cacheSize }}
+          {{- if $own.path }}
+          - --fuse=/mnt/larder/data
+          - --mark-mountpoint
+          {{- end }}
+        env: {{- include "larder.env" $root | nindent 10 }}
+        envFrom: {{ toJson $root.Values.envFrom }}
+        ports:
+          - {name: s3, containerPort: 9710}
+          - {name: http, containerPort: 9711}
+          - {name: peers, containerPort: 9712}
+        startupProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 2, failureThreshold: 300}
+        readinessProbe: {httpGet: {path: /readyz, port: http}, timeoutSeconds: 5}
+        livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
+        {{- if $own.leave }}
+        lifecycle: {preStop: {exec: {command: [/usr/bin/larder, leave]}}}
+        {{- end }}
+        resources: {{ toJson $own.resources }}
+        securityContext: {{ toJson $own.securityContext }}
+        volumeMounts:
+          {{- include "larder.volumeMounts" $root | nindent 10 }}
+          {{- if $own.path }}
+          - {name: mount, mountPath: /mnt/larder, mountPropagation: Bidirectional}
+          {{- end }}
+    volumes:
+      {{- include "larder.volumes" $root | nindent 6 }}
+      {{- range $name, $path := dict "data" $own.hostPath "mount" $own.path }}{{ if $path }}
+      - {name: {{ $name }}, hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}}
+      {{- end }}{{ end }}
+{{- end }}

@@ -1,0 +1,7 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "larder.name" . }}
+  labels: {{- include "larder.labels" . | nindent 4 }}
+data:
+  larder.toml: {{ print .Values.config "\n[fuse]\nallow_other = true\n" .Values.mount.settings | toJson }}

@@ -1,0 +1,38 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "larder.name" . }}
+  labels: {{- include "larder.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "larder.labels" . | nindent 4 }}
+    app.kubernetes.io/component: server
+  ports:
+    - {name: s3, port: 9710}
+    - {name: http, port: 9711}
+---
+# The one name to join by: it has the address of every node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "larder.name" . }}-peers
+  labels: {{- include "larder.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "larder.labels" . | nindent 4 }}
+  ports:
+    - {name: metrics, port: 9711}
+    - {name: peers, port: 9712}
+{{- if .Values.serviceMonitor.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "larder.name" . }}
+  labels: {{ toJson .Values.serviceMonitor.labels }}
+spec:
+  jobLabel: app.kubernetes.io/name
+  selector:
+    matchLabels: {{- include "larder.labels" . | nindent 6 }}
+  endpoints: [{port: metrics}]
+{{- end }}

@@ -1,0 +1,18 @@
+#!/bin/sh
+# SPDX-License-Identifier: Apache-2.0
+# Run by dpkg and rpm after each installation. What is there stays, and only what ran is started.
+set -e
+getent group larder >/dev/null || groupadd --system larder
+getent passwd larder >/dev/null || useradd --system -g larder -d /var/lib/larder -s /usr/sbin/nologin larder
+for directory in /var/lib/larder /var/cache/larder; do
+    [ -e "$directory" ] || install -d -m 700 -o larder -g larder "$directory"
+done
+[ -e /etc/larder/larder.toml ] || install -D -m 644 /usr/share/larder/larder.toml /etc/larder/larder.toml
+[ -e /etc/larder/environment ] || install -m 600 /dev/null /etc/larder/environment
+for file in /etc/systemd/system/larder.service /usr/local/bin/larder; do
+    [ ! -f "$file" ] || echo "larder: $file hides that of the package; remove it" >&2
+done
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload
+    systemctl try-restart larder.service larder-mount.service || echo "larder: see systemctl status larder" >&2
+fi

@@ -1,0 +1,75 @@
+groups:
+  - name: larder
+    rules:
+      - alert: LarderDown
+        expr: up{job="larder"} == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Larder does not answer. Run `systemctl status larder`.
+      - alert: LarderStoreFailing
+        expr: larder_stores_failing > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A store fails. `larder doctor` says which, and why.
+      - alert: LarderDiskOut
+        expr: larder_cache_directories_out > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A disk has failed. Replace it, then run `larder cache resume`.
+      - alert: LarderDiskRots
+        expr: increase(larder_pages_corrupt_total[1h]) + increase(larder_pages_rotten_total[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A disk gives wrong bytes, which no reader got. Replace it.
+      - alert: LarderNodeAway
+        expr: max by (job) (larder_nodes_away) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A node is away. `larder status` says which.
+      - alert: LarderUnsavedWrites
+        expr: larder_not_uploaded{kind="kept"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Written files are not at their store. `larder status` says how to put them back.
+      - alert: LarderWritesWait
+        expr: larder_not_uploaded{kind="file"} > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: Written files wait for their store. `larder status` says why.
+      - alert: LarderCacheUseless
+        expr: sum by (mount) (rate(larder_reads_total{outcome=~"miss|part"}[1h])) > 1 + 0.9 * sum by (mount) (rate(larder_reads_total[1h]))
+        for: 6h
+        labels: {severity: info}
+        annotations:
+          summary: Nine of ten reads miss. See `larder top` and `larder advise`.
+      - alert: LarderReadersHeldBack
+        expr: larder_store_waiting{class="foreground"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A limit holds readers back. Raise it, or ask the owner of the store.
+      - alert: LarderPagesNotKept
+        expr: rate(larder_pages_not_kept_total[15m]) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: Fetched pages are not kept. Use faster disks or a larger cache.
+      - alert: LarderIndexFull
+        expr: rate(larder_evicted_for_memory_total[15m]) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: The index is full before the disks are. Raise memory_budget.
+      - alert: LarderStateDiskFailing
+        expr: rate(larder_metadata_dropped_total[15m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of the state directory is full, failing or too slow. Check it.
