@@ -41,8 +41,10 @@ def started(script, directory):
     """The address of a server of the testbed."""
     command = ["bash", ROOT / "tests/testbed" / script, directory, str(free_port())]
     subprocess.run(command, check=True, timeout=900)
-    yield f"http://127.0.0.1:{command[-1]}"
-    subprocess.run([*command, "stop"], check=True)
+    try:
+        yield f"http://127.0.0.1:{command[-1]}"
+    finally:
+        subprocess.run([*command, "stop"], check=True)
 
 
 @contextlib.contextmanager
@@ -94,7 +96,7 @@ def is_a_whole_store(larder, scratch):
     table = pyarrow.table({name: [os.urandom(100) for _ in range(20_000)] for name in "abcd"})
     pyarrow.parquet.write_table(table, lake / "table")
     larder.cli("free", "/lake/table")
-    fetched = lambda: json.loads(larder.cli("--json", "status").stdout)["workers"][0]["mounts"][0]["store_bytes"]
+    fetched = lambda: json.loads(larder.cli("--json", "status").stdout)["workers"][0]["mounts"][0]["store_read_bytes"]
     by_s3 = pyarrow.fs.S3FileSystem(access_key=larder.access, secret_key=larder.secret,
                                     endpoint_override=larder.url, region="us-east-1")
     before = fetched()

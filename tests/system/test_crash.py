@@ -78,10 +78,14 @@ def test_a_change_counts_after_a_sigkill(bucket, make_larder):
             larder.s3.get_object(Bucket="lake", Key=name)
 
 
-def test_rot_is_never_served(origin, bucket, proxy, larder):
+@pytest.mark.parametrize("reads_before", [0, 6])
+def test_rot_is_never_served(origin, bucket, proxy, larder, reads_before):
     body = os.urandom(1_000_000)
     origin.s3.put_object(Bucket=bucket, Key="rotten", Body=body)
     larder.cli("load", "/lake/rotten")
+    for _ in range(reads_before):  # until it is sent by sendfile, and its check is believed
+        time.sleep(0.5)
+        assert larder.s3.get_object(Bucket="lake", Key="rotten")["Body"].read() == body
     for folder, _, names in os.walk(larder.cache / "pages"):
         for name in names:
             with open(os.path.join(folder, name), "r+b") as file:
@@ -92,5 +96,6 @@ def test_rot_is_never_served(origin, bucket, proxy, larder):
                     file.write(bytes([byte[0] ^ 0x10]))
     proxy.reset()
     assert larder.s3.get_object(Bucket="lake", Key="rotten")["Body"].read() == body
-    assert larder.metric("larder_pages_corrupt_total") == 2
-    assert proxy.bytes() == 2 * 32_768, "only the rotten pages were fetched again"
+    if not reads_before:  # else the file can't be punched, and goes as a whole
+        assert larder.metric("larder_pages_corrupt_total") == 2
+        assert proxy.bytes() == 2 * 32_768, "only the rotten pages were fetched again"

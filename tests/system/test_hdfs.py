@@ -45,7 +45,7 @@ def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bu
                       + mount("hdfs://both/kept", "summed", writable=True, endpoint=",".join(web)))
         larder.start()
         order("begin")
-        assert get(larder.s3, "f") in (b"", b"half")
+        assert "is being written" in larder.cli("cat", "/lake/f", check=False).stderr
         order("close")
         assert get(larder.s3, "f") == b"half and half"
         order("snapshot")

@@ -94,3 +94,17 @@ def test_checkpoints_of_pytorch(origin, bucket, make_larder, tmp_path):
     assert done.returncode == 0, done.stderr
     stored = origin.s3.get_object(Bucket=bucket, Key="last.pt")["Body"].read()
     assert stored == (lake / "last.pt").read_bytes() and len(stored) > 20_000_000
+
+
+@FULL
+def test_a_run_of_pytorch_is_repeated_over_a_changed_bucket(origin, bucket, mounted):
+    origin.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    for name, value, count in [("may", 1, 20), ("june", 2, 10)]:
+        for at in range(count):
+            numpy.save(mounted.fuse / f"lake/{at}.npy", numpy.full(100, value))
+        mounted.cli("snapshot", "create", "lake", name)
+    mounted.cli("rm", "--recursive", "/lake")
+    mounted.cli("free", "--recursive", "/lake/")
+    command = [ROOT / ".tools/torch/bin/python", ROOT / "tests/system/load_by_torch.py"]
+    for name, total in [("may", b"2000"), ("june", b"3000")]:
+        assert subprocess.check_output([*command, mounted.fuse / f"lake@{name}"]).split() == [total] * 2

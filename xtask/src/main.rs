@@ -47,7 +47,9 @@ fn run() -> Result<bool> {
         }
         ["config-docs"] => config_docs::write(&root()),
         ["config-docs", "--check"] => config_docs::check(&root()),
-        ["dist", rest @ ..] => Ok(Command::new(root().join("packaging/dist.sh")).args(rest).status()?.success()),
+        ["dist", rest @ ..] => {
+            Ok(Command::new(root().join("packaging/dist.sh")).args(rest).status()?.success())
+        }
         _ => bail!(USAGE),
     }
 }

@@ -24,7 +24,7 @@ use larder_protocol::{
 };
 use larder_rights::{Rights, action};
 
-use crate::{usage::Usage,
+use crate::{
     access::{AccessLog, Action, Caller},
     broken::Broken,
     buckets::BucketChanges,
@@ -35,6 +35,7 @@ use crate::{usage::Usage,
     names::Names,
     prefetch::Ranges,
     prefetch::Siblings,
+    usage::Usage,
     vouch::Vouched,
     window::Windows,
 };
@@ -119,7 +120,8 @@ impl Filesystem {
             access_log: OnceLock::new(),
             rights: OnceLock::new(),
             vouched: Vouched::default(),
-            broken: Broken::default(), usage: Usage::default(),
+            broken: Broken::default(),
+            usage: Usage::default(),
             discoverer: OnceLock::new(),
         })
     }

@@ -198,7 +198,7 @@ impl Filesystem {
             worker: Arc::clone(&self.worker),
             reads: Mutex::default(),
             access,
- account: self.usage.account(caller, path.mount.as_str(), path.key.name()),
+            account: self.usage.account(caller, path.mount.as_str(), path.key.name()),
             watch,
         })
     }
@@ -304,7 +304,7 @@ impl Filesystem {
             let request = handle.request(rest, ahead, take(&mut suspects));
             let ReadReply { head, body } = self.bounded(self.worker.read(request)).await?;
             if rest == range {
-handle.account.read(1, range.length(), head.outcome);
+                handle.account.read(1, range.length(), head.outcome);
                 self.run_ahead(handle, range, head.outcome);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
@@ -338,8 +338,8 @@ handle.account.read(1, range.length(), head.outcome);
         // Who has to come again is noted then.
         range.is_empty().then(|| {
             handle.note(asked);
-handle.account.read(1, asked.length(), Outcome::Hit);
-self.broken.note(&handle.path, handle.status.length, asked.end, into);
+            handle.account.read(1, asked.length(), Outcome::Hit);
+            self.broken.note(&handle.path, handle.status.length, asked.end, into);
             handle.access.gave(asked.length());
             into.len()
         })

@@ -375,7 +375,10 @@ mod tests {
         let written = Identity { changed: (3, 5), ..identity };
         assert_eq!(checked.recall(&written, start), None, "another file by now");
         checked.remember(identity, start, Remembered::Good(Medium::Memory));
-        assert_eq!(checked.recall(&identity, start + VAIN_FOR), Some(Remembered::Good(Medium::Memory)));
+        assert_eq!(
+            checked.recall(&identity, start + VAIN_FOR),
+            Some(Remembered::Good(Medium::Memory))
+        );
         assert_eq!(checked.recall(&identity, start + GOOD_FOR), None);
     }
 }

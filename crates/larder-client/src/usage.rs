@@ -102,7 +102,13 @@ impl Usage {
             Who::User(uid) => Some(format!("uid:{uid}")),
             Who::Node => None,
         };
-        let new = Account { mount: mount.into(), prefix: prefix.into(), key, address, counts: Mutex::default() };
+        let new = Account {
+            mount: mount.into(),
+            prefix: prefix.into(),
+            key,
+            address,
+            counts: Mutex::default(),
+        };
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         Some(Arc::clone(accounts.entry(hash).or_insert_with(|| Arc::new(new))))
     }

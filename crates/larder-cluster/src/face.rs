@@ -46,7 +46,8 @@ use crate::{
     lent::{Lending, Lent},
     nodes::Nodes,
     speak::{
-        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, VIEW, Whose,
+        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, VIEW,
+        Whose,
     },
     tls::Tls,
 };

@@ -36,7 +36,7 @@ pub(crate) fn report(members: &Members, now: Duration, time: UnixMillis) -> Vec<
         ..of(&members.me, &members.about)
     };
     let others = members.others.values().filter(|it| !(it.is_away && it.member.leaves));
- let others = others.map(|other| {
+    let others = others.map(|other| {
         let state = match (other.is_away, other.member.leaves) {
             (true, _) => "away",
             (false, true) => "leaving",
@@ -44,14 +44,18 @@ pub(crate) fn report(members: &Members, now: Duration, time: UnixMillis) -> Vec<
         };
         NodeReport {
             state: state.to_owned(),
-away_since: other.heard.filter(|_| other.is_away).map(time_of),
+            away_since: other.heard.filter(|_| other.is_away).map(time_of),
             read_bytes: other.read_bytes.load(Ordering::Relaxed),
             differs: differences(members, other, now),
             ..of(&other.member, &other.about)
         }
     });
     let lost = members.lost.iter().filter(|(it, _)| !members.others.contains_key(&it.id));
-    let lost = lost.map(|(member, heard)| NodeReport { state: "away".to_owned(), away_since: Some(time_of(*heard)), ..of(member, &About::default()) });
+    let lost = lost.map(|(member, heard)| NodeReport {
+        state: "away".to_owned(),
+        away_since: Some(time_of(*heard)),
+        ..of(member, &About::default())
+    });
     std::iter::once(me).chain(others).chain(lost).collect()
 }
 
@@ -65,7 +69,8 @@ fn twin(members: &Members, now: Duration) -> Option<String> {
 fn differences(members: &Members, other: &Other, now: Duration) -> Vec<String> {
     let mut differs = Vec::new();
     if other.is_away {
-        let called = other.called.filter(|it| other.heard.is_none_or(|heard| *it > heard + CALLS_ON));
+        let called =
+            other.called.filter(|it| other.heard.is_none_or(|heard| *it > heard + CALLS_ON));
         if called.is_some_and(|called| now.saturating_sub(called) <= DISAGREES_MAX) {
             differs.push(format!(
                 "it reaches this node, which can't reach it at {}; is that port open, and the \

@@ -85,7 +85,8 @@ pub fn mark(directory: &Path) -> Result<()> {
     };
     marked().map_err(|error| {
         let shown = point.display();
-        Error::invalid(format!("{shown} can't be marked; that takes root, and ext4, XFS or btrfs")).with_source(error)
+        Error::invalid(format!("{shown} can't be marked; that takes root, and ext4, XFS or btrfs"))
+            .with_source(error)
     })
 }
 

@@ -12,8 +12,14 @@ use axum::{
     routing::{get, post},
 };
 use futures::StreamExt;
-use http::{HeaderValue, header::{CACHE_CONTROL, CONTENT_TYPE}};
-use larder_client::{Caller, FaceKind, message::{Explanation, ListRequest, ListStart}};
+use http::{
+    HeaderValue,
+    header::{CACHE_CONTROL, CONTENT_TYPE},
+};
+use larder_client::{
+    Caller, FaceKind,
+    message::{Explanation, ListRequest, ListStart},
+};
 use larder_control::job::{JobReport, Work};
 use larder_core::{Error, ErrorKind, Path};
 use larder_jobs::Wish;
@@ -47,7 +53,11 @@ pub(crate) fn router<S>(facts: Facts) -> Router<S> {
         .with_state(facts)
 }
 
-async fn identify(State(facts): State<Facts>, request: Request, next: Next) -> Result<Response, Refused> {
+async fn identify(
+    State(facts): State<Facts>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refused> {
     let (mut head, body) = request.into_parts();
     let body = timeout(WAIT_MAX, to_bytes(body, BODY_MAX)).await.ok().and_then(Result::ok);
     let body = body.ok_or_else(|| Error::invalid("send a body of at most 64 KiB, and at once"))?;
@@ -59,7 +69,11 @@ async fn identify(State(facts): State<Facts>, request: Request, next: Next) -> R
     Ok(response)
 }
 
-async fn only_owners(Extension(caller): Extension<Caller>, request: Request, next: Next) -> Result<Response, Refused> {
+async fn only_owners(
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refused> {
     if !Viewer::of(&caller).is_owner() {
         return Err(Error::denied("sign this with one of Larder's own keys").into());
     }
@@ -120,7 +134,10 @@ async fn snapshots(
     Ok(Json(all))
 }
 
-async fn load(State(facts): State<Facts>, sent: Sent<PathQuery>) -> Result<Json<JobReport>, Refused> {
+async fn load(
+    State(facts): State<Facts>,
+    sent: Sent<PathQuery>,
+) -> Result<Json<JobReport>, Refused> {
     let path = received(sent)?.path.parse::<Path>()?.to_string();
     Ok(Json(facts.jobs.start(u32::MAX, Wish::of(Work::Load { path })).await?))
 }

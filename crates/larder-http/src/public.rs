@@ -20,8 +20,9 @@ use tokio::net::TcpListener;
 use tokio_rustls::rustls::ServerConfig;
 
 use crate::{
-    Facts, api, page,
+    Facts, api,
     hub::{Asked, Hub},
+    page,
     problem::Refused,
     scrape::{self, Scrape},
     serve::serve,
@@ -118,8 +119,8 @@ async fn no_page(State(served): Shared, request: Request) -> Response {
     let is_s3 = signed || presigned || request.headers().contains_key("x-amz-date");
     let request = request.into_parts().0;
     if !is_s3 && request.method.is_safe() && request.uri.path() == "/" {
- return page::answer();
-}
+        return page::answer();
+    }
     if !is_s3 && let Some(asked) = Asked::of(&request) {
         return served.hub.answer(&served.facts.filesystem, &request, asked).await.into_response();
     }
@@ -147,7 +148,7 @@ async fn metrics(State(served): Shared) -> Result<Response, Refused> {
     // A worker that does not answer must not hide the counters.
     if let Ok(report) = filesystem.report().await {
         scrape::refresh(filesystem.metrics(), &report);
- served.scrape.refresh_health(&report);
+        served.scrape.refresh_health(&report);
     }
     if let Some(waiting) = served.facts.waiting.report().await {
         scrape::refresh_waiting(filesystem.metrics(), &waiting);

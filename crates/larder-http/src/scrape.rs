@@ -4,14 +4,22 @@
 use larder_client::message::WorkerReport;
 use larder_client::waiting::WaitingReport;
 use larder_core::{Error, Metrics, Result, metric::WaitingKind};
-use prometheus_client::{encoding::text::encode, metrics::{gauge::Gauge, info::Info}, registry::Registry};
+use prometheus_client::{
+    encoding::text::encode,
+    metrics::{gauge::Gauge, info::Info},
+    registry::Registry,
+};
 
 /// The content type of what [`Scrape::text`] gives.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// All metrics of the process, registered once.
 #[derive(Debug)]
-pub(crate) struct Scrape { registry: Registry, nodes_away: Gauge, stores_failing: Gauge }
+pub(crate) struct Scrape {
+    registry: Registry,
+    nodes_away: Gauge,
+    stores_failing: Gauge,
+}
 
 impl Scrape {
     pub(crate) fn new(metrics: &Metrics, version: &'static str) -> Self {
@@ -21,13 +29,18 @@ impl Scrape {
         registry.register("larder_build", "The version of the binary", build);
         let (nodes_away, stores_failing) = (Gauge::default(), Gauge::default());
         registry.register("larder_nodes_away", "Nodes that do not answer", nodes_away.clone());
-        registry.register("larder_stores_failing", "Mounts whose last request failed", stores_failing.clone());
+        registry.register(
+            "larder_stores_failing",
+            "Mounts whose last request failed",
+            stores_failing.clone(),
+        );
         Self { registry, nodes_away, stores_failing }
     }
 
     pub(crate) fn refresh_health(&self, report: &WorkerReport) {
         self.nodes_away.set(report.nodes.iter().map(|it| i64::from(it.state == "away")).sum());
-        self.stores_failing.set(report.mounts.iter().map(|it| i64::from(it.last_error.is_some())).sum());
+        self.stores_failing
+            .set(report.mounts.iter().map(|it| i64::from(it.last_error.is_some())).sum());
     }
 
     pub(crate) fn text(&self) -> Result<String> {

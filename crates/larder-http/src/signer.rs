@@ -5,7 +5,10 @@ use http::{HeaderMap, header::AUTHORIZATION, request::Parts};
 use larder_client::{Filesystem, Principal};
 use larder_core::{Error, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
-use ring::{digest::{SHA256, digest}, hmac};
+use ring::{
+    digest::{SHA256, digest},
+    hmac,
+};
 use time::{PrimitiveDateTime, macros::format_description};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -17,34 +20,51 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b
 ///
 /// # Errors
 /// `Denied` where there is a signature and it is not good.
-pub(crate) fn by_signature(filesystem: &Filesystem, head: &Parts, body: &[u8]) -> Result<Principal> {
+pub(crate) fn by_signature(
+    filesystem: &Filesystem,
+    head: &Parts,
+    body: &[u8],
+) -> Result<Principal> {
     let header = |name: &str| head.headers.get(name)?.to_str().ok();
     // Another scheme is meant for a proxy in between.
     let Some(told) = header("authorization").and_then(|it| it.strip_prefix(ALGORITHM)) else {
         return Ok(Principal::Anonymous);
     };
     let instant = header("x-amz-date").unwrap_or_default();
-    let time = PrimitiveDateTime::parse(instant, format_description!("[year][month][day]T[hour][minute][second]Z"));
+    let time = PrimitiveDateTime::parse(
+        instant,
+        format_description!("[year][month][day]T[hour][minute][second]Z"),
+    );
     let now = filesystem.clock().now().0 / 1_000;
     if !time.is_ok_and(|it| it.assume_utc().unix_timestamp().abs_diff(now) <= SKEW_MAX) {
-        return Err(Error::denied("X-Amz-Date is missing or more than 15 minutes off; set the clock"));
+        return Err(Error::denied(
+            "X-Amz-Date is missing or more than 15 minutes off; set the clock",
+        ));
     }
     let field = |name| told.split(',').find_map(|it| it.trim().strip_prefix(name));
     let signer = || {
-        let ((id, scope), names) = (field("Credential=")?.split_once('/')?, field("SignedHeaders=")?);
+        let ((id, scope), names) =
+            (field("Credential=")?.split_once('/')?, field("SignedHeaders=")?);
         scope.strip_prefix(instant.get(..8)?)?.strip_suffix("/larder/aws4_request")?;
         let headers = names.split(';').map(|name| Some(format!("{name}:{}\n", header(name)?)));
         let (headers, query) = (headers.collect::<Option<String>>()?, canonical(head.uri.query()));
-        let request = [head.method.as_str(), head.uri.path(), &query, &headers, names, &hashed(body)].join("\n");
+        let request =
+            [head.method.as_str(), head.uri.path(), &query, &headers, names, &hashed(body)]
+                .join("\n");
         let text = [ALGORITHM, instant, scope, &hashed(request.as_bytes())].join("\n");
         let signature = field("Signature=")?;
         proved(filesystem, id, |secret| {
-            let sign = |key: Vec<u8>, text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec();
+            let sign = |key: Vec<u8>, text: &str| {
+                hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes())
+                    .as_ref()
+                    .to_vec()
+            };
             let key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), sign);
             is_same(&hex(&sign(key, &text)), signature)
         })
     };
-    signer().ok_or_else(|| Error::denied("the signature is wrong; check the access key and its secret"))
+    signer()
+        .ok_or_else(|| Error::denied("the signature is wrong; check the access key and its secret"))
 }
 
 fn canonical(query: Option<&str>) -> String {
@@ -52,7 +72,10 @@ fn canonical(query: Option<&str>) -> String {
         let bytes: Vec<u8> = percent_decode_str(&text.replace('+', " ")).collect();
         percent_encode(&bytes, RESERVED).to_string()
     };
-    let pairs = query.unwrap_or_default().split_terminator('&').map(|it| it.split_once('=').unwrap_or((it, "")));
+    let pairs = query
+        .unwrap_or_default()
+        .split_terminator('&')
+        .map(|it| it.split_once('=').unwrap_or((it, "")));
     let mut pairs: Vec<_> = pairs.map(|(name, value)| [recode(name), recode(value)]).collect();
     pairs.sort();
     pairs.iter().map(|it| it.join("=")).collect::<Vec<_>>().join("&")

@@ -114,7 +114,10 @@ impl Overview {
             view.past.steps.iter().for_each(|(at, it)| by_step.entry(*at).or_default().add(*it));
         }
         let (from, step) = steps(now.0 / 1_000, seconds);
-        let steps = (from..=now.0 / 1_000).step_by(step as usize).map(|at| Step { at: UnixMillis(at * 1_000), figures: by_step.remove(&at).unwrap_or_default() });
+        let steps = (from..=now.0 / 1_000).step_by(step as usize).map(|at| Step {
+            at: UnixMillis(at * 1_000),
+            figures: by_step.remove(&at).unwrap_or_default(),
+        });
         let records = filesystem.mounts();
         let mounts = records.iter().map(|record| {
             let stores = || views().filter_map(|it| it.stores.get(record.name.as_str()));
@@ -123,12 +126,18 @@ impl Overview {
                 name: record.shown_name(),
                 uri: record.uri.clone(),
                 figures: sum.mounts.get(record.name.as_str()).copied().unwrap_or_default(),
-                error: error.map(|it| if is_owner { it } else { "the last request failed" }.to_owned()),
+                error: error
+                    .map(|it| if is_owner { it } else { "the last request failed" }.to_owned()),
                 held_reads: stores().map(|it| it.1).sum(),
             }
         });
         let rows = |by, sees: &dyn Fn(&Row) -> bool| {
-            sum.top.rows(by).into_iter().filter(|it| it.counts.reads > 0 && sees(it)).take(ROWS_MAX).collect()
+            sum.top
+                .rows(by)
+                .into_iter()
+                .filter(|it| it.counts.reads > 0 && sees(it))
+                .take(ROWS_MAX)
+                .collect()
         };
         let mut refusals = sum.top.rows(By::Reader);
         refusals.retain(|it| it.counts.refusals > 0 && viewer.sees_key(&it.key));
@@ -174,7 +183,9 @@ impl Job {
         reports.truncate(reports.partition_point(|it| !is_over(it)) + JOBS_OVER_MAX);
         let one = |it: &JobReport| {
             let (verb, places) = it.job.work.words();
-            let is_repeated = reports.iter().any(|later| later.job.began > it.job.began && later.job.work.words() == it.job.work.words());
+            let is_repeated = reports.iter().any(|later| {
+                later.job.began > it.job.began && later.job.work.words() == it.job.work.words()
+            });
             let is_seen = places.iter().all(|place| viewer.sees(place));
             Self {
                 id: it.job.id.clone(),

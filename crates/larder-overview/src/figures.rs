@@ -63,16 +63,16 @@ impl Figures {
 
     fn with(self, other: Self, count: fn(u64, u64) -> u64, money: fn(f64, f64) -> f64) -> Self {
         Self {
-reads: count(self.reads, other.reads),
-hits: count(self.hits, other.hits),
-saved_requests: count(self.saved_requests, other.saved_requests),
-saved_bytes: count(self.saved_bytes, other.saved_bytes),
-saved_cost: money(self.saved_cost, other.saved_cost),
-store_requests: count(self.store_requests, other.store_requests),
-store_bytes: count(self.store_bytes, other.store_bytes),
-cost: money(self.cost, other.cost),
-throttled: count(self.throttled, other.throttled),
-refusals: count(self.refusals, other.refusals),
+            reads: count(self.reads, other.reads),
+            hits: count(self.hits, other.hits),
+            saved_requests: count(self.saved_requests, other.saved_requests),
+            saved_bytes: count(self.saved_bytes, other.saved_bytes),
+            saved_cost: money(self.saved_cost, other.saved_cost),
+            store_requests: count(self.store_requests, other.store_requests),
+            store_bytes: count(self.store_bytes, other.store_bytes),
+            cost: money(self.cost, other.cost),
+            throttled: count(self.throttled, other.throttled),
+            refusals: count(self.refusals, other.refusals),
         }
     }
 }

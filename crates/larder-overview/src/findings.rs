@@ -35,10 +35,15 @@ fn failure(what: String, command: &str) -> Finding {
 
 pub(crate) fn of(overview: &Overview) -> Vec<Finding> {
     let stores = overview.mounts.iter().filter(|it| it.error.is_some());
-    let stores = stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
-    let jobs = overview.jobs.iter().filter(|it| it.needs_care && overview.now.since(it.since) < JOB_TOLD);
-    let jobs = jobs.map(|it| warning(format!("Job {} has failures", it.id), &format!("larder jobs {}", it.id)));
-    let mut all: Vec<_> = stores.chain(overview.nodes.iter().flat_map(of_node)).chain(jobs).collect();
+    let stores =
+        stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
+    let jobs =
+        overview.jobs.iter().filter(|it| it.needs_care && overview.now.since(it.since) < JOB_TOLD);
+    let jobs = jobs.map(|it| {
+        warning(format!("Job {} has failures", it.id), &format!("larder jobs {}", it.id))
+    });
+    let mut all: Vec<_> =
+        stores.chain(overview.nodes.iter().flat_map(of_node)).chain(jobs).collect();
     all.sort_by_key(|it| !it.is_failure);
     all
 }
@@ -49,18 +54,25 @@ fn of_node(node: &Node) -> Vec<Finding> {
         address => address,
     };
     let disks = (1..).zip(&node.disks).filter_map(|(at, disk)| of_disk(name, at, disk));
-    let differs = node.report.differs.iter().map(|it| warning(format!("Node {name}: {it}"), "larder doctor"));
+    let differs =
+        node.report.differs.iter().map(|it| warning(format!("Node {name}: {it}"), "larder doctor"));
     let state = match node.stuck_files {
         _ if node.report.state == "away" => Some(Finding {
             since: node.report.away_since,
             ..warning(format!("Node {name} is away"), "systemctl status larder")
         }),
-        _ if node.figures.is_none() => Some(warning(format!("The figures of {name} are missing"), "larder status")),
+        _ if node.figures.is_none() => {
+            Some(warning(format!("The figures of {name} are missing"), "larder status"))
+        }
         None => Some(failure(format!("The state directory of {name} does not answer"), "dmesg")),
         Some(0) => None,
-        Some(_) => Some(failure(format!("Files written on {name} do not get to their store"), "larder status")),
+        Some(_) => Some(failure(
+            format!("Files written on {name} do not get to their store"),
+            "larder status",
+        )),
     };
-    let broken = (node.broken_files > 0).then(|| warning(format!("Broken Parquet files were read on {name}"), "larder status"));
+    let broken = (node.broken_files > 0)
+        .then(|| warning(format!("Broken Parquet files were read on {name}"), "larder status"));
     disks.chain(state).chain(differs).chain(broken).collect()
 }
 
@@ -73,7 +85,9 @@ fn of_disk(node: &str, number: usize, disk: &DiskReport) -> Option<Finding> {
     match disk.state {
         DiskState::Faulty => Some(failure(format!("{name} has failed"), "larder doctor")),
         DiskState::Full => Some(warning(format!("{name} is filled by others"), "larder doctor")),
-        DiskState::Serving if rotten > 0 => Some(warning(format!("{name} had rotten pages and may be failing"), "larder doctor")),
+        DiskState::Serving if rotten > 0 => {
+            Some(warning(format!("{name} had rotten pages and may be failing"), "larder doctor"))
+        }
         _ => None,
     }
 }

@@ -92,7 +92,8 @@ impl History {
             let name = file.file_name();
             let (length, start) = name.to_str()?.strip_suffix(".json")?.split_once('-')?;
             let period = fs::read(file.path()).and_then(|it| Ok(serde_json::from_slice(&it)?));
-            let period = period.inspect_err(|error| tracing::warn!(%error, ?name, "the history has a gap"));
+            let period =
+                period.inspect_err(|error| tracing::warn!(%error, ?name, "the history has a gap"));
             Some(((length.parse().ok()?, start.parse().ok()?), period.unwrap_or_default()))
         });
         Self { periods: periods.collect(), open: BTreeSet::new() }
@@ -127,7 +128,8 @@ impl History {
 
     /// Closes the periods that are over, and forgets the old ones.
     pub(crate) fn changes(&mut self, now: i64) -> Changes {
-        let old = self.periods.extract_if(.., |&(length, start), _| start < now - length - kept(length));
+        let old =
+            self.periods.extract_if(.., |&(length, start), _| start < now - length - kept(length));
         let mut changes: Vec<_> = old.map(|(when, _)| (when, None)).collect();
         self.open.retain(|&(length, start)| {
             let Some(period) = self.periods.get_mut(&(length, start)) else { return false };
@@ -165,9 +167,12 @@ mod tests {
 
     #[test]
     fn a_month_is_kept_in_some_megabytes_and_no_more_than_a_month() {
-        let (directory, mut history) = (tempfile::tempdir().expect("a directory"), History::default());
+        let (directory, mut history) =
+            (tempfile::tempdir().expect("a directory"), History::default());
         let rows = [By::Prefix, By::Key, By::Client, By::Reader].into_iter().flat_map(|by| {
-            (1..40).map(move |at| ((by, format!("/lake/warehouse/table-{at}/"), String::new()), [at << 20; 5]))
+            (1..40).map(move |at| {
+                ((by, format!("/lake/warehouse/table-{at}/"), String::new()), [at << 20; 5])
+            })
         });
         let mounts = [("lake".to_owned(), Figures { reads: 1, ..Figures::default() })].into();
         let period = Period { mounts, top: rows.collect::<Vec<_>>().into() };
@@ -182,6 +187,9 @@ mod tests {
         let history = History::read(directory.path());
         let reads = [MINUTE, DAY, KEPT].map(|it| history.past(now, it).sum.total().reads);
         assert_eq!(reads, [1, 25, 745]);
-        assert_eq!(history.past(now, KEPT).sum.top.rows(By::Prefix)[0].name, "/lake/warehouse/table-39/");
+        assert_eq!(
+            history.past(now, KEPT).sum.top.rows(By::Prefix)[0].name,
+            "/lake/warehouse/table-39/"
+        );
     }
 }

@@ -2,7 +2,8 @@
 //! How a cluster is doing, and how it did: what the page, `status --since` and `top` show.
 //!
 //! Each node's [`Observer`] keeps a month of its own figures. The node that is asked has the others
-//! tell theirs and adds them up to an [`Overview`], with only the names that the [`Viewer`] may see.
+//! tell theirs and adds them up to an [`Overview`], with only the names that the [`Viewer`] may
+//! see.
 
 mod document;
 mod figures;
@@ -13,8 +14,8 @@ mod top;
 mod viewer;
 
 pub use document::{Overview, Step};
-pub use findings::Finding;
 pub use figures::Figures;
+pub use findings::Finding;
 pub use observer::{NodeView, Observer, Others};
 pub use top::Row;
 pub use viewer::Viewer;

@@ -16,7 +16,10 @@ use larder_client::{
     message::{DiskReport, NodeReport, WorkerReport},
     waiting::WaitingState,
 };
-use larder_core::{Error, Result, metric::{MountLabels, WaitingLabels}};
+use larder_core::{
+    Error, Result,
+    metric::{MountLabels, WaitingLabels},
+};
 use larder_protocol::wire::job::JobReport;
 use larder_staging::Waiting;
 use serde::{Deserialize, Serialize};
@@ -110,7 +113,8 @@ impl Observer {
 
     async fn save(&self) -> Result<()> {
         self.note().await?;
-        let (changes, directory) = (self.noted.lock().await.0.changes(self.now()), self.directory.clone());
+        let (changes, directory) =
+            (self.noted.lock().await.0.changes(self.now()), self.directory.clone());
         let written = spawn_blocking(move || changes.write(&directory)).await.map_err(abandoned)?;
         written.map_err(|error| Error::unavailable("it can't be written").with_source(error))
     }
@@ -121,7 +125,8 @@ impl Observer {
         let (report, mut period) = (self.filesystem.report().await?, Period::default());
         for mount in &report.mounts {
             let labels = MountLabels { mount: mount.record.name.to_string() };
-            let throttled = self.filesystem.metrics().store_throttled.get(&labels).map(|it| it.get());
+            let throttled =
+                self.filesystem.metrics().store_throttled.get(&labels).map(|it| it.get());
             let all = Figures::of(mount, throttled.unwrap_or(0));
             let before = last.insert(labels.mount.clone(), all).unwrap_or_default();
             period.mounts.insert(labels.mount, all.since(before));
@@ -130,14 +135,19 @@ impl Observer {
         for (account, counts) in &used {
             period.top.count(account, *counts);
             let mount = report.mounts.iter().find(|it| it.record.name.as_str() == account.mount);
-            let figures = period.mounts.entry(mount.map(|_| account.mount.clone()).unwrap_or_default()).or_default();
+            let figures = period
+                .mounts
+                .entry(mount.map(|_| account.mount.clone()).unwrap_or_default())
+                .or_default();
             figures.refusals += counts.refusals;
             // The node that asked has counted the read; what was saved is known here.
             if account.key.is_none() {
                 let saved = counts.bytes - counts.missed_bytes;
                 figures.reads = figures.reads.saturating_sub(counts.reads);
                 figures.saved_bytes += saved;
-                figures.saved_cost += mount.and_then(|it| it.record.prices).map_or(0.0, |it| it.cost(0.0, saved as f64));
+                figures.saved_cost += mount
+                    .and_then(|it| it.record.prices)
+                    .map_or(0.0, |it| it.cost(0.0, saved as f64));
             }
         }
         period.mounts.retain(|_, figures| *figures != Figures::default());
@@ -154,10 +164,13 @@ impl Observer {
     pub async fn view(&self, seconds: u32) -> Result<NodeView> {
         let report = self.note().await?;
         let (noted, now) = (Arc::clone(&self.noted).lock_owned().await, self.now());
-        let past = spawn_blocking(move || noted.0.past(now, seconds.into())).await.map_err(abandoned)?;
+        let past =
+            spawn_blocking(move || noted.0.past(now, seconds.into())).await.map_err(abandoned)?;
         let stores = report.mounts.into_iter().map(|mount| {
-            let labels = WaitingLabels { mount: mount.record.name.to_string(), class: "foreground" };
-            let held = self.filesystem.metrics().store_waiting.get(&labels).map_or(0, |it| it.get());
+            let labels =
+                WaitingLabels { mount: mount.record.name.to_string(), class: "foreground" };
+            let held =
+                self.filesystem.metrics().store_waiting.get(&labels).map_or(0, |it| it.get());
             (labels.mount, (mount.last_error, held))
         });
         let stores = stores.collect();
@@ -168,7 +181,11 @@ impl Observer {
     async fn stuck_files(&self) -> Option<u64> {
         let Some(waiting) = self.waiting.get() else { return Some(0) };
         let waiting = waiting.report().await?;
-        let stuck = waiting.files.oldest.iter().filter(|it| matches!(it.state, WaitingState::Refused | WaitingState::Left));
+        let stuck = waiting
+            .files
+            .oldest
+            .iter()
+            .filter(|it| matches!(it.state, WaitingState::Refused | WaitingState::Left));
         Some(waiting.kept.count + stuck.count() as u64)
     }
 
@@ -176,19 +193,33 @@ impl Observer {
     ///
     /// # Errors
     /// `Invalid` for more than is kept.
-    pub async fn overview(&self, since: Duration, jobs: Vec<JobReport>, viewer: &Viewer) -> Result<Overview> {
+    pub async fn overview(
+        &self,
+        since: Duration,
+        jobs: Vec<JobReport>,
+        viewer: &Viewer,
+    ) -> Result<Overview> {
         let seconds = u32::try_from(since.as_secs()).ok().filter(|it| i64::from(*it) <= KEPT);
-        let seconds = seconds.ok_or_else(|| Error::invalid("the history has 31 days; ask for 31d or less"))?;
+        let seconds = seconds
+            .ok_or_else(|| Error::invalid("the history has 31 days; ask for 31d or less"))?;
         let _turn = self.asking.lock().await;
         let WorkerReport { id, mut nodes, .. } = self.filesystem.report().await?;
         if nodes.is_empty() {
-            nodes.push(NodeReport { id, state: "here".to_owned(), share: 1_000, ..NodeReport::default() });
+            nodes.push(NodeReport {
+                id,
+                state: "here".to_owned(),
+                share: 1_000,
+                ..NodeReport::default()
+            });
         }
         let asked = nodes.into_iter().enumerate().map(|(at, node)| async move {
             let view = match self.others.get() {
                 _ if at == 0 => self.view(seconds).await.ok(),
                 Some(others) if node.state != "away" => {
-                    timeout(WAIT_MAX, others.view(&node.address, seconds)).await.ok().and_then(Result::ok)
+                    timeout(WAIT_MAX, others.view(&node.address, seconds))
+                        .await
+                        .ok()
+                        .and_then(Result::ok)
                 }
                 _ => None,
             };

@@ -51,12 +51,18 @@ impl Top {
             self.0.entry((by, name.to_owned(), key.to_owned())).or_default().add(counts);
         };
         let Some(key) = &account.key else {
-            let (misses, missed_bytes) = (counts.reads - counts.misses, counts.bytes - counts.missed_bytes);
+            let (misses, missed_bytes) =
+                (counts.reads - counts.misses, counts.bytes - counts.missed_bytes);
             return add(By::Lent, &place, "", Counts { misses, missed_bytes, ..Counts::default() });
         };
         add(By::Prefix, &place, "", counts);
         add(By::Key, key, "", counts);
-        add(By::Client, &account.address.map_or("local".to_owned(), |it| it.to_string()), "", counts);
+        add(
+            By::Client,
+            &account.address.map_or("local".to_owned(), |it| it.to_string()),
+            "",
+            counts,
+        );
         add(By::Reader, &place, key, counts);
     }
 
@@ -68,7 +74,8 @@ impl Top {
 
     /// Keeps of each kind the first so many by each measure.
     pub(crate) fn trim(&mut self, most: usize) {
-        let measures: [fn(&Counts) -> u64; 4] = [|it| it.missed_bytes, |it| it.misses, |it| it.reads, |it| it.refusals];
+        let measures: [fn(&Counts) -> u64; 4] =
+            [|it| it.missed_bytes, |it| it.misses, |it| it.reads, |it| it.refusals];
         let (mut all, mut kept): (Vec<_>, _) = (self.0.iter().collect(), BTreeMap::new());
         for kind in all.chunk_by_mut(|one, other| one.0.0 == other.0.0) {
             for measure in measures {
@@ -82,13 +89,16 @@ impl Top {
 
     /// Those that missed most bytes come first.
     pub(crate) fn rows(&self, by: By) -> Vec<Row> {
-        let rows = self.0.iter().filter(|it| it.0.0 == by).map(|((_, name, key), &(mut counts))| {
-            if by == By::Prefix && let Some(lent) = self.0.get(&(By::Lent, name.clone(), String::new())) {
-                counts.misses = counts.misses.saturating_sub(lent.misses);
-                counts.missed_bytes = counts.missed_bytes.saturating_sub(lent.missed_bytes);
-            }
-            Row { name: name.clone(), key: key.clone(), counts }
-        });
+        let rows =
+            self.0.iter().filter(|it| it.0.0 == by).map(|((_, name, key), &(mut counts))| {
+                if by == By::Prefix
+                    && let Some(lent) = self.0.get(&(By::Lent, name.clone(), String::new()))
+                {
+                    counts.misses = counts.misses.saturating_sub(lent.misses);
+                    counts.missed_bytes = counts.missed_bytes.saturating_sub(lent.missed_bytes);
+                }
+                Row { name: name.clone(), key: key.clone(), counts }
+            });
         let mut rows: Vec<Row> = rows.collect();
         rows.sort_by_key(|it| Reverse((it.counts.missed_bytes, it.counts.bytes)));
         rows
@@ -104,9 +114,10 @@ impl From<Top> for Packed {
 
 impl From<Packed> for Top {
     fn from(packed: Packed) -> Self {
-        let rows = packed.into_iter().map(|(subject, [reads, bytes, misses, missed_bytes, refusals])| {
-            (subject, Counts { reads, bytes, misses, missed_bytes, refusals })
-        });
+        let rows =
+            packed.into_iter().map(|(subject, [reads, bytes, misses, missed_bytes, refusals])| {
+                (subject, Counts { reads, bytes, misses, missed_bytes, refusals })
+            });
         Self(rows.collect())
     }
 }

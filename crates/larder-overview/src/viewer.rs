@@ -43,7 +43,11 @@ impl Viewer {
         let Self::Named(holder, from) = self else { return self.is_owner() };
         let Ok(path) = place.parse::<Path>() else { return false };
         let name = path.key.as_str();
-        let wish = Wish { action: action::LIST, mount: path.mount.as_str(), scope: Scope::Names(Some(name), Some("/")) };
+        let wish = Wish {
+            action: action::LIST,
+            mount: path.mount.as_str(),
+            scope: Scope::Names(Some(name), Some("/")),
+        };
         place.starts_with('/') && holder.judge(&wish, *from, false).allowed
     }
 

@@ -90,15 +90,16 @@ impl Rights {
     /// From now on these are the keys.
     pub(crate) fn set<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Arc<KeyRecord>)>) {
         self.edit(|former| {
-        let mut keys = Keys { owners: former.owners.clone(), ..Keys::default() };
-        for (name, record) in records {
-            let same = former.by_name.get(name).filter(|it| it.record == *record).cloned();
-            let Some(key) = same.or_else(|| NamedKey::of(name, record)) else { continue };
-            keys.by_access_key
-                .extend(record.pairs().map(|it| (it.access_key_id.clone(), key.clone())));
-            keys.by_name.insert(key.name.clone(), key);
-        }
-keys });
+            let mut keys = Keys { owners: former.owners.clone(), ..Keys::default() };
+            for (name, record) in records {
+                let same = former.by_name.get(name).filter(|it| it.record == *record).cloned();
+                let Some(key) = same.or_else(|| NamedKey::of(name, record)) else { continue };
+                keys.by_access_key
+                    .extend(record.pairs().map(|it| (it.access_key_id.clone(), key.clone())));
+                keys.by_name.insert(key.name.clone(), key);
+            }
+            keys
+        });
     }
 
     fn edit(&self, next: impl FnOnce(&Keys) -> Keys) {
@@ -132,8 +133,8 @@ keys });
 
     /// Those.
     pub fn owners(&self) -> Vec<KeyPair> {
- self.keys().owners.clone()
-}
+        self.keys().owners.clone()
+    }
 
     /// Whether users of the mount have different rights.
     pub fn tells_users_apart(&self) -> bool {

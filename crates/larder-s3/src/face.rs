@@ -7,7 +7,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
-use larder_client::{FaceKind, Principal, Caller, Filesystem, rights::Issuer};
+use larder_client::{Caller, FaceKind, Filesystem, Principal, rights::Issuer};
 use larder_core::{Error, ErrorKind, Freshness, MountName, Path, Random, metric::FaceLabels};
 use larder_staging::Uploads;
 use prometheus_client::metrics::counter::Counter;
@@ -189,7 +189,8 @@ impl Face {
                 counter.inc();
             }
             (operation, code) => {
-                if let Some("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken") = code {
+                if let Some("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken") = code
+                {
                     let nobody = Caller::new(FaceKind::S3, Principal::Anonymous);
                     self.filesystem.usage().account(&nobody, "", "").refused();
                 }

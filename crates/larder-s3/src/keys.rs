@@ -62,8 +62,8 @@ impl Keys {
 
     /// From now on these are the owners there, and no others.
     pub fn own(&self, rights: &Rights) {
-rights.set_owners(self.rights.owners());
-}
+        rights.set_owners(self.rights.owners());
+    }
 
     /// These, and the named ones.
     pub(crate) fn with(self, rights: &Arc<Rights>) -> Self {
@@ -74,9 +74,10 @@ rights.set_owners(self.rights.owners());
     /// The lasting pair behind an access key, and whether it has a name.
     fn parent(&self, access_key: &str) -> Option<(KeyPair, bool)> {
         let lasting = session::parent_of(access_key).unwrap_or(access_key);
-        self.rights.pair(lasting).map(|pair| (pair, true)).or_else(|| {
-Some((self.rights.owner(lasting)?, false))
-        })
+        self.rights
+            .pair(lasting)
+            .map(|pair| (pair, true))
+            .or_else(|| Some((self.rights.owner(lasting)?, false)))
     }
 
     /// What an access key signs with.

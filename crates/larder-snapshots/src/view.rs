@@ -98,8 +98,16 @@ impl UnderStorage for View {
             Condition::NoneMatch(it) if *it == status.version => {
                 return Ok(ReadOutcome::Unchanged { modified: Some(status.modified) });
             }
-            _ if span.resolve(status.length).is_none_or(|it| it.is_empty()) => {
-                return Ok(ReadOutcome::OutOfRange(status));
+            _ => {}
+        }
+        match span.resolve(status.length) {
+            None => return Ok(ReadOutcome::OutOfRange(status)),
+            Some(range) if range.is_empty() => {
+                return Ok(ReadOutcome::Content(Content {
+                    status,
+                    range,
+                    body: Box::pin(futures::stream::empty()),
+                }));
             }
             _ => {}
         }

@@ -28,6 +28,8 @@ use crate::{
     settings::S3Config,
 };
 
+/// How a token begins that is a name.
+const FROM: &str = "from:";
 const FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
 pub(crate) struct Google {
@@ -229,6 +231,9 @@ impl Adapter for Google {
         let start = match &request.start {
             ListStart::Beginning => ("", None),
             ListStart::After(name) => ("startOffset", Some(&**name)),
+            ListStart::Token(token) if let Some(name) = token.strip_prefix(FROM) => {
+                ("startOffset", Some(name))
+            }
             ListStart::Token(token) => ("pageToken", Some(&**token)),
         };
         let fields = ("fields", Some("items(name,size,generation,updated),prefixes,nextPageToken"));
@@ -245,9 +250,17 @@ impl Adapter for Google {
         let told: Listing = self.ask(head, Outgoing::none(), "").await?;
         let files =
             told.items.into_iter().map(|it| it.entry().map(|(name, status)| (name, Some(status))));
-        let items = files
+        let mut items: Vec<_> = files
             .chain(told.prefixes.into_iter().map(|it| Ok((it, None))))
             .collect::<Result<_>>()?;
+        // Emulators count no prefixes.
+        if items.len() > request.max as usize {
+            items.sort_by(|one, other| one.0.cmp(&other.0));
+            items.truncate(request.max as usize);
+            let behind = |it: &Option<Status>| if it.is_some() { '\u{1}' } else { char::MAX };
+            let next = items.last().map(|(name, it)| format!("{FROM}{name}{}", behind(it)));
+            return Ok(Page { items, next });
+        }
         Ok(Page { items, next: told.next_page_token.filter(|it| !it.is_empty()) })
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use larder_core::{
     ContentId, Error, ErrorKind, FileContent, FileId, Freshness, Key, Metrics, MountName, Result,
-    Status, UnixMillis, Version,
+    Status, StoreKind, UnixMillis, Version,
     metric::{ReadLabels, SourceLabels},
 };
 use larder_protocol::{mounts::MountRecord, wire::message::Outcome};
@@ -161,6 +161,11 @@ impl Mount {
     /// The content that a file has by this status.
     pub(crate) fn content(&self, key: &Key, status: &Status) -> FileContent {
         FileContent { id: self.content_id(key, &status.version), length: status.length }
+    }
+
+    /// Whether statuses cost no request. Bytes may be here by another name, such as the mount's.
+    pub(crate) fn has_index(&self) -> bool {
+        matches!(self.record.kind, StoreKind::Snapshot | StoreKind::Hub)
     }
 
     /// Whether a listing is always asked for at the store; `current`: for who plans by it.

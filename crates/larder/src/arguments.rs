@@ -399,8 +399,9 @@ pub(crate) enum ConfigCommand {
     Check {
         /// The file, instead of --config.
         file: Option<PathBuf>,
- #[command(flatten)]
- overrides: Overrides },
+        #[command(flatten)]
+        overrides: Overrides,
+    },
     /// Print the effective configuration and where each value came from.
     Show(Overrides),
     /// Print the reference of all settings as Markdown, with `--json` as data.

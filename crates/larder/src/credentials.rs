@@ -2,7 +2,11 @@
 //! The key pairs of the S3 face: Larder's own, made at the first start, and those of files in
 //! the AWS credentials format. No secret gets into an error: mistakes are named by line.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::{Path, PathBuf}};
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
 
 use larder_cluster::ClusterKey;
 use larder_core::{Error, ErrorKind, KeyPair, Result};

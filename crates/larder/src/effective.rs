@@ -111,13 +111,13 @@ pub(crate) fn state_directory(everywhere: &Everywhere, origins: &Origins) -> Res
 }
 
 pub(crate) fn check_ports(config: &Config) -> Result<()> {
-        let (s3, http) = (config.s3.listen.0, config.http.listen.0);
-        if s3 == http && s3.port() != 0 {
-            return Err(Error::invalid(format!(
-                "s3.listen and http.listen are both {s3}; give each its own port"
-            )));
-        }
-Ok(())
+    let (s3, http) = (config.s3.listen.0, config.http.listen.0);
+    if s3 == http && s3.port() != 0 {
+        return Err(Error::invalid(format!(
+            "s3.listen and http.listen are both {s3}; give each its own port"
+        )));
+    }
+    Ok(())
 }
 
 /// Puts the flags over what there is.

@@ -13,6 +13,8 @@ import org.apache.hadoop.security.UserGroupInformation;
 
 public class Cluster {
     public static void main(String[] arguments) throws Exception {
+        var said = System.out;
+        System.setOut(new PrintStream(new File(arguments[0], "hadoop.log")));
         var home = new File(arguments[0]);
         var told = new Configuration(false);
         if (arguments.length > 1) secure(home, told);
@@ -38,9 +40,9 @@ public class Cluster {
             addresses += " http://127.0.0.1:" + cluster.getNameNode(at).getHttpAddress().getPort();
         }
         try (var file = new FileOutputStream(new File(home, "core-site.xml"))) { told.writeXml(file); }
-        System.out.println("done" + addresses);
+        said.println("done" + addresses);
         FSDataOutputStream open = null;
-        for (var input = new Scanner(System.in); input.hasNext(); System.out.println("done")) {
+        for (var input = new Scanner(System.in); input.hasNext(); said.println("done")) {
             switch (input.next()) {
                 case "begin" -> { open = files.create(new Path("/kept/f")); open.writeBytes("half"); open.hflush(); }
                 case "close" -> { open.writeBytes(" and half"); open.close(); }

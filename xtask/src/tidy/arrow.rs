@@ -40,7 +40,8 @@ const ARROWS: [(&str, &[&str]); 21] = [
             "larder-staging",
             "larder-control",
             "larder-jobs",
-            "larder-snapshots", "larder-overview",
+            "larder-snapshots",
+            "larder-overview",
         ],
     ),
     ("larder-cluster", &["larder-overview", "larder-core", "larder-protocol", "larder-client"]),
@@ -67,7 +68,8 @@ const ROOMS: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
-    "larder-snapshots", "larder-overview",
+    "larder-snapshots",
+    "larder-overview",
 ];
 
 /// What a face's tests may use beside that: they stand in for the worker, whose interface is there.

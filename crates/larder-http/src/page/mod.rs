@@ -7,7 +7,12 @@ use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use ring::digest::{SHA256, digest};
 
 const STYLE: &str = include_str!("style.css");
-const SCRIPT: &str = concat!(include_str!("ask.js"), include_str!("parts.js"), include_str!("sections.js"), include_str!("main.js"));
+const SCRIPT: &str = concat!(
+    include_str!("ask.js"),
+    include_str!("parts.js"),
+    include_str!("sections.js"),
+    include_str!("main.js")
+);
 
 pub(crate) fn answer() -> Response {
     let [style, script] = [STYLE, SCRIPT].map(|it| STANDARD.encode(digest(&SHA256, it.as_bytes())));
@@ -16,5 +21,6 @@ pub(crate) fn answer() -> Response {
          connect-src 'self'; img-src data:; form-action 'none'; frame-ancestors 'none'"
     );
     let page = format!(include_str!("index.html"), style = STYLE, script = SCRIPT);
-    ([(CONTENT_SECURITY_POLICY, policy.as_str()), (CACHE_CONTROL, "no-cache")], Html(page)).into_response()
+    ([(CONTENT_SECURITY_POLICY, policy.as_str()), (CACHE_CONTROL, "no-cache")], Html(page))
+        .into_response()
 }

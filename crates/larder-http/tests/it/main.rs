@@ -64,7 +64,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
     );
     Facts {
         snapshots: None,
- observer: larder_overview::Observer::new(&filesystem, directory.join("history")),
+        observer: larder_overview::Observer::new(&filesystem, directory.join("history")),
         register: register.expect("there is none"),
         filesystem,
         waiting,

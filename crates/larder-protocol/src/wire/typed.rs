@@ -13,7 +13,9 @@ impl Work {
             Self::Load { path } => ("load", vec![path]),
             Self::Remove { path } => ("rm -r", vec![path]),
             Self::Copy(Copy { from, to, moves: true, .. }) => ("mv -r", vec![from, to]),
-            Self::Copy(Copy { from, to, removes_extra: Some(_), .. }) => ("sync --delete", vec![from, to]),
+            Self::Copy(Copy { from, to, removes_extra: Some(_), .. }) => {
+                ("sync --delete", vec![from, to])
+            }
             Self::Copy(Copy { from, to, by_date: true, .. }) => ("sync", vec![from, to]),
             Self::Copy(Copy { from, to, .. }) => ("cp -r", vec![from, to]),
             Self::Verify(Compare { from, to, .. }) => ("verify", vec![from, to]),

@@ -155,7 +155,9 @@ impl Rest {
 
     pub(crate) async fn send(&self, mut head: Parts, body: Outgoing) -> Result<Reply> {
         let writes = matches!(head.method, Method::PUT | Method::POST);
-        head.headers.extend(writes.then(|| (CONTENT_LENGTH, body.size_hint().lower().into())));
+        if writes {
+            head.headers.insert(CONTENT_LENGTH, body.size_hint().lower().into());
+        }
         self.0.send(Request::from_parts(head, body), writes.then_some(ANSWER_WAIT_MAX)).await
     }
 

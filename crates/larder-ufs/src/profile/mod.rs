@@ -118,7 +118,12 @@ impl Keys {
     }
 
     fn of(values: &Values) -> Result<Option<Self>, String> {
-        let get = |name: &str| values.get(name).map(|it| crate::location::unquoted(it).to_owned()).filter(|it| !it.is_empty());
+        let get = |name: &str| {
+            values
+                .get(name)
+                .map(|it| crate::location::unquoted(it).to_owned())
+                .filter(|it| !it.is_empty())
+        };
         let (id, secret) = (get("aws_access_key_id"), get("aws_secret_access_key"));
         let Some(id) = id else { return Ok(None) };
         let Some(secret) = secret else {

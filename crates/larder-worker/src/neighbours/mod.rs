@@ -219,9 +219,10 @@ impl Worker {
         FileToOpen { mount, path, wish, owner }: &FileToOpen,
     ) -> OpenBy {
         let Some(span) = wish.span else { return OpenBy::Status };
-        let Some(neighbours) = self.neighbours(mount) else { return OpenBy::Bytes(span) };
+        let here = |span| if mount.has_index() { OpenBy::Status } else { OpenBy::Bytes(span) };
+        let Some(neighbours) = self.neighbours(mount) else { return here(span) };
         let Some(span) = own_part(span) else { return OpenBy::Status };
-        let Some(owner) = *owner else { return OpenBy::Bytes(span) };
+        let Some(owner) = *owner else { return here(span) };
         let (key, attributes) = (path.key.clone(), wish.attributes.is_some());
         let question = Question::Open { key, span, attributes, share: self.share_of(path) };
         let answer = neighbours.ask(owner, asked(mount, question));

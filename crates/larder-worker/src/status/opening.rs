@@ -135,7 +135,8 @@ impl Worker {
         match (result, before) {
             (Ok(StoreAnswer::Status(status)), before) => {
                 let same = inherits || before.is_some_and(|old| old.version == status.version);
-                let outcome = if same { Outcome::Revalidated } else { Outcome::Miss };
+                let outcome =
+                    if same || mount.has_index() { Outcome::Revalidated } else { Outcome::Miss };
                 Ok(Opened { outcome, ..self.found(path, status, asked) })
             }
             (Ok(StoreAnswer::Content(content)), _) => {

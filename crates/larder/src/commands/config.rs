@@ -14,7 +14,12 @@ use crate::{
     up,
 };
 
-pub(super) fn run(asked: &ConfigCommand, format: Format, mut everywhere: Everywhere, origins: &Origins) -> Result<(), Failure> {
+pub(super) fn run(
+    asked: &ConfigCommand,
+    format: Format,
+    mut everywhere: Everywhere,
+    origins: &Origins,
+) -> Result<(), Failure> {
     match asked {
         ConfigCommand::Docs if format == Format::Json => {
             config::documented().try_for_each(|setting| output::json(&setting))
@@ -26,10 +31,14 @@ pub(super) fn run(asked: &ConfigCommand, format: Format, mut everywhere: Everywh
                 .and_then(|effective| up::check(&effective.config).map(|()| effective));
             let Some(file) = &everywhere.config else { return tell(checked, Vec::new(), format) };
             let mistakes::Found { mistakes, warnings } = mistakes::of(file, overrides, origins);
-            let all = |first| if mistakes.is_empty() { first } else { Error::invalid(mistakes.join("\n")) };
+            let all = |first| {
+                if mistakes.is_empty() { first } else { Error::invalid(mistakes.join("\n")) }
+            };
             tell(checked.map_err(all), warnings, format)
         }
-        ConfigCommand::Show(overrides) => show(&Effective::gather(&everywhere, Some(overrides), origins)?, format),
+        ConfigCommand::Show(overrides) => {
+            show(&Effective::gather(&everywhere, Some(overrides), origins)?, format)
+        }
     }
 }
 
@@ -48,12 +57,13 @@ struct Checked {
 }
 
 fn tell(outcome: Result<Effective>, warnings: Vec<String>, format: Format) -> Result<(), Failure> {
-warnings.iter().for_each(|it| output::say(&format!("larder: warning: {it}")));
+    warnings.iter().for_each(|it| output::say(&format!("larder: warning: {it}")));
     let checked = match &outcome {
         Ok(effective) => Checked {
             file: effective.file.as_deref().map(|file| file.display().to_string()),
             mounts: effective.config.mount.len(),
-            problems: Vec::new(), warnings,
+            problems: Vec::new(),
+            warnings,
         },
         Err(error) => {
             let problems = error.to_string().lines().map(str::to_owned).collect();

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder cp`, `larder mv` and `larder rm`: one file at once, all files of a directory as a job.
 
-use std::{io::{IsTerminal, stdin}, path::Path as Directory};
+use std::{
+    io::{IsTerminal, stdin},
+    path::Path as Directory,
+};
 
 use futures::stream;
 use larder_control::{
@@ -17,8 +20,9 @@ use super::{
 };
 use crate::{
     arguments::{Copy, Remove},
+    choose::Choose,
     exit::{Exit, Failure},
-    output::{self, Format}, choose::Choose,
+    output::{self, Format},
 };
 
 const ONE_FILE: &str = "are for whole directories; add --recursive";
@@ -47,8 +51,8 @@ pub(super) async fn copy(
         return Begin { state, work, seen, choose, missing, detach, format }.run().await;
     }
     if choose.dry_run && source == Original::Goes {
- return would(state, "move", &begin, choose, format).await;
-}
+        return would(state, "move", &begin, choose, format).await;
+    }
     choose.check_unused(ONE_FILE)?;
     if to == begin {
         let sentence = format!("{to} lies at or in {begin}; name another place");
@@ -116,8 +120,8 @@ pub(super) async fn remove(
         return Begin { state, work, seen, choose, missing, detach, format }.run().await;
     }
     if choose.dry_run {
- return would(state, "remove", &all, choose, format).await;
-}
+        return would(state, "remove", &all, choose, format).await;
+    }
     choose.check_unused(ONE_FILE)?;
     each(format, &nothing(path), stream::iter([Ok(all)]), |path, _| async {
         let removed = async {
@@ -147,13 +151,21 @@ fn confirm(mount: &str) -> Result<(), Failure> {
 }
 
 /// A dry run for one file.
-async fn would(state: &Directory, verb: &str, path: &str, choose: &Choose, format: Format) -> Result<(), Failure> {
+async fn would(
+    state: &Directory,
+    verb: &str,
+    path: &str,
+    choose: &Choose,
+    format: Format,
+) -> Result<(), Failure> {
     let mut rest = choose.clone();
     rest.dry_run = false;
     rest.check_unused(ONE_FILE)?;
     let length = length(state, path).await?;
     match format {
-        Format::Json => output::json(&serde_json::json!({"would": verb, "path": path, "length": length})),
+        Format::Json => {
+            output::json(&serde_json::json!({"would": verb, "path": path, "length": length}))
+        }
         Format::Text => output::line(&format!("would {verb} {path}, {}", ByteSize(length))),
     }
 }

@@ -184,7 +184,8 @@ fn nodes(status: &StatusDocument) -> Vec<Check> {
     let nodes = status.workers.iter().flat_map(|worker| &worker.nodes);
     let checks = nodes.flat_map(|node| {
         let (id, address) = (&node.id, &node.address);
-        let away = (node.state == "away").then(|| format!("{id} at {address} does not answer{}", shown::since(node.away_since)));
+        let away = (node.state == "away")
+            .then(|| format!("{id} at {address} does not answer{}", shown::since(node.away_since)));
         let differs = node.differs.iter().map(move |what| format!("{id} at {address}: {what}"));
         away.into_iter().chain(differs)
     });
@@ -311,7 +312,9 @@ fn mountpoint(effective: &Effective, running: Option<&StatusDocument>) -> Option
     let todo = if let Some(kind) = mounted_at(&absolute) {
         format!("{shown} is a mount point already ({kind}); unmount it or choose another directory")
     } else {
-        match fs::read_dir(&absolute).map(|mut entries| entries.any(|it| !it.is_ok_and(|it| it.file_name() == MARK))) {
+        match fs::read_dir(&absolute)
+            .map(|mut entries| entries.any(|it| !it.is_ok_and(|it| it.file_name() == MARK)))
+        {
             Ok(false) => {
                 let finding = format!("{shown} is an empty directory");
                 return Some(Check::new(Verdict::Ok, subject, finding));

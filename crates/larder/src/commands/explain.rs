@@ -15,7 +15,12 @@ use crate::{
     output::{self, Format},
 };
 
-pub(super) async fn run(control: Control, state: &Path, path: &str, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(
+    control: Control,
+    state: &Path,
+    path: &str,
+    format: Format,
+) -> Result<(), Failure> {
     let told: Explanation = control.get("/v1/explain", &[("path", path)]).await?;
     if format == Format::Json {
         return output::json(&told);

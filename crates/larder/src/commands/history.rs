@@ -8,7 +8,8 @@ use larder_core::ByteSize;
 use larder_overview::{Figures, Overview, Row};
 
 use super::{shown, status::table};
-use crate::{config::HumanDuration,
+use crate::{
+    config::HumanDuration,
     exit::{Exit, Failure},
     output::{self, Format},
 };
@@ -21,9 +22,19 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
         for it in &told.findings {
             output::line(&format!("{}{}; run `{}`.", it.what, shown::since(it.since), it.command))?;
         }
-        let mut steps = table(["FROM", "READS", "HITS", "STORE REQUESTS", "FROM STORE", "SAVED", "COST AVOIDED"]);
+        let mut steps = table([
+            "FROM",
+            "READS",
+            "HITS",
+            "STORE REQUESTS",
+            "FROM STORE",
+            "SAVED",
+            "COST AVOIDED",
+        ]);
         let busy = told.steps.iter().filter(|it| it.figures != Figures::default());
-        for (from, it) in busy.map(|it| (shown::local(it.at), it.figures)).chain([("all".to_owned(), told.total)]) {
+        for (from, it) in
+            busy.map(|it| (shown::local(it.at), it.figures)).chain([("all".to_owned(), told.total)])
+        {
             steps.add_row([
                 from,
                 it.reads.to_string(),
@@ -44,7 +55,13 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
         if told.prefixes.is_empty() {
             output::say(&format!("larder: nothing was read in the last {since}"));
         }
-        let all = [("PREFIX", &told.prefixes), ("KEY", &told.keys), ("CLIENT", &told.clients), ("WHO AND WHERE", &told.readers), ("REFUSED", &told.refusals)];
+        let all = [
+            ("PREFIX", &told.prefixes),
+            ("KEY", &told.keys),
+            ("CLIENT", &told.clients),
+            ("WHO AND WHERE", &told.readers),
+            ("REFUSED", &told.refusals),
+        ];
         all.into_iter().filter(|it| !it.1.is_empty()).try_for_each(|(head, it)| rows(head, it))
     })
     .await
@@ -65,9 +82,15 @@ fn rows(head: &str, all: &[Row]) -> Result<(), Failure> {
     output::line(&format!("{rows}\n"))
 }
 
-async fn show(state: &Path, since: &str, format: Format, as_text: impl Fn(&Overview) -> Result<(), Failure>) -> Result<(), Failure> {
+async fn show(
+    state: &Path,
+    since: &str,
+    format: Format,
+    as_text: impl Fn(&Overview) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
-    let told: Overview = Control::connect(state).await?.get("/v1/overview", &[("seconds", &seconds)]).await?;
+    let told: Overview =
+        Control::connect(state).await?.get("/v1/overview", &[("seconds", &seconds)]).await?;
     match format {
         Format::Json => output::json(&told)?,
         Format::Text => as_text(&told)?,

@@ -29,7 +29,8 @@ pub(super) struct Found {
 pub(super) fn of(file: &Path, overrides: &Overrides, origins: &Origins) -> Found {
     let mut layers = Layers::of_defaults();
     let read = [layers.apply_file(file), apply(&mut layers, overrides, origins)];
-    let mut mistakes: Vec<_> = read.into_iter().filter_map(|it| Some(it.err()?.to_string())).collect();
+    let mut mistakes: Vec<_> =
+        read.into_iter().filter_map(|it| Some(it.err()?.to_string())).collect();
     let mut tables = layers.tables();
     // Behind those that they speak of.
     tables.sort_by_key(|(section, _)| match *section {
@@ -54,7 +55,8 @@ pub(super) fn of(file: &Path, overrides: &Overrides, origins: &Origins) -> Found
 /// Adds the good tables, and answers the others.
 fn sift<'a>(good: &mut Layers, tables: &[Table<'a>]) -> Vec<(&'a Entry, String)> {
     let tried = good.with(tables);
-    let checked = Config::from_layers(&tried).map(|it| check_ports(&it).and_then(|()| up::check(&it)));
+    let checked =
+        Config::from_layers(&tried).map(|it| check_ports(&it).and_then(|()| up::check(&it)));
     match (checked, tables) {
         (Ok(Ok(())), _) => {
             *good = tried;
@@ -69,7 +71,9 @@ fn sift<'a>(good: &mut Layers, tables: &[Table<'a>]) -> Vec<(&'a Entry, String)>
 
 fn doubts(config: &Config) -> Vec<String> {
     let sizes = config.cache.iter().filter_map(|cache| match cache.size? {
-        size if size < CACHE_MIN => Some(format!("size is {0} bytes; add a unit, as in \"{0}GiB\"", size.0)),
+        size if size < CACHE_MIN => {
+            Some(format!("size is {0} bytes; add a unit, as in \"{0}GiB\"", size.0))
+        }
         size => {
             let total = Disk::of(&cache.path).ok()?.total;
             (size > total).then(|| format!("size is {size} and its disk has {total}; lower it"))

@@ -114,7 +114,9 @@ fn explain(state: PathBuf, one: &Explain, format: Format) -> Result<(), Failure>
         return asking(state, async |it| explain::rights(it, one, format).await);
     }
     let verb = Verb { name: "explain", instead: "larder ls" };
-    about(state.clone(), verb, &one.path, async |it| explain::run(it, &state, &one.path, format).await)
+    about(state.clone(), verb, &one.path, async |it| {
+        explain::run(it, &state, &one.path, format).await
+    })
 }
 
 fn copy(

@@ -17,8 +17,8 @@ use indicatif::ProgressBar;
 use larder_core::{ErrorKind, Status};
 use tokio::io::AsyncReadExt as _;
 
-use super::{follow::Begin, one_file::inside};
 use super::many::{each, target};
+use super::{follow::Begin, one_file::inside};
 use larder_control::{
     Control, Refusal, Seen,
     job::{Copy, Work},

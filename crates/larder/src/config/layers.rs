@@ -72,7 +72,10 @@ impl Entry {
     pub(crate) fn line_of(&self, sentence: &str) -> usize {
         let lines = self.0.iter().filter_map(|(name, (value, source))| {
             let SetBy::File { line } = source else { return None };
-            let told = [Some(*name), value.as_str()].into_iter().flatten().filter(|it| sentence.contains(it));
+            let told = [Some(*name), value.as_str()]
+                .into_iter()
+                .flatten()
+                .filter(|it| sentence.contains(it));
             Some((Reverse(told.map(str::len).sum::<usize>()), *line))
         });
         lines.min().map_or(0, |(_, line)| line)

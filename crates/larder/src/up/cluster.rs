@@ -125,7 +125,7 @@ impl Joining {
     ) -> (JoinSet<()>, Option<ClusterKey>) {
         let Self { face, nodes, about, clock, secret, adopted } = self;
         let Served { worker, filesystem, jobs, register, observer, .. } = &served;
-observer.share(Arc::clone(&nodes) as _);
+        observer.share(Arc::clone(&nodes) as _);
         register.share(Arc::clone(&nodes) as _);
         let mounts = match told {
             [] => String::new(),
@@ -135,7 +135,8 @@ observer.share(Arc::clone(&nodes) as _);
             filesystem: Arc::clone(filesystem),
             answers: Arc::clone(worker) as _,
             jobs: Arc::new(jobs.clone()),
-            register: Arc::clone(register), observer: Arc::clone(observer),
+            register: Arc::clone(register),
+            observer: Arc::clone(observer),
             mounts,
             has_mounts_of_others: adopted.is_some(),
         };

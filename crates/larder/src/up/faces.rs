@@ -80,7 +80,8 @@ impl Faces {
         readiness.set_ready(PARTS[0]);
         let facts = Facts {
             waiting: Arc::clone(held.waiting.get_or_init(|| Arc::new(waiting))),
-            register: Arc::clone(register), observer: Arc::clone(observer),
+            register: Arc::clone(register),
+            observer: Arc::clone(observer),
             snapshots: Some(Arc::clone(&snapshots)),
             filesystem: Arc::clone(filesystem),
             jobs: jobs.clone(),
@@ -91,7 +92,8 @@ impl Faces {
         let stopping = CancellationToken::new();
         let end = || stopping.clone().cancelled_owned();
         let mut running = JoinSet::new();
-        running.spawn(named("history", Arc::clone(observer).run(Arc::clone(&facts.waiting), end())));
+        running
+            .spawn(named("history", Arc::clone(observer).run(Arc::clone(&facts.waiting), end())));
         running.spawn(named("control", control.run(facts.clone(), end())));
         running.spawn(named("http", http.run(facts, end())));
         for (name, work) in [
@@ -177,7 +179,9 @@ async fn bind_s3(
     uploads: PathBuf,
     filesystem: &Arc<Filesystem>,
 ) -> Result<S3Face, Failure> {
-    let keys = credentials::of_files(own.iter().copied().chain(config.s3.credentials_files.iter().flatten()))?;
+    let keys = credentials::of_files(
+        own.iter().copied().chain(config.s3.credentials_files.iter().flatten()),
+    )?;
     let settings = larder_s3::Settings {
         address: config.s3.listen.0,
         anonymous: config.s3.anonymous,

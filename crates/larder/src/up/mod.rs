@@ -67,7 +67,9 @@ const MOUNTS_MIN: usize = 8;
 pub(crate) fn run(effective: Effective, marks: bool, format: Format) -> Result<(), Failure> {
     if marks {
         let point = effective.config.fuse.mountpoint.as_ref();
-        larder_fuse::mark(point.ok_or_else(|| Failure::new(Exit::Usage, "--mark-mountpoint needs --fuse DIR"))?)?;
+        larder_fuse::mark(
+            point.ok_or_else(|| Failure::new(Exit::Usage, "--mark-mountpoint needs --fuse DIR"))?,
+        )?;
     }
     let log = logging::start(&effective.config.log.level.0, effective.config.log.format)?;
     run_with(&log, effective, format).map_err(|failure| {

@@ -7,8 +7,16 @@ use larder_client::rights::Rights;
 use larder_core::{ByteSize, Error, Result};
 use larder_worker::Worker;
 
-use super::{faces::Faces, rules::{capacity, check_pins, of_config}, signals::Hangups};
-use crate::{config::{Config, Layers}, credentials, effective::Effective};
+use super::{
+    faces::Faces,
+    rules::{capacity, check_pins, of_config},
+    signals::Hangups,
+};
+use crate::{
+    config::{Config, Layers},
+    credentials,
+    effective::Effective,
+};
 
 /// What it takes to read them again.
 #[derive(Debug, Clone)]
@@ -21,12 +29,21 @@ pub(super) struct Reloading {
 }
 
 impl Reloading {
-    pub(super) fn new(effective: &Effective, worker: &Arc<Worker>, faces: &Faces, rights: &Arc<Rights>) -> Self {
+    pub(super) fn new(
+        effective: &Effective,
+        worker: &Arc<Worker>,
+        faces: &Faces,
+        rights: &Arc<Rights>,
+    ) -> Self {
         Self {
             file: effective.file.clone(),
             capacity: capacity(&effective.config),
             worker: Arc::clone(worker),
-            own_pairs: [&faces.credentials].into_iter().chain(&faces.cluster_credentials).cloned().collect(),
+            own_pairs: [&faces.credentials]
+                .into_iter()
+                .chain(&faces.cluster_credentials)
+                .cloned()
+                .collect(),
             rights: Arc::clone(rights),
         }
     }
@@ -41,7 +58,9 @@ impl Reloading {
                 Err(Error::internal("reading the rules panicked").with_source(error))
             });
             match reloaded {
-                Ok(count) => tracing::info!(rules = count, "the rules were read again, and the keys"),
+                Ok(count) => {
+                    tracing::info!(rules = count, "the rules were read again, and the keys")
+                }
                 Err(error) => {
                     let error = error.to_string().replace('\n', "; ");
                     tracing::error!(%error, "the rules stay as they were, and the keys");
@@ -60,8 +79,10 @@ impl Reloading {
         let mut layers = Layers::of_defaults();
         layers.apply_file(file)?;
         let config = Config::from_layers(&layers)?;
-let keys = credentials::of_files(self.own_pairs.iter().chain(config.s3.credentials_files.iter().flatten()))?;
-let rules = of_config(&config);
+        let keys = credentials::of_files(
+            self.own_pairs.iter().chain(config.s3.credentials_files.iter().flatten()),
+        )?;
+        let rules = of_config(&config);
         check_pins(&rules, self.capacity)?;
         let count = rules.len();
         self.worker.set_rules(rules)?;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! From `[[rules]]` to the rules of the worker.
 
-
 use larder_core::{ByteSize, Error, Result};
 use larder_worker::{Rule, check_rules};
 
@@ -68,4 +67,3 @@ pub(super) fn check_pins(rules: &[Rule], capacity: Option<ByteSize>) -> Result<(
         _ => Ok(()),
     }
 }
-

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page in Chromium. Its pictures are left in `.run/page`."""
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from conftest import FULL, ROOT
+from named_keys import get
+from overviews import api, write_past
+from playwright.sync_api import expect, sync_playwright
+from stores import mount
+from test_disks import Lake, fill, state_of, wait_for
+
+pytestmark = FULL
+expect.set_options(timeout=20_000)
+
+
+@pytest.fixture
+def page():
+    with sync_playwright() as driver:
+        page, errors = driver.chromium.launch(executable_path="/usr/bin/chromium").new_page(), []
+        page.on("pageerror", lambda it: errors.append(it))
+        page.on("console", lambda it: "Content Security" in it.text and errors.append(it.text))
+        yield page
+        assert not errors
+
+
+def is_readable(page, name):
+    for width, scheme in [(360, "dark"), (1200, "light")]:
+        page.set_viewport_size({"width": width, "height": 800})
+        page.emulate_media(color_scheme=scheme)
+        page.screenshot(path=ROOT / f".run/page/{name}-{width}.png", full_page=True, caret="initial")
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        found = Axe().run(page)
+        assert not found.violations_count, found.generate_report()
+
+
+def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket, disk):
+    larder = make_larder({}, config=mount(f"s3://{bucket}", writable=True, price_per_gib=0.02), capacity="200MiB")
+    write_past(larder)
+    larder.start()
+    odd = "<b>'ü' & (+)/a"
+    larder.s3.put_object(Bucket="lake", Key=odd, Body=b"12345")
+    assert get(larder.s3, odd) == b"12345"
+    larder.cli("snapshot", "create", "lake", "monday")
+    has = lambda place, text: expect(page.locator(place).first).to_contain_text(text)
+    page.goto(larder.http)
+    has("h1", "All is well")
+    has("#savings", "48.00")
+    is_readable(page, "public")
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    for text in [larder.access, "wrong\n"]:
+        page.keyboard.press("Tab")
+        page.keyboard.type(text)
+    has("#key-said", "the signature is wrong")
+    with page.expect_request("**/snapshots*") as signed:
+        page.keyboard.type(larder.secret + "\n")
+    assert larder.secret not in str(signed.value.all_headers())
+    has("#top tbody tr", "/lake/logs/")
+    has("#top", odd[:-1])
+    has("#snapshots", "monday")
+    page.get_by_label("Path").fill(f"/lake/{odd}")
+    for verb, answer in [("Free", "freed"), ("Load", "loads it"), ("Explain", "of 5 B")]:
+        page.get_by_role("button", name=verb).click()
+        has("#explained", answer)
+    assert page.locator("b").count() == 0
+
+    lake, cache = Lake(origin, bucket, larder), disk.path / "cache"
+    larder.cli("cache", "add", f"{cache}:48MiB")
+    fill(lake, larder, cache)
+    disk.cut()
+    wait_for("the fault", lambda: lake.read_new(2) or state_of(larder, cache)["state"] == "faulty")
+    larder.cli("sync", "/lake", f"file://{larder.directory}/copy", "--bwlimit", "64KiB", "--detach")
+    has("h1", f"Disk {cache} of this node has failed")
+    page.get_by_role("row", name="sync /lake").get_by_role("button", name="Pause").click()
+    has("#jobs", "paused")
+    is_readable(page, "owner")
+    page.get_by_label("In the last").select_option(label="month")
+    has("#top tbody tr", "/lake/sales/")
+    page.get_by_text("Forget the key").click()
+    has("h1", "Disk 2 of this node has failed")
+    assert "/lake/" not in page.locator("main").inner_text()
+    larder.kill()
+    has("h1", "Larder does not answer")
+
+
+def test_of_a_hundred_nodes_the_sick_one_comes_first(page, larder):
+    """The answer of one node, repeated."""
+    told = api(larder, "overview")
+    told["nodes"] = [{**told["nodes"][0], "address": f"10.0.0.{at}:9712", "share": 10} for at in range(100)]
+    told["nodes"][77].update(state="away", away_since=told["now"], figures=None, disks=[])
+    page.route("**/overview*", lambda it: it.fulfill(json=told))
+    page.goto(larder.http)
+    expect(page.locator("#nodes tbody tr").first).to_contain_text("10.0.0.77:9712away since")
+    assert page.locator("#nodes").bounding_box()["height"] < 600
+    is_readable(page, "hundred")
