@@ -19,7 +19,7 @@ pytestmark = FULL
 
 
 @pytest.mark.skipif(not (shutil.which("helm") and shutil.which("kubeconform")), reason="helm or kubeconform is missing")
-def test_the_chart_is_valid_and_its_commands_make_a_cluster(make_larder, origin, bucket, disk):
+def test_the_chart_is_valid_and_its_commands_make_a_cluster(make_larder, origin, bucket, disk, tmp_path):
     def render(**more):
         values = {"image": {"repository": "larder"}, "existingSecret": "s", "config": mount(f"s3://{bucket}"), **more}
         command = ["helm", "template", "a", ROOT / "packaging/helm", "-f", "-"]
@@ -29,10 +29,14 @@ def test_the_chart_is_valid_and_its_commands_make_a_cluster(make_larder, origin,
     on, pod = {"enabled": True}, {"tolerations": [{"operator": "Exists"}]}
     full = render(server={"hostPath": "/a"}, mount={**on, "pod": pod}, fluid=on, serviceMonitor=on, env=[{"name": "A"}])
     schemas = max(pathlib.Path(kubernetes_validate.__path__[0]).glob("*/*-local-strict"))
+    for name in ["configmap", "service", "statefulset-apps", "daemonset-apps", "poddisruptionbudget-policy"]:
+        # Each with its definitions, which would else be asked for on the web.
+        own = json.loads((schemas / f"{name}-v1.json").read_text().replace("/api/_definitions.json", ""))
+        (tmp_path / f"{name}-v1.json").write_text(json.dumps(json.loads((schemas / "_definitions.json").read_text()) | own))
     for rendered in (render(), full):
         assert rendered.returncode == 0, rendered.stderr
         subprocess.run(["kubeconform", "-strict", "-skip", "ThinRuntimeProfile,ServiceMonitor", "-schema-location",
-                        str(schemas) + "/{{.ResourceKind}}{{.KindSuffix}}.json"], input=rendered.stdout, text=True, check=True)
+                        str(tmp_path) + "/{{.ResourceKind}}{{.KindSuffix}}.json"], input=rendered.stdout, text=True, check=True)
     made = {it["kind"]: it for it in yaml.safe_load_all(full.stdout)}
     assert made["DaemonSet"]["spec"]["template"]["spec"]["tolerations"] == pod["tolerations"]
     (disk.path / "cluster-key").write_text("a secret of the cluster that is long enough")

@@ -5,6 +5,7 @@
 //! read and compare. Bytes are made ready elsewhere and come through a short queue.
 
 use std::{
+    convert::Infallible,
     mem,
     net::{SocketAddr, TcpListener},
     sync::Arc,
@@ -179,7 +180,7 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, backend: Arc<Backend>) -
         let service = move |lent: Option<Lent>| {
             service_fn(move |request| {
                 let (backend, lent) = (Arc::clone(&backend), lent.clone());
-                async move { Ok::<_, std::convert::Infallible>(backend.answer(request, lent).await) }
+                async move { Ok::<_, Infallible>(backend.answer(request, lent).await) }
             })
         };
         tokio::spawn(async move {

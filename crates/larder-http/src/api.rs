@@ -105,7 +105,8 @@ async fn explain(
         now: false,
     };
     let has_files = async {
-        matches!(timeout(WAIT_MAX, facts.filesystem.list(&caller, below)).await, Ok(Ok(it)) if !it.page.entries.is_empty())
+        let listed = timeout(WAIT_MAX, facts.filesystem.list(&caller, below)).await;
+        matches!(listed, Ok(Ok(it)) if !it.page.entries.is_empty())
     };
     if path.key.is_root() || (told.status.is_none() && has_files.await) {
         let sentence = format!("{path} is a directory; name a file in it");

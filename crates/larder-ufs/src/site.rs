@@ -58,7 +58,9 @@ fn status(told: &HeaderMap) -> Result<Status> {
         .filter(|tag| !tag.starts_with("W/") && tag.len() > 2)
         .map(str::to_owned);
     let version = strong.or(modified.map(|date| format!("{DATED}{}.{length}", date.0)));
-    let version = version.ok_or_else(|| Error::unsupported("the server tells neither an entity tag nor a date, so its versions can't be told apart"))?;
+    let version = version.ok_or_else(|| {
+        Error::unsupported("the server tells neither ETag nor date, so its file can't be cached")
+    })?;
     Ok(Status {
         attributes: Some(rest::attributes(told, "x-amz-meta-").into()),
         ..listed(length, &version, modified.unwrap_or_default())

@@ -42,7 +42,8 @@ pub(super) async fn check(suite: &Suite) -> Result<(), String> {
     for prefix in
         ["list/", "list/a", "list/a/", "list/c/", "list/d", "list/none", "list/c/1", "lis"]
     {
-        for delimiter in [None, Some("/"), Some("-"), Some("/c")] {
+        let long = suite.capabilities.long_delimiters.then_some(Some("/c"));
+        for delimiter in [None, Some("/"), Some("-")].into_iter().chain(long) {
             for max in [1, 2, 3, 1000] {
                 pages(suite, &names, (prefix, delimiter, max)).await?;
             }

@@ -14,6 +14,8 @@ use super::{listing, reading, writing};
 /// What a store can do beyond what every store must.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
+    /// Whether a delimiter may have several characters. The emulators of Google and Azure cut it.
+    pub long_delimiters: bool,
     /// What becomes of keys such as `a//b`, `/a`, `a/`, `..`, `x` beside `x/y`.
     pub keys: Keys,
     /// Content type, user metadata and the like are kept.
@@ -33,10 +35,10 @@ pub enum Keys {
 
 impl Capabilities {
     /// What an object store can do.
-    pub const OBJECTS: Self = Self { keys: Keys::Raw, attributes: true };
+    pub const OBJECTS: Self = Self { long_delimiters: true, keys: Keys::Raw, attributes: true };
 
     /// What a local directory can do.
-    pub const FILES: Self = Self { keys: Keys::Refused, attributes: false };
+    pub const FILES: Self = Self { long_delimiters: true, keys: Keys::Refused, attributes: false };
 }
 
 /// Runs the suite below `prefix`, which nothing else may use.

@@ -121,9 +121,10 @@ async fn a_real_s3_server_conforms() {
 #[tokio::test]
 #[ignore = "the system tests run it, on each server"]
 async fn another_real_store_conforms() {
-    let config =
+    let config: StoreConfig =
         serde_json::from_str(&std::env::var("LARDER_TEST_STORE").expect("set")).expect("JSON");
-    let capabilities = Capabilities { keys: Keys::Aliased, attributes: false };
+    let long_delimiters = config.uri.contains("hdfs://");
+    let capabilities = Capabilities { long_delimiters, keys: Keys::Aliased, attributes: false };
     conformance::run(opened(&config), capabilities, "suite").await.expect("it conforms");
 }
 

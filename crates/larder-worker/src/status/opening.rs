@@ -99,10 +99,8 @@ impl Worker {
         });
         let asked = self.clock.now();
         let request = self.ask_store(&file, before.as_ref(), &priority);
-        let bridged = known
-            .as_ref()
-            .filter(|_| before.is_some())
-            .is_some_and(|known| mount.bridges(asked.since(known.checked)));
+        let present = known.as_ref().filter(|_| before.is_some());
+        let bridged = present.is_some_and(|known| mount.bridges(asked.since(known.checked)));
         let result = tokio::select! {
             biased;
             result = request => result,
@@ -135,8 +133,8 @@ impl Worker {
         match (result, before) {
             (Ok(StoreAnswer::Status(status)), before) => {
                 let same = inherits || before.is_some_and(|old| old.version == status.version);
-                let outcome =
-                    if same || mount.has_index() { Outcome::Revalidated } else { Outcome::Miss };
+                let same = same || mount.has_index();
+                let outcome = if same { Outcome::Revalidated } else { Outcome::Miss };
                 Ok(Opened { outcome, ..self.found(path, status, asked) })
             }
             (Ok(StoreAnswer::Content(content)), _) => {

@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What earlier releases stored opens. The packed job names no place and no window, so that it can go
+on at any bucket and hour."""
+
+import json
+import subprocess
+import time
+
+from conftest import ROOT, until
+from named_keys import client, get
+from overviews import api
+
+
+def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, origin, bucket, stored, tmp_path):
+    subprocess.run(["tar", "--xattrs", "-xf", ROOT / "tests/system/formats-0.1.tar.gz", "-C", tmp_path], check=True)
+    told = json.loads((tmp_path / "told.json").read_text())
+    for file in filter(lambda it: it.is_file(), (tmp_path / "bucket").rglob("*")):
+        origin.s3.put_object(Bucket=bucket, Key=str(file.relative_to(tmp_path / "bucket")), Body=file.read_bytes())
+    [hour] = tmp_path.glob("state/history/3600-*")
+    hour.rename(hour.with_stem(f"3600-{int(time.time()) // 3600 * 3600 - 7200}"))
+    larder = make_larder({"lake": f"s3://{bucket}", "files": f"file://{tmp_path}/files"}, writable=["lake", "files"])
+    larder.state = tmp_path / "state"
+    larder.start()
+    until(lambda: any(it["figures"]["store_requests"] for it in api(larder, "overview")["steps"][:-2]))
+    assert [get(client(larder, told["pair"]), it) for it in ("d/a", "d/b")] == [b"newer", "AccessDenied"]
+    assert larder.cli("cat", "/lake@v/d/a").stdout == "a"
+    parts = {"Parts": [{"PartNumber": 1, "ETag": told["etag"]}]}
+    larder.s3.complete_multipart_upload(Bucket="files", Key="parted", UploadId=told["upload"], MultipartUpload=parts)
+    assert {larder.s3.head_object(Bucket="files", Key=it)["ContentType"] for it in ("typed", "parted")} == {"text/x-own"}
+    larder.cli("jobs", "resume", told["job"])
+    larder.cli("jobs", told["job"], "--follow")
+    assert stored("copy/") == {"copy/b": b"b"}
