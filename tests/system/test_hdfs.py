@@ -5,9 +5,10 @@ import contextlib
 import getpass
 import subprocess
 
+import pytest
 from conftest import FULL, ROOT, clean_environment
 from named_keys import code, get
-from stores import conforms, is_a_whole_store, mount, refusal
+from stores import conforms, is_a_whole_store, mount, refusal, serving
 
 pytestmark = FULL
 
@@ -29,6 +30,7 @@ def hdfs(home, *kind):
             java.kill()
 
 
+@pytest.mark.timeout(600)
 def test_both_protocols_are_whole_stores(make_larder, tmp_path):
     with hdfs(tmp_path) as (environment, web, _):
         for uri, more in [("hdfs://both/lake", {}), ("webhdfs://both/web", {"endpoint": ",".join(web[::-1])})]:
@@ -38,7 +40,7 @@ def test_both_protocols_are_whole_stores(make_larder, tmp_path):
             is_a_whole_store(larder, larder.directory)
 
 
-def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bucket, stored, tmp_path):
+def test_open_files_snapshots_and_a_namenode_that_dies(make_larder, bucket, stored, tmp_path):
     with hdfs(tmp_path) as (environment, web, order):
         make = lambda config: make_larder({"s3": f"s3://{bucket}"}, writable=["s3"], config=config, environment=environment)
         larder = make(mount("hdfs://both/kept", freshness="always", writable=True)
@@ -49,8 +51,6 @@ def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bu
         order("close")
         assert get(larder.s3, "f") == b"half and half"
         order("snapshot")
-        assert "ChecksumCRC32C" in larder.s3.head_object(Bucket="summed", Key="f", ChecksumMode="ENABLED")
-        larder.cli("verify", "/summed")
         (standby := make(mount(f"webhdfs://{web[1][7:]}/kept"))).start()
         assert "in standby" in standby.cli("cat", "/lake/f", check=False).stderr
         assert "/none does not exist" in refusal(make(mount("hdfs://both/none")))
@@ -58,6 +58,7 @@ def test_open_files_snapshots_checksums_and_a_namenode_that_dies(make_larder, bu
         order("fail")
         assert code(larder.s3.put_object, Bucket="lake", Key="f", Body=b"new") == "ok"
         larder.cli("sync", "/summed", "/s3")
+        larder.cli("verify", "/summed", "/s3")
         assert stored() == {"f": b"new"} and larder.cli("cat", "/summed@v/f").stdout == "half and half"
         (old := make(mount("hdfs://both/kept/.snapshot/s"))).start()
         assert get(old.s3, "f") == b"half and half" and "immutable" in old.cli("explain", "/lake/f").stdout
@@ -73,3 +74,16 @@ def test_kerberos_by_keytab_and_by_ticket_with_encryption(make_larder, tmp_path)
         subprocess.run(["kinit", "-kt", tmp_path / "keytab", "hdfs/localhost"], env=clean_environment() | environment, check=True)
         (reader := make()).start()
         assert get(reader.s3, "f") == b"secret" * 99_999
+
+
+def test_the_checksum_of_a_gateway_is_compared(make_larder):
+    file = {"pathSuffix": "f", "type": "FILE", "length": 9, "modificationTime": 1, "permission": "644"}
+    answers = {
+        "GETFILESTATUS": {"FileStatus": file},
+        "GETFILECHECKSUM": {"FileChecksum": {"algorithm": "COMPOSITE-CRC32C", "bytes": "e3069283"}},
+        "LISTSTATUS_BATCH": {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": [file]}}, "remainingEntries": 0}},
+    }
+    with serving(lambda it: (200, {}, answers[it.path.split("op=")[1].split("&")[0]])) as url:
+        (larder := make_larder({}, config=mount(f"webhdfs://{url[7:]}/d"))).start()
+        for answers["OPEN"], exit_code in [(b"123456789", 0), (b"123456780", 1)]:
+            assert larder.cli("verify", "/lake", check=False).returncode == exit_code

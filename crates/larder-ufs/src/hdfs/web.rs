@@ -133,12 +133,19 @@ impl Files for WebHdfs {
     async fn entries(&self, path: &str) -> Result<Vec<Inode>> {
         let mut all: Vec<Inode> = Vec::new();
         loop {
-            let after = query(&[("startAfter", all.last().map(|it| &*it.name))]);
+            let after = query(&[("startafter", all.last().map(|it| &*it.name))]);
             let told =
                 &self.json(path, &format!("LISTSTATUS_BATCH{after}")).await?["DirectoryListing"];
             let some = told["partialListing"]["FileStatuses"]["FileStatus"]
                 .as_array()
                 .ok_or_else(|| rest::unreadable("no listing"))?;
+            if some
+                .first()
+                .zip(all.first())
+                .is_some_and(|(it, first)| it["pathSuffix"] == *first.name)
+            {
+                return Err(Error::unavailable("the store's listing does not move on"));
+            }
             for one in some {
                 all.push(inode(one)?);
             }
@@ -219,7 +226,7 @@ impl Files for WebHdfs {
             .await
             .ok()?
             .ok()?["FileChecksum"];
-        // The usual one depends on the size of blocks, and no other store has it.
+        // The one of DataNodes depends on the size of blocks, and no other store has it.
         let kind = told["algorithm"].as_str()?.strip_prefix("COMPOSITE-");
         self.lacks_sums.store(kind.is_none(), Relaxed);
         let sum = u32::from_str_radix(told["bytes"].as_str()?, 16).ok()?;
