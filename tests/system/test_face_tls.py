@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The S3 and HTTP faces behind certificates of their own."""
 
-import http.client
 import configparser
+import http.client
 import os
 import shutil
 import socket

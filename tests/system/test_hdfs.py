@@ -61,7 +61,7 @@ def test_open_files_snapshots_and_a_namenode_that_dies(make_larder, bucket, stor
         larder.cli("verify", "/summed", "/s3")
         assert stored() == {"f": b"new"} and larder.cli("cat", "/summed@v/f").stdout == "half and half"
         (old := make(mount("hdfs://both/kept/.snapshot/s"))).start()
-        assert get(old.s3, "f") == b"half and half" and "immutable" in old.cli("explain", "/lake/f").stdout
+        assert get(old.s3, "f") == b"half and half" and "never change" in old.cli("explain", "/lake/f").stdout
 
 
 def test_kerberos_by_keytab_and_by_ticket_with_encryption(make_larder, tmp_path):
@@ -76,14 +76,17 @@ def test_kerberos_by_keytab_and_by_ticket_with_encryption(make_larder, tmp_path)
         assert get(reader.s3, "f") == b"secret" * 99_999
 
 
-def test_the_checksum_of_a_gateway_is_compared(make_larder):
-    file = {"pathSuffix": "f", "type": "FILE", "length": 9, "modificationTime": 1, "permission": "644"}
-    answers = {
-        "GETFILESTATUS": {"FileStatus": file},
-        "GETFILECHECKSUM": {"FileChecksum": {"algorithm": "COMPOSITE-CRC32C", "bytes": "e3069283"}},
-        "LISTSTATUS_BATCH": {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": [file]}}, "remainingEntries": 0}},
-    }
-    with serving(lambda it: (200, {}, answers[it.path.split("op=")[1].split("&")[0]])) as url:
-        (larder := make_larder({}, config=mount(f"webhdfs://{url[7:]}/d"))).start()
-        for answers["OPEN"], exit_code in [(b"123456789", 0), (b"123456780", 1)]:
-            assert larder.cli("verify", "/lake", check=False).returncode == exit_code
+def test_checksums_of_a_gateway_spare_the_reading(make_larder):
+    def answer(request):
+        place = request.path.split("/")[3][0]
+        file = {"pathSuffix": "f", "type": "FILE", "length": 2 << 20, "modificationTime": ord(place), "permission": "644"}
+        return 200, {}, {
+            "GETFILESTATUS": {"FileStatus": file},
+            "GETFILECHECKSUM": {"FileChecksum": {"algorithm": "COMPOSITE-CRC32C", "bytes": f"{place == 'c':08x}"}},
+            "LISTSTATUS_BATCH": {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": [file]}}, "remainingEntries": 0}},
+            "OPEN": place.encode() * (2 << 20),
+        }[request.path.split("op=")[1].split("&")[0]]
+
+    with serving(answer) as url:
+        (larder := make_larder({it * 3: f"webhdfs://{url[7:]}/{it}" for it in "abc"})).start()
+        assert [larder.cli("verify", "/aaa", it, check=False).returncode for it in ("/bbb", "/ccc")] == [0, 1]

@@ -66,10 +66,11 @@ impl WebHdfs {
                 method.clone(),
                 &format!("{}/webhdfs/v1/{}?op={operation}{who}", self.nodes[at], rest::path(path)),
             )?;
-            let reply = if method == Method::GET {
-                self.rest.follow(head).await
-            } else {
-                self.rest.send(head, Outgoing::none()).await
+            let reply = match self.rest.send(head, Outgoing::none()).await {
+                Ok(reply) if method == Method::GET && reply.status().is_redirection() => {
+                    self.rest.follow(self.redirected(Method::GET, &reply, path)?).await
+                }
+                reply => reply,
             };
             left -= 1;
             match async { self.good(reply?, path).await }.await {
@@ -82,6 +83,23 @@ impl WebHdfs {
                 }
             }
         }
+    }
+
+    /// With the path that was asked for: a NameNode composes accents, which names another file.
+    fn redirected(
+        &self,
+        method: Method,
+        reply: &Reply,
+        path: &str,
+    ) -> Result<http::request::Parts> {
+        let place =
+            rest::text(reply.headers(), "location").and_then(|it| it.split_once("/webhdfs/v1/"));
+        let (node, behind) = place.ok_or_else(|| rest::unreadable("no DataNode"))?;
+        if self.nodes[0].starts_with("https:") && !node.starts_with("https:") {
+            return Err(Error::denied("the server redirects to an address without TLS"));
+        }
+        let query = behind.split_once('?').unwrap_or_default().1;
+        rest::head(method, &format!("{node}/webhdfs/v1/{}?{query}", rest::path(path)))
     }
 
     async fn good(&self, reply: Reply, path: &str) -> Result<Reply> {
@@ -175,11 +193,7 @@ impl Files for WebHdfs {
     ) -> Result<()> {
         let reply =
             self.ask(Method::PUT, path, &format!("CREATE&permission={permissions:o}")).await?;
-        let mut head = rest::head(
-            Method::PUT,
-            rest::text(reply.headers(), "location")
-                .ok_or_else(|| rest::unreadable("no DataNode"))?,
-        )?;
+        let mut head = self.redirected(Method::PUT, &reply, path)?;
         rest::set(&mut head, "content-type", "application/octet-stream")?;
         self.good(self.rest.send(head, source.take(length)).await?, path).await.map(drop)
     }
