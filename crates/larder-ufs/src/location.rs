@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(Location::parse("s3://lake/a b//c").expect("legal"), s3("lake", "a b//c/"));
         assert_eq!(Location::parse("file:///a//b/./c/").expect("legal"), local("/a/b/c"));
         assert_eq!(Location::parse("file:///").expect("legal"), local("/"));
-        for wrong in ["", "lake", "s3://", "s3://a?b", "file://x/y", "file:///a/../b", "gs://b"] {
+        for wrong in ["", "lake", "s3://", "s3://a?b", "file://x/y", "file:///a/../b", "ftp://b"] {
             assert!(Location::parse(wrong).is_err(), "{wrong}");
         }
     }

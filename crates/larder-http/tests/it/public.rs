@@ -74,7 +74,8 @@ async fn status_tells_no_file_and_no_secret() {
     let text = status.to_string();
     assert!(!text.contains("secret") && !text.contains("larder.sock"), "{text}");
     assert_eq!(status["workers"][0]["disks"][0]["state"], "faulty", "that is no secret");
-    for uri in ["/v1/cat?path=/lake/a%20b", "/v1/stat?path=/lake/a%20b", "/", "/v1/load"] {
+    for uri in ["/v1/cat?path=/lake/a%20b", "/v1/stat?path=/lake/a%20b", "/v1/overview", "/v1/load"]
+    {
         let reply = ask(&running.peer, "GET", uri, "").await;
         assert_eq!(reply.code, 404, "{uri}");
         assert_eq!(reply.json()["kind"], "NotFound");

@@ -90,7 +90,7 @@ async fn the_last_part_of_a_number_counts_and_one_that_was_cut_short_never() {
     let tags: Vec<_> = parts.iter().map(|part| (part.number, &*part.tag, part.length)).collect();
     assert_eq!(tags, [(1, "bb", 3)]);
     let left = fs::read_dir(place.path().join("uploads").join(&id)).expect("there").count();
-    assert_eq!(left, 2, "the part, and what says of which file it is");
+    assert_eq!(left, 3, "the part, its link, and what says of which file it is");
     upload.remove().await;
     assert!(uploads.all().await.is_empty());
 }

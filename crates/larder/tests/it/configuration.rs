@@ -13,7 +13,7 @@ fn usage_errors_end_with_2_and_say_what_is_right() {
         (&["up"], "--mount lake=s3://my-bucket"),
         (&["up", "--mount", "lake"], "write NAME=URI"),
         (&["up", "--mount", "Lake=s3://abc"], "'Lake' is not a mount name"),
-        (&["up", "--mount", "a=gs://abc"], "s3://bucket, s3://bucket/prefix or file:///directory"),
+        (&["up", "--mount", "a=ftp://abc"], "s3://bucket"),
         (&["up", "--mount", "a=file:///", "--s3", "9710"], "listen (address:port)"),
         (&["up", "--log", "loud", "--mount", "a=file:///"], "'loud' is not a log level"),
         (&["up", "--config", "none.toml"], "can't read the configuration file none.toml"),
