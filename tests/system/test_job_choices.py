@@ -54,7 +54,7 @@ def test_what_is_wrong_is_refused_at_once(filled, origin):
     ]:
         refused = filled.cli("rm", "-r", *wrong, "/lake/d", check=False)
         assert refused.returncode == 2 and sentence in refused.stderr
-    one = filled.cli("rm", "--dry-run", "/lake/d/a.png", check=False)
+    one = filled.cli("rm", "--dry-run", "--min-age", "1d", "/lake/d/a.png", check=False)
     assert one.returncode == 2 and "--recursive" in one.stderr
     assert len(keys(filled, origin, "lake")) == 4 and not jobs(filled)
 

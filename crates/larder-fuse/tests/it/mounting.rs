@@ -213,7 +213,11 @@ fn readers_of_a_silent_store_hold_up_neither_other_mounts_nor_what_is_resident()
     if !can_mount() {
         return;
     }
-    let settings = Settings { operation_timeout_s: 4.try_into().unwrap(), ..settings() };
+    let settings = Settings {
+        passthrough: larder_fuse::Passthrough::Off,
+        operation_timeout_s: 4.try_into().unwrap(),
+        ..settings()
+    };
     let mounted = Mounted::with(Freshness::Always, &settings);
     // More than a page, which the kernel reads ahead.
     let bytes = Bytes::from(vec![1; 300_000]);
@@ -227,7 +231,7 @@ fn readers_of_a_silent_store_hold_up_neither_other_mounts_nor_what_is_resident()
     mounted.store.put("cold", bytes.clone());
     mounted.store.put("here", bytes.clone());
     mounted.store.keep("here");
-    // Past the kernel's page cache.
+    // Past the kernel's page cache, so that the daemon has to answer.
     let direct = i32::try_from(OFlags::DIRECT.bits()).unwrap();
     let here = File::options().read(true).custom_flags(direct).open(mounted.path("here")).unwrap();
     mounted.store.set(Mood::Silent);

@@ -161,7 +161,9 @@ impl Reader<'_> {
         let tables = tables.filter(|_| section.shape == Shape::Root);
         let fields = section.fields.iter().map(|field| field.name);
         let place = heading(section);
-        let hint = match Config::SECTIONS.iter().find(|other| other.field(name).is_some()) {
+        let required = section.fields.iter().filter(|it| it.required).map(|it| it.name);
+        let other = Config::SECTIONS.iter().find(|other| other.field(name).is_some());
+        let hint = match other.filter(|_| nearest(name, required).is_none()) {
             Some(other) => format!("it belongs {}", heading(other)),
             None => match nearest(name, fields.clone().chain(tables.clone())) {
                 Some(near) => format!("did you mean '{near}'?"),
