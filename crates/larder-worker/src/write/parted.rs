@@ -21,7 +21,7 @@ impl Worker {
         let file = PartedFile { length, attributes: &attributes, begun, read, note };
         let whole = mount.note(mount.storage.send_missing(&path.key, &file).await)?;
         let worker = self.shared();
-        to_its_end(async move {
+        Box::pin(to_its_end(async move {
             let _place = place;
             if let Some(only_if) = &only_if {
                 worker.judge(&mount, &path, only_if, Urgency::Bulk).await?;
@@ -30,7 +30,7 @@ impl Worker {
             let over = condition::over(only_if.as_ref(), Urgency::Bulk);
             let written = mount.note(mount.storage.complete(&path.key, whole, over).await);
             Box::pin(worker.changed_to(&mount, &path, written, began)).await
-        })
+        }))
         .await
     }
 
