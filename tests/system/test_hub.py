@@ -99,8 +99,8 @@ def test_a_real_model(make_larder):
 def test_a_web_server(make_larder, tmp_path, etag):
     (tmp_path / "data/d").mkdir(parents=True)
     (file := tmp_path / "data/d/a ü").write_bytes(body := os.urandom(200_000))
-    (tmp_path / "names").write_text("\ufeff./d/a ü\r\n\r\n")
     port = free_port()
+    (tmp_path / "names").write_text(f"\ufeff./d/a ü\r\n\r\nhttp://127.0.0.1:{port}/data/d/a%20%C3%BC\n")
     (tmp_path / "conf").write_text(f"""daemon off; master_process off; pid pid; events {{}}
         http {{ access_log off; gzip on; etag {etag}; server {{ listen 127.0.0.1:{port}; root .; }} }}""")
     with subprocess.Popen(["/usr/sbin/nginx", "-p", tmp_path, "-e", "log", "-c", "conf"]) as nginx:

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method};
 use larder_core::{Error, ErrorKind, Result, Status, UnixMillis};
+use percent_encoding::percent_decode_str;
 
 use crate::{
     Condition, ListRequest, ReadOutcome,
@@ -32,11 +33,10 @@ pub(crate) struct Site {
 impl Site {
     pub(crate) fn new(rest: Rest, url: String, names: Option<&Path>) -> Result<Self> {
         let name = |line: &str| {
-            line.strip_prefix(&url)
-                .unwrap_or(line)
-                .trim_start_matches("./")
-                .trim_start_matches('/')
-                .to_owned()
+            // An address is encoded, a name is not.
+            let below = line.strip_prefix(&url).filter(|it| it.starts_with('/'));
+            let name = below.map_or(line.into(), |it| percent_decode_str(it).decode_utf8_lossy());
+            name.trim_start_matches("./").trim_start_matches('/').to_owned()
         };
         let names = names.map(rest::read).transpose()?.map(|text| {
             text.split(['\r', '\n'])
