@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The names that a directory shows, and why others are left out.
 
-use std::{ffi::OsStr, os::fd::OwnedFd, os::unix::ffi::OsStrExt, path::Path};
+use std::{cell::OnceCell, ffi::OsStr, os::fd::OwnedFd, os::unix::ffi::OsStrExt, path::Path};
 
 use larder_core::path::KEY_LENGTH_MAX;
 use rustix::{
@@ -35,32 +35,6 @@ pub(super) enum Kind {
     LinkedDirectory,
 }
 
-/// The directories above a place, to notice a link back to one of them.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Above {
-    ids: Vec<Id>,
-    /// Those that the walk entered by a link.
-    links: usize,
-}
-
-impl Above {
-    /// Those above the directory `path`, which is empty or ends with a slash.
-    pub(super) fn of(root: &Top<'_>, path: &str) -> Self {
-        let name = path.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
-        let above = path[..name].match_indices('/').map(|(slash, _)| &path[..slash]);
-        let above = above.chain((!path.is_empty()).then_some(""));
-        // What can't be opened here can't be entered either.
-        let id = |path: &str| id_of(&root.resolve(path, OFlags::PATH).ok()?).ok();
-        Self { ids: above.filter_map(id).collect(), links: 0 }
-    }
-
-    /// Those above a directory in this one.
-    pub(super) fn with(&self, kind: Kind) -> Self {
-        let links = self.links + usize::from(kind == Kind::LinkedDirectory);
-        Self { ids: self.ids.clone(), links }
-    }
-}
-
 fn id_of(open: &OwnedFd) -> Result<Id> {
     Ok(Id::of(&look(open, Path::new(""))?))
 }
@@ -76,7 +50,10 @@ pub(super) struct Names<'a> {
     path: &'a str,
     /// `None` where the directory may not be read.
     open: Option<(&'a OwnedFd, Id, Dir)>,
-    above: Above,
+    /// Directories that the walk entered by a link on its way here.
+    links: usize,
+    /// This directory and those above it. Only a link to a directory needs them.
+    above: OnceCell<Vec<Id>>,
 }
 
 impl<'a> Names<'a> {
@@ -84,19 +61,17 @@ impl<'a> Names<'a> {
         root: &'a Top<'a>,
         directory: Option<&'a OwnedFd>,
         path: &'a str,
-        mut above: Above,
+        links: usize,
     ) -> Result<Self> {
         let open = directory.map(|open| Ok((open, id_of(open)?, Dir::read_from(open)?)));
-        let open = open.transpose()?;
-        above.ids.extend(open.as_ref().map(|(_, id, _)| *id));
-        Ok(Self { root, path, open, above })
+        Ok(Self { root, path, open: open.transpose()?, links, above: OnceCell::new() })
     }
 
-    /// All, the last first, and the directories above what is in this one.
-    pub(super) fn sorted(mut self) -> Result<(Vec<Name>, Above)> {
-        let mut names = self.by_ref().collect::<Result<Vec<_>>>()?;
+    /// All, the last first.
+    pub(super) fn sorted(self) -> Result<Vec<Name>> {
+        let mut names = self.collect::<Result<Vec<_>>>()?;
         names.sort_unstable_by(|a, b| b.text.cmp(&a.text));
-        Ok((names, self.above))
+        Ok(names)
     }
 
     /// `None` for what is left out.
@@ -160,12 +135,21 @@ impl<'a> Names<'a> {
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile => Ok(Kind::LinkedFile),
             FileType::Directory => {
-                let leads_back = self.above.ids.contains(&Id::from(&stat));
-                let is_shown = !leads_back && self.above.links < LINKS_MAX;
+                let leads_back = self.above().contains(&Id::from(&stat));
+                let is_shown = !leads_back && self.links < LINKS_MAX;
                 if is_shown { Ok(Kind::LinkedDirectory) } else { Err(Why::LinkLeadsBack) }
             }
             _ => Err(Why::SpecialFile),
         }
+    }
+
+    fn above(&self) -> &[Id] {
+        self.above.get_or_init(|| {
+            let paths = self.path.match_indices('/').map(|(slash, _)| &self.path[..slash]);
+            // What can't be opened here can't be entered either.
+            let id = |path: &str| id_of(&self.root.resolve(path, OFlags::PATH).ok()?).ok();
+            paths.chain([""]).filter_map(id).collect()
+        })
     }
 }
 

@@ -19,7 +19,7 @@ use rustix::{
 use crate::left_out::Why;
 
 use super::{
-    names::{Above, Kind, Name, Names, stat_link},
+    names::{Kind, Name, Names, stat_link},
     root::{File, Print, failed},
     top::Top,
 };
@@ -66,8 +66,8 @@ struct Level {
     /// The directory's path below the root; empty or ending with a slash.
     path: String,
     open: Option<OwnedFd>,
-    /// This directory and those above it.
-    above: Above,
+    /// Of this directory and those above it, the walk entered so many by a link.
+    links: usize,
     /// In reverse order: the next is the last.
     names: Vec<Name>,
 }
@@ -87,7 +87,7 @@ impl Walk {
         let mut walk = Self { depth, from, marker: None, levels: Vec::new() };
         let holdable = path.is_empty() || super::root::is_legal(path.trim_end_matches('/'));
         if holdable && !path.ends_with("//") {
-            let marker = walk.enter(root, path.to_owned(), Above::of(root, path))?;
+            let marker = walk.enter(root, path.to_owned(), 0)?;
             walk.marker = marker.filter(|_| partial.is_empty());
         }
         if let Some(level) = walk.levels.last_mut() {
@@ -120,6 +120,7 @@ impl Walk {
                 continue;
             };
             let full = format!("{}{}", level.path, name.text);
+            let links = level.links + usize::from(name.kind == Kind::LinkedDirectory);
             match name.kind {
                 Kind::File | Kind::LinkedFile => {
                     if !self.wants_file(&full) {
@@ -131,9 +132,7 @@ impl Walk {
                 }
                 Kind::Directory | Kind::LinkedDirectory => match self.depth {
                     Depth::All if self.wants_inside(&full) => {
-                        let above = self.levels.last().map(|level| level.above.with(name.kind));
-                        let above = above.unwrap_or_default();
-                        if let Some(marker) = self.enter(root, full, above)? {
+                        if let Some(marker) = self.enter(root, full, links)? {
                             return Ok(Some(marker));
                         }
                     }
@@ -176,15 +175,15 @@ impl Walk {
 
     /// Reads a directory and puts it on top; gives its marker if it shows nothing. One that has
     /// vanished has no keys.
-    fn enter(&mut self, root: &Top<'_>, path: String, above: Above) -> Result<Option<Item>> {
+    fn enter(&mut self, root: &Top<'_>, path: String, links: usize) -> Result<Option<Item>> {
         let Some(open) = Open::new(root, &path)? else { return Ok(None) };
-        let names = open.names(root, &path, above)?.sorted();
-        let (names, above) = names.map_err(|errno| failed(errno, &named(&path)))?;
+        let names = open.names(root, &path, links)?.sorted();
+        let names = names.map_err(|errno| failed(errno, &named(&path)))?;
         if names.is_empty() {
             let is_wanted = !path.is_empty() && self.wants_file(&path);
             return Ok(is_wanted.then_some(Item::File { key: path, print: open.print }));
         }
-        self.levels.push(Level { path, open: Some(open.directory), above, names });
+        self.levels.push(Level { path, open: Some(open.directory), links, names });
         Ok(None)
     }
 
@@ -207,7 +206,7 @@ impl Walk {
 /// The marker of the directory `path`, which ends with a slash, if that shows nothing.
 pub(super) fn open_marker(root: &Top<'_>, path: &str) -> Result<Option<File>> {
     let Some(open) = Open::new(root, path)? else { return Ok(None) };
-    let first = open.names(root, path, Above::of(root, path))?.next().transpose();
+    let first = open.names(root, path, 0)?.next().transpose();
     let first = first.map_err(|errno| failed(errno, &named(path)))?;
     Ok(first.is_none().then_some(File { file: open.directory, print: open.print }))
 }
@@ -257,8 +256,8 @@ impl Open {
     }
 
     /// What it shows: nothing where it may not be read.
-    fn names<'a>(&'a self, root: &'a Top<'a>, path: &'a str, above: Above) -> Result<Names<'a>> {
+    fn names<'a>(&'a self, root: &'a Top<'a>, path: &'a str, links: usize) -> Result<Names<'a>> {
         let directory = self.may_be_read.then_some(&self.directory);
-        Names::read(root, directory, path, above).map_err(|errno| failed(errno, &named(path)))
+        Names::read(root, directory, path, links).map_err(|errno| failed(errno, &named(path)))
     }
 }
