@@ -6,7 +6,7 @@
 //! again where they lie ([`Mapped`]), and holds none. A page that fails its checksum is reported to
 //! the worker, which drops it, and the rest is asked for again at the byte reached.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
@@ -270,7 +270,8 @@ impl BodyReader {
     pub(crate) async fn next_in_time(&mut self) -> Result<Option<BodyBytes>> {
         let filesystem = Arc::clone(&self.filesystem);
         self.pass().await?;
-        filesystem.bounded(self.next()).await
+        // Pinned here, or each call on the way would hold a copy of it.
+        filesystem.bounded(pin!(self.next())).await
     }
 
     /// Has the watch let the next piece pass, and count it beforehand.

@@ -123,6 +123,9 @@ impl Connection {
     }
 
     fn front(&self, received: &[u8]) -> Front {
+        if received.is_empty() {
+            return Front::Partial;
+        }
         let Answerer { face, signatures, .. } = &self.common.answerer;
         let now = self.common.clock.now();
         Recogniser { signatures, domains: &face.domains, now }.front(received)

@@ -25,6 +25,11 @@ impl Fields for HeaderMap {
     }
 }
 
+/// Whether all letters pass. It does not stop at the first that fails, so it takes many at a time.
+pub(crate) fn each_is(text: &[u8], passes: impl Fn(u8) -> bool) -> bool {
+    text.iter().fold(true, |all, &letter| all & passes(letter))
+}
+
 /// The lines of a head, in their order, repeated ones included.
 pub(crate) struct Lines<'a>(pub(crate) &'a [Header<'a>]);
 
@@ -44,7 +49,7 @@ impl Fields for Lines<'_> {
     fn one(&self, name: &str) -> Option<&str> {
         let mut lines = self.0.iter().filter(|line| line.name.eq_ignore_ascii_case(name));
         let value = lines.next()?.value;
-        let visible = value.iter().all(|&c| c == b'\t' || (b' '..=b'~').contains(&c));
+        let visible = each_is(value, |c| c == b'\t' || (b' '..=b'~').contains(&c));
         let value = visible.then(|| std::str::from_utf8(value).ok())??;
         lines.next().is_none().then_some(value)
     }

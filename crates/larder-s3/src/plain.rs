@@ -25,6 +25,7 @@ use crate::{
     client::Client,
     ending::Ending,
     face::{Face, Reply},
+    fields::each_is,
     front::PlainRead,
     headers::{self, Checksums, Heading},
     object::{self, Plain},
@@ -65,8 +66,9 @@ impl Exchange<'_> {
     }
 
     async fn reply(&mut self, face: &Face, caller: &Caller, read: &PlainRead) -> io::Result<()> {
-        let asked = object::get_plain(face, caller, &read.address, read.range.as_ref());
-        let result = self.unless_gone(asked).await?;
+        let (address, range) = (&read.address, read.range.as_ref());
+        let result =
+            self.unless_gone(pin!(object::get_plain(face, caller, address, range))).await?;
         let operation = Some(Operation::GetObject);
         face.count(operation, result.as_ref().err().map(|refusal| &*refusal.code));
         let mut head = Head(Vec::with_capacity(HEAD_USUAL));
@@ -126,7 +128,7 @@ impl Exchange<'_> {
         let mut head = Bytes::from(head);
         let mut rest = range.length();
         while rest > 0 {
-            let next = self.unless_gone(reading.next()).await?;
+            let next = self.unless_gone(pin!(reading.next())).await?;
             let next = next.and_then(|piece| {
                 piece.ok_or_else(|| Error::unavailable("the bytes ended before the object did"))
             });
@@ -184,8 +186,7 @@ impl Exchange<'_> {
     }
 
     /// Waits, but not for a client that has closed its side: what is done for it ends.
-    async fn unless_gone<T>(&mut self, wait: impl Future<Output = T>) -> io::Result<T> {
-        let mut wait = pin!(wait);
+    async fn unless_gone<F: Future>(&mut self, mut wait: Pin<&mut F>) -> io::Result<F::Output> {
         std::future::poll_fn(|cx| {
             if let Poll::Ready(value) = wait.as_mut().poll(cx) {
                 return Poll::Ready(Ok(value));
@@ -256,10 +257,10 @@ impl Heading for Head {
 
 /// Letters of a field's name (RFC 9110 §5.6.2).
 fn is_token(letter: u8) -> bool {
-    letter.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&letter)
+    letter.is_ascii_alphanumeric() || letter == b'-' || b"!#$%&'*+.^_`|~".contains(&letter)
 }
 
 /// Whether a field can have this value: no controls, so that it can't become two fields.
 fn is_value(value: &str) -> bool {
-    value.bytes().all(|c| c == b'\t' || (c >= b' ' && c != 0x7f))
+    each_is(value.as_bytes(), |c| c == b'\t' || (c >= b' ' && c != 0x7f))
 }

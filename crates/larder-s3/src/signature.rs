@@ -25,7 +25,7 @@ use ring::{
 use time::{Date, Month, Time, UtcDateTime};
 
 use crate::{
-    fields::Fields,
+    fields::{Fields, each_is},
     keys::{Keys, TOKEN},
 };
 
@@ -382,18 +382,14 @@ fn signing(key: &[u8], text: &str) -> hmac::Tag {
 
 /// Reads 64 digits in small letters.
 fn from_hex(text: &str) -> Option<[u8; 32]> {
-    let digit = |c: u8| match c {
-        b'0'..=b'9' => Some(c - b'0'),
-        b'a'..=b'f' => Some(c - b'a' + 10),
-        _ => None,
-    };
+    // Without a branch: the digits of a signature can't be foreseen.
+    let digit = |c: u8| (c & 15) + 9 * (c >> 6);
     let mut bytes = [0; 32];
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if pairs.len() != bytes.len() || !rest.is_empty() {
+    if text.len() != 64 || !each_is(text.as_bytes(), |c| matches!(c, b'0'..=b'9' | b'a'..=b'f')) {
         return None;
     }
-    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-        *byte = digit(*high)? << 4 | digit(*low)?;
+    for (byte, [high, low]) in bytes.iter_mut().zip(text.as_bytes().as_chunks().0) {
+        *byte = digit(*high) << 4 | digit(*low);
     }
     Some(bytes)
 }
