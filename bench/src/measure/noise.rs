@@ -12,7 +12,7 @@ use super::{
 use crate::{
     load::signing::{Keys, Signer},
     process::nginx::Nginx,
-    report::row::{Bound, Row},
+    report::row::Row,
 };
 
 const SETS: [Set; 2] = [Set { size: 1 << 20, count: 64 }, Set { size: 4 << 10, count: 512 }];
@@ -38,10 +38,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             address: nginx.address,
             requests: &requests,
         });
-        rows.extend(compare(plan, ("noise", &set.name()), sides)?);
-    }
-    for row in &mut rows {
-        (row.bound, row.goal) = (row.bound.map(|_| Bound::AtLeast(0.9)), None);
+        rows.extend(compare(plan, ("noise", &set.name()), sides, (0.9, None))?);
     }
     Ok(rows)
 }

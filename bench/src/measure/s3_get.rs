@@ -38,9 +38,8 @@ pub(super) const SETS: [Set; 3] =
     [Set { size: 1 << 20, count: 1_024 }, Set { size: 100 << 10, count: 4_096 }, SMALL];
 /// Asked for by presigned URLs too.
 const SMALL: Set = Set { size: 4 << 10, count: 8_192 };
-/// Each share of nginx's work per CPU second.
-const FLOOR: f64 = 0.5;
-const GOAL: f64 = 0.7;
+/// Floor and goal of each case, as shares of nginx's work per CPU second.
+const SHARES: [(f64, f64); 4] = [(0.8, 0.9), (0.5, 0.9), (0.6, 0.75), (0.55, 0.75)];
 /// Sizes around what fits a packet, a page, a buffer.
 const REPLY_SIZES: [u64; 12] =
     [1, 100, 1000, 1448, 4096, 9000, 16 << 10, 65_535, 65_537, 256 << 10, 1 << 20, 2 << 20];
@@ -78,13 +77,13 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     let cases = SETS.map(|set| (set, set.name(), prepare(&larder.s3, set)));
     let presigned = (SMALL, format!("{}, presigned", SMALL.name()), presign(&larder.s3, SMALL));
-    for (set, name, requests) in cases.into_iter().chain([presigned]) {
+    for ((set, name, requests), (floor, goal)) in cases.into_iter().chain([presigned]).zip(SHARES) {
         let requests = requests?;
         verify(larder.s3.address, &requests, (&bucket, set))?;
         let ours =
             Side { pid: larder.server.pid(), address: larder.s3.address, requests: &requests };
         let theirs = Side { pid: nginx.server.pid(), address: nginx.address, requests: &requests };
-        rows.extend(compare(plan, ("s3-get", &name), [ours, theirs])?);
+        rows.extend(compare(plan, ("s3-get", &name), [ours, theirs], (floor, Some(goal)))?);
     }
     for set in replies {
         rows.push(reply_time(&larder.s3, set)?);
@@ -97,9 +96,10 @@ pub(super) fn compare(
     plan: &Plan,
     (bench, case): (&'static str, &str),
     sides: [Side<'_>; 2],
+    (floor, goal): (f64, Option<f64>),
 ) -> Result<Vec<Row>> {
     let row = |figure| Row { bench, case: case.to_owned(), figure, ..Row::default() };
-    let (bound, goal) = (Some(Bound::AtLeast(FLOOR)), Some(Bound::AtLeast(GOAL)));
+    let (bound, goal) = (Some(Bound::AtLeast(floor)), goal.map(Bound::AtLeast));
     let mut requests = Row { bound, goal, ..row("requests / CPU s") };
     let mut gigabytes = row("GB / CPU s");
     let mut rate = row("requests / s");
