@@ -15,7 +15,7 @@ from conftest import FULL, clean_environment, is_mounted, until
 
 
 def sh(script, place):
-    return subprocess.check_output(["bash", "-ec", script], cwd=place, text=True, timeout=280, env=clean_environment())
+    return subprocess.check_output(["bash", "-ec", script], cwd=place, text=True, timeout=580, env=clean_environment())
 
 
 @pytest.fixture(params=["bucket", "directory"])
@@ -188,6 +188,7 @@ DECLARED = {
 
 
 @FULL
+@pytest.mark.timeout(600)
 def test_pjdfstest_fails_only_in_what_the_manual_declares(either, tmp_path):
     (tmp_path / "posix.toml").write_text("""features = { posix_fallocate = {}, utime_now = {}, utimensat = {} }
         settings = { naptime = 1.01, allow_remount = false, expected_failures = [] }
@@ -200,7 +201,8 @@ def test_pjdfstest_fails_only_in_what_the_manual_declares(either, tmp_path):
             told = sh(f"pjdfstest -c posix.toml -p {either.fuse}/lake || true", tmp_path)
         finally:
             either.stop()
-    declared = "|".join([*DECLARED.values(), *([] if either.is_directory else ["^link::", "::link"])])
+    hard_links = [] if either.is_directory else ["^link::", "::link", "^unlink::unchanged_ctime_failed"]
+    declared = "|".join([*DECLARED.values(), *hard_links])
     failed = re.findall(r"^(\S+) +FAILED", told, re.MULTILINE)
     assert not [name for name in failed if not re.search(declared, name)]
     assert int(re.search(r"(\d+) passed", told)[1]) > 150

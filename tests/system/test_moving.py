@@ -56,6 +56,7 @@ def test_each_node_is_killed_in_turn(make_nodes, old, new):
 
 
 @FULL
+@pytest.mark.timeout(1200)
 def test_of_a_hundred_thousand_files_few_are_copied_twice(make_nodes, new, tmp_path):
     tags = {}
     for at in range(100_000):

@@ -84,6 +84,18 @@ def test_it_has_the_pages_and_the_rights_of_its_mount(writable, origin, bucket, 
     assert findings(writable, "verify", "lake@v") == [("lost", "d/unknown")]
 
 
+def test_a_file_that_was_written_again_has_its_own_version_id(mounted, origin, bucket):
+    origin.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    for name in ["may", "june"]:
+        (mounted.fuse / "lake/a").write_text(name)
+        mounted.cli("snapshot", "create", "lake", name)
+        # So that the next write begins with all that the store tells of this version.
+        mounted.s3.head_object(Bucket="lake", Key="a")
+    mounted.cli("rm", "/lake/a")
+    mounted.cli("purge", "/lake")
+    assert [mounted.cli("cat", f"/lake@{name}/a").stdout for name in ["may", "june"]] == ["may", "june"]
+
+
 def test_what_changes_meanwhile_is_named(writable, origin, bucket, proxy):
     for key in "abc":
         origin.s3.put_object(Bucket=bucket, Key=key, Body=b"1")

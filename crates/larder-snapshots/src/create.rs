@@ -128,11 +128,9 @@ impl Making<'_> {
     /// A listed file, and the same with its version id, checksums and copy; `None` if it is gone.
     async fn complete(&self, listed: Entry) -> Result<(Entry, Option<Entry>)> {
         let is_enough = |it: &Status| {
-            it.version == listed.status.version
-                && it
-                    .attributes
-                    .as_ref()
-                    .is_some_and(|it| it.untold != Untold::All || it.version_id.is_some())
+            // The same bytes, written again, have another version id.
+            (&it.version, it.modified) == (&listed.status.version, listed.status.modified)
+                && it.attributes.as_ref().is_some_and(|it| it.untold != Untold::All)
         };
         let status = match (self.known)(&listed.key).filter(is_enough) {
             None if self.kind == StoreKind::Objects => {

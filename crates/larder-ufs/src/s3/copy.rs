@@ -6,7 +6,7 @@
 //! metadata and tags.
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, UnixMillis, Untold, Version};
+use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, UnixMillis, Version};
 
 use crate::{
     Over,
@@ -19,7 +19,7 @@ use super::{
     list::date,
     parts::{Origin, Parts},
     store::S3Store,
-    write::{CLASS, Target, headers_of, typed, value},
+    write::{CLASS, Target, as_written, headers_of, typed, value},
     xml,
 };
 
@@ -104,7 +104,7 @@ impl S3Store {
         let target = Target { name: &name, what: &what, query: &[], over };
         match self.copy_whole(from, &target, &copy, attributes.is_some()).await {
             Ok(Some((version, modified))) if version == source.version => {
-                let attributes = Some(Box::new(Attributes { untold: Untold::All, ..copy }));
+                let attributes = Some(as_written(copy));
                 return Ok(Status { modified, attributes, ..source.clone() });
             }
             Err(error) if error.kind() == ErrorKind::Invalid && source.length > PART_SIZE => {

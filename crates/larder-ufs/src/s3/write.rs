@@ -51,6 +51,12 @@ pub fn requests_to_write(length: u64) -> u64 {
     if goes_in_parts(length) { Parts::new(length, PART_SIZE).count() + 3 } else { 1 }
 }
 
+/// What is known of a new object that got these attributes. They may be those of a former one,
+/// whose version id and checksums it does not have.
+pub(super) fn as_written(given: Attributes) -> Box<Attributes> {
+    Box::new(Attributes { version_id: None, passed_on: Vec::new(), untold: Untold::All, ..given })
+}
+
 impl S3Store {
     pub(super) async fn put(&self, key: &Key, file: NewFile<'_>) -> Result<Status> {
         let NewFile { length, body, attributes, over } = file;
@@ -65,8 +71,7 @@ impl S3Store {
             let version = headers::version(&etag(&answer));
             if let (Some(version), Some(modified)) = (&version, headers::answered(&answer)) {
                 let version = version.clone();
-                let told = Attributes { untold: Untold::All, ..attributes.clone() };
-                let attributes = Some(Box::new(told));
+                let attributes = Some(as_written(attributes.clone()));
                 return Ok(Status { length, version, modified, attributes, execute_bits: 0 });
             }
             version
@@ -87,7 +92,10 @@ impl S3Store {
         let status = self.meter.count("stat", self.head(key)).await?;
         match version {
             // Somebody wrote after us: what is told is the version of these bytes all the same.
-            Some(version) if version != status.version => Ok(Status { length, version, ..status }),
+            Some(version) if version != status.version => {
+                let attributes = status.attributes.map(|told| as_written(*told));
+                Ok(Status { length, version, attributes, ..status })
+            }
             _ => Ok(status),
         }
     }
