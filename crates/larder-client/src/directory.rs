@@ -87,7 +87,7 @@ impl Filesystem {
         let wanted = format!("{}{name}", directory.key);
         let freshness = self.with_mount(&directory.mount, |mount| mount.freshness)?;
         if freshness == Freshness::Always {
-            return self.find_anew(directory, name, &wanted).await;
+            return Box::pin(self.find_anew(directory, name, &wanted)).await;
         }
         let is_shown = self.siblings.has_seen(directory, &wanted);
         let way = self.names.way(directory, &wanted, is_shown);

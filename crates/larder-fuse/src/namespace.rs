@@ -95,7 +95,7 @@ impl Namespace {
             return Ok((listed, age));
         }
         let request = StatRequest::of(path.clone());
-        let reply = self.filesystem.stat(&asker(), request).await?;
+        let reply = Box::pin(self.filesystem.stat(&asker(), request)).await?;
         if reply.status.version == listed.version {
             self.lock().remove(path);
         }

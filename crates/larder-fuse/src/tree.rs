@@ -97,15 +97,17 @@ impl Tree {
             Inode::Directory(directory) => self.keeps(directory),
             _ => self.trash_of(name).is_some(),
         };
+        // The long ways are boxed, or each look-up would move their state about.
         if is_written {
-            return self.look_up_written(name).await;
+            return Box::pin(self.look_up_written(name)).await;
         }
         // Keys are UTF-8, so no key can have another name.
         let name = name.name.to_str();
         let name = name.ok_or_else(|| Error::not_found("a name that is not UTF-8"))?;
         match &*parent {
             Inode::Directory(directory) if self.shows_all => {
-                self.complete(directory, name, self.resolve_named(directory, name).await?).await
+                let named = Box::pin(self.resolve_named(directory, name)).await?;
+                Box::pin(self.complete(directory, name, named)).await
             }
             _ => self.namespace.resolve(&parent, name).await,
         }
