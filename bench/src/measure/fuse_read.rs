@@ -37,7 +37,7 @@ const SEQUENTIAL_READ: usize = 1 << 20;
 const RANDOM_READ: usize = 4 << 10;
 const RANDOM_READS: u64 = 20_000;
 /// The share of the original's sequential speed.
-const FLOOR: f64 = 0.35;
+const FLOOR: f64 = 0.8;
 /// Larder's count of files that the kernel reads by itself.
 const PASSTHROUGH: &str =
     "larder_face_requests_total{face=\"fuse\",operation=\"passthrough\",code=\"ok\"}";

@@ -44,8 +44,8 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
         set.paths().map(|path| signer.get(&format!("/{BUCKET}/{path}"), set.size)).collect()
     };
     let mut giver = Row {
-        bound: Some(Bound::AtLeast(0.3)),
-        goal: Some(Bound::AtLeast(0.8)),
+        bound: Some(Bound::AtLeast(0.6)),
+        goal: Some(Bound::AtLeast(0.9)),
         ..row("GB / CPU s of the node that gives", "1MiB through another node")
     };
     let mut both = row("GB / CPU s of both nodes", "1MiB through another node");
