@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    thread,
 };
 
 use anyhow::{Context, Result, bail};
@@ -33,6 +34,7 @@ const COLD: u64 = 512;
 const LENGTH: u64 = 4 << 10;
 const BIG: u64 = 64 << 20;
 const READS: u64 = 20_000;
+const PASSES: u64 = 32;
 
 /// A mount, and the process behind it.
 struct Side {
@@ -43,9 +45,11 @@ struct Side {
 /// Something that is done many times; answers how often.
 type Work = fn(&Path, usize) -> Result<u64>;
 
-const CASES: [(&str, Work); 4] = [
+const CASES: [(&str, Work); 6] = [
     ("status of a file that the cache knows", look_up),
     ("4 KiB at random, cached", read),
+    ("the same by 32 readers", read_together),
+    ("1 MiB in order, cached", read_in_order),
     ("4 KiB file, opened and read for the first time", open_cold),
     ("file of a directory listed by ls -l", list),
 ];
@@ -69,7 +73,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     for side in &sides {
         list(&side.root, 0)?;
         look_up(&side.root, 0)?;
-        read_in_order(&side.root)?;
+        read_in_order(&side.root, 0)?;
     }
     let mut rows = CASES.map(|(case, _)| Row {
         bench: "mount",
@@ -137,23 +141,35 @@ fn look_up(root: &Path, round: usize) -> Result<u64> {
     Ok(NAMES)
 }
 
-fn read_in_order(root: &Path) -> Result<()> {
+fn read_in_order(root: &Path, _round: usize) -> Result<u64> {
     let (file, mut buffer) = (open_direct(&root.join("big"))?, vec![0; 1 << 20]);
-    for _ in 0..2 {
+    for _ in 0..PASSES {
         for at in 0..BIG >> 20 {
             file.read_exact_at(&mut buffer, at << 20)?;
         }
     }
-    Ok(())
+    Ok(PASSES * (BIG >> 20))
 }
 
 fn read(root: &Path, round: usize) -> Result<u64> {
+    read_at_random(root, round, READS)
+}
+
+fn read_together(root: &Path, round: usize) -> Result<u64> {
+    thread::scope(|scope| {
+        let reader = |at| scope.spawn(move || read_at_random(root, round * 32 + at, READS / 16));
+        let readers: Vec<_> = (0..32).map(reader).collect();
+        readers.into_iter().map(|it| it.join().expect("a reader does not panic")).sum()
+    })
+}
+
+fn read_at_random(root: &Path, seed: usize, reads: u64) -> Result<u64> {
     let (file, random, mut buffer) =
-        (open_direct(&root.join("big"))?, Random::seeded(round as u64), [0; 4 << 10]);
-    for _ in 0..READS {
+        (open_direct(&root.join("big"))?, Random::seeded(seed as u64), [0; 4 << 10]);
+    for _ in 0..reads {
         file.read_exact_at(&mut buffer, random.below(BIG / LENGTH) * LENGTH)?;
     }
-    Ok(READS)
+    Ok(reads)
 }
 
 fn open_cold(root: &Path, round: usize) -> Result<u64> {

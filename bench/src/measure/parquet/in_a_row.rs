@@ -50,10 +50,22 @@ pub(super) fn measure(tables: &Tables<'_>, rounds: usize, expected: &str) -> Res
         // Whole files are the kernel's to read.
         larder.load(&format!("/{MOUNT}/"))?;
         rows.mounted(ask(Way::Files(&mount.join(MOUNT)))?, ask(files)?);
+        // Only root can make the kernel forget.
+        if drop_pages() {
+            let [.., seconds] = ask(Way::Files(&mount.join(MOUNT)))?;
+            rows.dropped.larder.push(seconds);
+            drop_pages();
+            rows.dropped.reference.push(ask(files)?[2]);
+        }
         drop(larder);
         fs::remove_dir_all(home)?;
     }
     Ok(rows.into())
+}
+
+fn drop_pages() -> bool {
+    rustix::fs::sync();
+    fs::write("/proc/sys/vm/drop_caches", "3\n").is_ok()
 }
 
 /// The figures of one scale.
@@ -62,6 +74,7 @@ struct Rows {
     warm: Row,
     warm_requests: Row,
     mounted: Row,
+    dropped: Row,
 }
 
 impl Rows {
@@ -79,6 +92,7 @@ impl Rows {
             // None but revalidations, where the rounds take longer than a status is fresh.
             warm_requests: row("requests to the store, warm", None),
             mounted: row("s, loaded, on the mount (reference: local files)", Some(WARM_CEILING)),
+            dropped: row("s, the same with the kernel's pages dropped", None),
         }
     }
 
@@ -104,6 +118,8 @@ impl Rows {
 
 impl From<Rows> for Vec<Row> {
     fn from(rows: Rows) -> Self {
-        rows.cold.into_iter().chain([rows.warm, rows.warm_requests, rows.mounted]).collect()
+        let dropped = Some(rows.dropped).filter(|it| !it.larder.is_empty());
+        let warm = [rows.warm, rows.warm_requests, rows.mounted];
+        rows.cold.into_iter().chain(warm).chain(dropped).collect()
     }
 }
