@@ -47,3 +47,35 @@ def test_copies_for_readers_go_and_what_the_store_lacks_is_named(mounted, lake, 
         with pytest.raises(OSError, match="Stale"):
             os.pread(reader.fileno(), 10, 1 << 20)
         assert not holds(mounted) and stored() == {"written": b"only here"}
+
+
+def test_what_was_read_by_a_snapshot_that_is_gone_goes_too(writable, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="p/file", Body=MARK * 99_999)
+    writable.cli("snapshot", "create", "lake", "v")
+    writable.cli("purge", "/lake")
+    writable.cli("cat", "/lake@v/p/file")
+    until(lambda: holds(writable))
+    writable.cli("snapshot", "remove", "lake@v")
+    writable.cli("purge", "/lake/p")
+    assert not holds(writable)
+
+
+def test_what_an_open_file_brings_back_is_found_by_the_next_purge(mounted, lake, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=MARK * 99_999)
+    with open(lake / "file", "rb") as reader:
+        mounted.cli("purge", "/lake")
+        assert os.pread(reader.fileno(), 16, 1 << 20) == MARK
+        until(lambda: holds(mounted))
+    until(lambda: mounted.cli("purge", "/lake") and not holds(mounted))
+
+
+def test_a_download_that_goes_on_leaves_nothing_that_no_purge_finds(larder, origin, bucket):
+    body = bytes(40 << 20) + MARK * 99_999
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=body)
+    download = larder.s3.get_object(Bucket="lake", Key="file")["Body"]
+    larder.cli("purge", "/lake")
+    assert download.read() == body
+    larder.stop()
+    larder.start()
+    larder.cli("purge", "/lake")
+    assert not holds(larder)

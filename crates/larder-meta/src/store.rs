@@ -167,6 +167,22 @@ impl MetaStore {
         Ok(found)
     }
 
+    /// The mounts of which something is known, among those whose names begin so.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn mounts(&self, start: &str) -> Result<Vec<MountName>> {
+        let (mut names, mut after) = (Vec::new(), None::<Vec<u8>>);
+        while let Some((key, _)) =
+            self.scan(Table::Statuses, start.as_bytes(), after.as_deref(), 1)?.pop_first()
+        {
+            let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
+            names.extend(str::from_utf8(name).ok().and_then(|it| MountName::new(it).ok()));
+            after = Some([name, &[1]].concat().max(key.clone()));
+        }
+        Ok(names)
+    }
+
     /// How many statuses there are, about: a change that is not yet on disk counts as a new one.
     #[must_use]
     pub fn count(&self) -> u64 {

@@ -13,7 +13,7 @@
 //! readers keeps its place at the store only while nobody else waits for one.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -156,9 +156,10 @@ impl Worker {
         let stream = Stream::new(&streams, length, self.clock.elapsed());
         let landing = Landing { worker: Arc::clone(&worker), fetch: Arc::clone(&fetch) };
         let has_body = body.is_some();
+        let generation = file.mount.generation.load(Ordering::SeqCst);
         let errand = Errand { file, fetch };
         let mut driving = Box::pin(async move {
-            let result = worker.pump(&errand, body, stream).await;
+            let result = worker.pump((&errand, generation), body, stream).await;
             if let Err(error) = &result
                 && error.kind() == ErrorKind::Stale
             {
@@ -166,6 +167,7 @@ impl Worker {
             }
             errand.fetch.finish(result);
             errand.fetch.drained().await;
+            worker.trace_fetched(&errand.file, errand.fetch.content.length, generation);
             drop(landing);
         });
         // The first bytes mostly come with the head: then they are here before the reader looks.
@@ -178,7 +180,7 @@ impl Worker {
     /// Moves bytes until the last is here, nobody wants more, or the store gives up.
     async fn pump(
         &self,
-        errand: &Errand,
+        (errand, generation): (&Errand, u64),
         mut body: Option<Body>,
         mut stream: Stream,
     ) -> Result<()> {
@@ -231,7 +233,7 @@ impl Worker {
                         tokio::task::yield_now().await;
                     }
                     position = arrival.end();
-                    if self.keep(errand, &mut pages, arrival) > 0 {
+                    if self.keep(errand, generation, &mut pages, arrival) > 0 {
                         resumes = 0;
                     }
                 }
@@ -365,12 +367,13 @@ impl Worker {
     }
 
     /// Hands the pages that are whole by these bytes to the disk; answers how many they are.
-    fn keep(&self, errand: &Errand, pages: &mut Pages, mut arrival: Arrival) -> u32 {
+    fn keep(&self, errand: &Errand, since: u64, pages: &mut Pages, mut arrival: Arrival) -> u32 {
         let Errand { file, fetch } = errand;
         // Anew each time, for rules change while bytes come; also between this and the put.
         let (edition, editions) = (self.rules.edition(), self.rules.editions());
         let runtime = Handle::current();
-        let treatment = self.treatment(&file.path);
+        let treatment =
+            if self.is_purged(file, since) { Treatment::Pass } else { self.treatment(&file.path) };
         let path = Arc::new(file.path.clone());
         let mut whole = 0;
         while !arrival.bytes.is_empty() {

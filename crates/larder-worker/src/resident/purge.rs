@@ -2,15 +2,16 @@
 //! Purge: removes all that this node has of a file or a directory, under whatever name.
 //!
 //! Pages are found by statuses. So a version whose pages outlive its status, for those who still
-//! read it, gets one under a key that no client can name.
+//! read it, gets one under a key that no client can name. The statuses of a snapshot that is gone
+//! stay as long as their pages, which are those of its mount.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
-use larder_core::{Error, Key, Path, Result, Status, UnixMillis};
+use larder_core::{ContentId, Error, Key, MountName, Path, Result, Status, UnixMillis};
 use larder_meta::{Fact, Known};
 use larder_protocol::wire::message::FreeReply;
 
-use crate::{Worker, mount::Mount};
+use crate::{Worker, miss::FileVersion, mount::Mount};
 
 /// Files removed per step.
 const STEP: usize = 1_000;
@@ -49,9 +50,27 @@ impl Worker {
     }
 
     fn purge_now(&self, path: &Path) -> Result<FreeReply> {
-        let (mut reply, mut after) = (FreeReply::default(), None);
+        let mut reply = FreeReply::default();
         let Ok(mount) = self.mounts.get(&path.mount) else { return Ok(reply) };
         mount.free(self.clock.now());
+        self.purge_known(&mount, path, &mut reply)?;
+        for name in self.meta.mounts(&format!("{}--", path.mount))? {
+            let is_own = self.origin(&name).is_some_and(|it| it.record.name == path.mount);
+            if is_own && self.mounts.get(&name).is_err() {
+                self.purge_known(&mount, &Path::new(name, path.key.clone()), &mut reply)?;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// The mount that this would be a snapshot of.
+    pub(crate) fn origin(&self, name: &MountName) -> Option<Arc<Mount>> {
+        self.mounts.get(&MountName::new(name.as_str().rsplit_once("--")?.0).ok()?).ok()
+    }
+
+    /// Removes what is known by the name of the path's mount, with its pages in `mount`.
+    fn purge_known(&self, mount: &Mount, path: &Path, reply: &mut FreeReply) -> Result<()> {
+        let mut after = None;
         loop {
             self.meta.wait_for_room()?;
             let found = self.meta.statuses(&path.mount, path.key.as_str(), after.as_ref(), STEP)?;
@@ -60,8 +79,10 @@ impl Worker {
             let found =
                 found.into_iter().map(|(key, known)| (Path::new(path.mount.clone(), key), known));
             for (file, known) in found.filter(|(file, _)| path.covers(file)) {
-                self.free_one(&mount, &file, &known, &mut reply)?;
+                self.free_one(mount, &file, &known, reply)?;
                 if let Fact::Present(status) = &known.fact {
+                    // What a fetch wrote while the status was still there.
+                    self.pages.remove(mount.content_id(&file.key, &status.version))?;
                     self.listeners.tell(&file, Some(status));
                 }
             }
@@ -69,21 +90,53 @@ impl Worker {
         if after.is_some() {
             self.meta.flush()?;
         }
-        Ok(reply)
+        Ok(())
+    }
+
+    /// Whether a version was purged or freed since its mount had this generation.
+    pub(crate) fn is_purged(&self, file: &FileVersion, generation: u64) -> bool {
+        file.mount.generation.load(Ordering::SeqCst) != generation && !self.is_traced(file)
+    }
+
+    /// A fetch that began in this generation has written its last page: sees to it that a purge
+    /// finds them, or removes those that one has missed.
+    pub(crate) fn trace_fetched(&self, file: &FileVersion, length: u64, generation: u64) {
+        if self.is_purged(file, generation) {
+            let (pages, content) = (Arc::clone(&self.pages), file.content_id());
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = pages.remove(content) {
+                    tracing::warn!(%content, %error, "pages of a purged file stay until evicted");
+                }
+            });
+        } else if !self.is_traced(file) {
+            let (version, modified) = (file.version.clone(), UnixMillis(0));
+            let status = Status { length, version, modified, attributes: None, execute_bits: 0 };
+            self.note_former(&file.path, &status);
+        }
+    }
+
+    fn is_traced(&self, file: &FileVersion) -> bool {
+        let has = |path: &Path| self.last_status(path).is_some_and(|it| it.version == file.version);
+        has(&file.path) || trace_of(&file.path, file.content_id()).is_some_and(|it| has(&it))
     }
 
     /// Keeps a trace of a version that is no more, if some of it is here. The sweep ends it.
     pub(crate) fn note_former(&self, path: &Path, status: &Status) {
         let Ok(mount) = self.mounts.get(&path.mount) else { return };
         let content = mount.content(&path.key, status);
-        let key = path.key.of_version(&format!("{FORMER}{}", content.id)).ok();
-        let Some(key) = key.filter(|_| self.pages.presence(content).pages > 0) else { return };
+        let trace = trace_of(path, content.id);
+        let Some(trace) = trace.filter(|_| self.pages.presence(content).pages > 0) else { return };
         let fact = Fact::Present(Status { attributes: None, ..status.clone() });
         let known = Known { fact, checked: UnixMillis(0), is_leaf: false, is_doubted: true };
-        if let Err(error) = self.meta.put_status(&Path::new(path.mount.clone(), key), known) {
+        if let Err(error) = self.meta.put_status(&trace, known) {
             tracing::debug!(%path, %error, "a purge will not find a former version");
         }
     }
+}
+
+fn trace_of(path: &Path, content: ContentId) -> Option<Path> {
+    let key = path.key.of_version(&format!("{FORMER}{content}")).ok()?;
+    Some(Path::new(path.mount.clone(), key))
 }
 
 /// Whether a key is that of such a trace.

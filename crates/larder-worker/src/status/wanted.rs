@@ -41,7 +41,14 @@ impl Worker {
     fn is_wanted(&self, path: &Path, known: &Known, crowded: bool) -> bool {
         let now = self.clock.now();
         let age = now.since(known.checked);
-        let Ok(mount) = self.mounts.get(&path.mount) else { return age < YOUNG };
+        let Ok(mount) = self.mounts.get(&path.mount) else {
+            // A purge finds the pages of a snapshot that is gone by its statuses.
+            let (Some(origin), Fact::Present(status)) = (self.origin(&path.mount), &known.fact)
+            else {
+                return age < YOUNG;
+            };
+            return age < YOUNG || self.may_hold(origin.content(&path.key, status));
+        };
         let (verdict, _) = judge(known, mount.record.freshness, now);
         let usable = verdict == Verdict::Fresh && !crowded;
         match &known.fact {
