@@ -7,6 +7,7 @@ import json
 import os
 import pathlib
 import random
+import signal
 import subprocess
 import time
 import tomllib
@@ -193,3 +194,95 @@ def test_the_store_decides_for_each_key_and_object(make_larder, origin, bucket, 
     acl("private")
     until(lambda: get(s3, FILES[0]) == DENIED)
     assert sorted(stored()) == FILES
+    give(larder, "ana", [allow("*")], verb="set")
+    larder.cli("snapshot", "create", "lake", "v")
+    read = lambda by: code(by.get_object, Bucket="lake--v", Key=FILES[2])
+    assert (read(larder.s3), read(s3)) == (FILES[2].encode(), DENIED)
+
+
+def test_a_deny_holds_by_the_name_of_a_snapshot(writable, make_larder, bucket):
+    for name in ["may", "june"]:
+        writable.cli("snapshot", "create", "lake", name)
+    (larder := make_larder({"lake": f"s3://{bucket}"})).start()
+    hidden = deny("s3:ListBucket", "lake@june", Condition={"StringLike": {"s3:prefix": "team/bob/*"}})
+    s3 = client(larder, give(larder, "ana", [allow("*", "lake"), allow("*", "lake/*"), deny("*", "lake--may/*"), hidden]))
+    assert "s3:GetObject     allowed by ana/2" in larder.cli("explain", "--as", "ana", "/lake@june/x").stdout
+    got = [code(s3.get_object, Bucket=it, Key=FILES[0]) for it in ["lake", "lake--june", "lake--may"]]
+    assert got == [FILES[0].encode()] * 2 + [DENIED]
+    listed = lambda name: [it["Key"] for it in s3.list_objects_v2(Bucket=name)["Contents"]]
+    assert (listed("lake"), listed("lake--june")) == (FILES, FILES[:2])
+
+
+def test_a_hidden_file_has_no_status_on_the_mount(make_larder, bucket, tmp_path):
+    (larder := make_larder({"lake": f"s3://{bucket}"}, config='fuse.key = "ana"', fuse=tmp_path / "mnt")).start()
+    give(larder, "ana", [allow("s3:ListBucket"), deny("s3:ListBucket", Condition={"StringLike": {"s3:prefix": "*.csv"}})])
+    team = larder.fuse / "lake/team"
+    assert (team / "anastasia").exists() and os.listdir(team / "bob") == [] and not (team / "bob/a.csv").exists()
+
+
+def test_the_log_tells_of_a_download_that_lost_its_right(make_larder, origin, bucket, tmp_path):
+    origin.s3.put_object(Bucket=bucket, Key="long", Body=bytes(8 << 20))
+    (larder := make_larder({"lake": f"s3://{bucket}"}, config=f'access_log.file = "{tmp_path}/log"')).start()
+    s3 = client(larder, give(larder, "ana", [allow("*")], "--bytes-per-second", "256KiB"))
+    download = s3.get_object(Bucket="lake", Key="long")["Body"]
+    give(larder, "ana", [], verb="set")
+    with pytest.raises(BotoCoreError):
+        download.read()
+    larder.stop()
+    [line] = [it for it in map(json.loads, (tmp_path / "log").read_text().splitlines()) if it["key"] == "long"]
+    assert "lacks the right s3:GetObject" in line["error"]
+
+
+def test_of_two_changes_at_once_the_lost_one_fails(make_cluster):
+    nodes = make_cluster(2).nodes
+
+    def at_once(*commands):
+        """Each node finds its command waiting when it goes on."""
+        with concurrent.futures.ThreadPoolExecutor(2) as pool:
+            for node in nodes:
+                node.process.send_signal(signal.SIGSTOP)
+            running = [pool.submit(node.cli, "--json", "keys", *words, check=False)
+                       for node, words in zip(nodes, commands, strict=True)]
+            time.sleep(0.3)
+            for node in nodes:
+                node.process.send_signal(signal.SIGCONT)
+            return [it.result() for it in running]
+
+    shown = lambda node, name: json.loads(node.cli("--json", "keys", "show", name).stdout)
+    for name in "abcd":
+        [made] = [it for it in at_once(["add", name], ["add", name]) if it.returncode == 0]
+        assert {shown(node, name)["access_key_id"] for node in nodes} == {pair_of(made)["AccessKeyId"]}
+        done = at_once(["set", name, "--requests-per-second", "9"], ["set", name, "--cache", "1MiB"])
+        key = shown(nodes[0], name)
+        assert [it.returncode == 0 for it in done] == [bool(key["requests_per_second"]), bool(key["cache_bytes"])]
+        assert shown(nodes[1], name) == key
+
+
+def test_no_key_becomes_an_owner_by_its_removal(larder):
+    pair = give(larder, "ana", [])
+    larder.stop()
+    own = (larder.state / "credentials").read_text()
+    profile = "[ana]\naws_access_key_id = {}\naws_secret_access_key = {}\n".format(*pair.values())
+    (larder.state / "credentials").write_text(own + profile)
+    larder.start()
+    for verb in ["remove", "rotate"]:
+        assert "would then be an owner" in larder.cli("keys", verb, "ana", check=False).stderr
+    give(larder, "bob", [])
+    assert get(client(larder, pair), FILES[0]) == DENIED and "may everything once" in larder.log.read_text()
+
+
+def test_files_as_people_save_them_are_read_or_refused(larder, tmp_path):
+    file, pair = tmp_path / "pair", "[x]\naws_access_key_id = ANA\naws_secret_access_key = secret"
+    for more, said in [(" # mine", "line 3: all behind"), ("\naws_session_token = t", "line 4: Larder keeps no"),
+                       ("\naws_access_key_id = BOB", "line 4: the profile has this twice")]:
+        file.write_text(pair + more)
+        assert said in larder.cli("keys", "add", "ana", "--credentials", file, check=False).stderr
+    file.write_text("\ufeff" + pair.upper().replace("\n", "\r\n"))
+    larder.cli("keys", "add", "ana", "--credentials", file)
+    (policies := tmp_path / "policies").mkdir()
+    (policies / "bob.json").write_text('{"Statement": [], "Statement": []}')
+    assert "stands twice" in larder.cli("keys", "apply", policies, check=False).stderr
+    (policies / "bob.json").write_text('{"Statement": []}')
+    (policies / "ana.JSON").write_text(json.dumps({"Statement": allow("*", Sid="All")}, indent=1), newline="\r\n")
+    larder.cli("keys", "apply", policies, "--prune")
+    assert get(client(larder, {"AccessKeyId": "ANA", "SecretAccessKey": "SECRET"}), FILES[0]) == FILES[0].encode()

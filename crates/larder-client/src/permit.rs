@@ -54,6 +54,12 @@ impl Filesystem {
         caller: &Caller,
         wish: &Wish<'_>,
     ) -> Verdict {
+        // The store knows no snapshot, so it can't be asked about one.
+        let origin = holder.origin(wish.mount);
+        if origin != wish.mount && holder.key().is_some() && self.store_decides(origin).is_some() {
+            let statement = Some("a snapshot of a mount whose store decides".into());
+            return Verdict { allowed: false, statement };
+        }
         holder.judge(wish, caller.address, self.store_decides(wish.mount).is_some())
     }
 

@@ -279,7 +279,9 @@ impl BodyReader {
         let Some(watch) = &self.watch else { return Ok(()) };
         let end = self.rest.end.min(self.rest.start + BUFFER_SIZE as u64);
         let bytes = end.saturating_sub(std::mem::replace(&mut self.counted, end));
-        watch.pass(self.filesystem.rights(), &self.filesystem.clock, &self.path, bytes).await
+        let (rights, clock) = (self.filesystem.rights(), &self.filesystem.clock);
+        let passed = watch.pass(rights, clock, &self.path, bytes).await;
+        self.access.ended(passed)
     }
 
     /// The next bytes, `None` behind the last.

@@ -103,7 +103,8 @@ impl Tree {
                 .then_some(false)
                 .ok_or_else(|| Error::not_found("no such mount"));
         };
-        let lists = may(LIST, &above) && self.shows_name(Some(&above), &text, true);
+        let lists_directory = may(LIST, &above) && self.shows_name(Some(&above), &text, true);
+        let lists = lists_directory && self.shows_name(Some(&above), &text, false);
         if filesystem.signer(caller, mount).is_some() {
             return Ok((lists && self.vouch_names(caller, &above).await.is_ok())
                 || (may(GET, &file) && filesystem.vouch(caller, &file).await.is_ok()));
@@ -111,9 +112,9 @@ impl Tree {
         if lists || [GET, PUT, DELETE].into_iter().any(|action| may(action, &file)) {
             return Ok(true);
         }
-        match filesystem
-            .holder(caller)
-            .is_some_and(|it| it.leads_below(mount, below.key.as_str(), None))
+        let holder = filesystem.holder(caller);
+        match lists_directory
+            || holder.is_some_and(|it| it.leads_below(mount, below.key.as_str(), None))
         {
             true => Ok(false),
             false => filesystem.permit(caller, &wish(GET, &file)).map(|()| true),

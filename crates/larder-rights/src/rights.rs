@@ -106,6 +106,12 @@ impl Rights {
         let _alone = self.editing.lock().unwrap_or_else(PoisonError::into_inner);
         let former = self.keys();
         let keys = Keys { edition: former.edition + 1, ..next(&former) };
+        for key in keys.owners.iter().filter_map(|it| keys.by_access_key.get(&it.access_key_id)) {
+            tracing::warn!(
+                name = &*key.name,
+                "this key may everything once it is removed; take it out of s3.credentials_files"
+            );
+        }
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
         self.edition.fetch_add(1, Ordering::Release);
     }
@@ -283,7 +289,15 @@ impl Holder {
         if wish.scope.key().contains(SNAPSHOTS) {
             return Verdict { allowed: false, statement: Some("the place of snapshots".into()) };
         }
-        let wish = &Wish { mount: self.origin(wish.mount), ..*wish };
+        let origin = self.origin(wish.mount);
+        // A snapshot has the rights of its mount, but for what is forbidden by its own name.
+        if origin != wish.mount
+            && let Some(verdict) =
+                self.policies().map(|it| it.judge(wish, from)).find(Verdict::is_forbidden)
+        {
+            return verdict;
+        }
+        let wish = &Wish { mount: origin, ..*wish };
         let verdict = match (&self.proof, self.key()) {
             (Proof::Owner, _) => Verdict::by("owner"),
             (_, None) => Verdict::default(),
@@ -298,7 +312,8 @@ impl Holder {
         }
     }
 
-    fn origin<'a>(&self, mount: &'a str) -> &'a str {
+    /// The mount that this one is a snapshot of, or itself.
+    pub fn origin<'a>(&self, mount: &'a str) -> &'a str {
         let is_snapshot =
             || self.snapshots.read().unwrap_or_else(PoisonError::into_inner).contains(mount);
         if mount.contains("--") && is_snapshot() {
@@ -324,20 +339,26 @@ impl Holder {
 
     /// Whether a listing that he may ask for could have names that he may not see.
     pub fn hides_some(&self, listing: &Wish<'_>) -> bool {
-        let listing = &Wish { mount: self.origin(listing.mount), ..*listing };
-        self.policies()
-            .any(|it| it.hidden(listing).any(|it| it.matches_some_from(listing.scope.key())))
+        [listing.mount, self.origin(listing.mount)].into_iter().any(|mount| {
+            let listing = &Wish { mount, ..*listing };
+            self.policies()
+                .any(|it| it.hidden(listing).any(|it| it.matches_some_from(listing.scope.key())))
+        })
     }
 
     /// Whether this is such a name.
     pub fn hides(&self, listing: &Wish<'_>, name: &str, from: Option<IpAddr>) -> bool {
-        let listing = &Wish { mount: self.origin(listing.mount), ..*listing };
+        let origin = self.origin(listing.mount);
         let delimiter =
             if let Scope::Names(_, delimiter) = listing.scope { delimiter } else { None };
-        let wish = Wish { scope: Scope::Names(Some(name), delimiter), ..*listing };
-        self.policies().any(|it| {
-            it.hidden(listing).any(|it| it.matches(name)) && !it.judge(&wish, from).allowed
-        })
+        let hides_in = |mount, refuses: fn(Verdict) -> bool| {
+            let wish = &Wish { mount, scope: Scope::Names(Some(name), delimiter), ..*listing };
+            self.policies().any(|it| {
+                it.hidden(wish).any(|it| it.matches(name)) && refuses(it.judge(wish, from))
+            })
+        };
+        hides_in(origin, |it| !it.allowed)
+            || (origin != listing.mount && hides_in(listing.mount, |it| it.is_forbidden()))
     }
 
     /// Those of his key.

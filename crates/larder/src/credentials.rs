@@ -21,6 +21,10 @@ const FILE_LENGTH_MAX: u64 = 1 << 20;
 const ACCESS_KEY_TAIL: usize = 14;
 const SECRET_LENGTH: usize = 40;
 
+const TWICE: &str = "the profile has this twice; remove one, or begin another [profile]";
+const COMMENT: &str = "all behind `=` is the secret; give a comment a line of its own";
+const TEMPORARY: &str = "Larder keeps no session token; give a lasting pair";
+
 /// Makes Larder's own key pair where there is none yet.
 ///
 /// # Errors
@@ -67,7 +71,12 @@ pub(crate) fn of_files<'a>(mut files: impl Iterator<Item = &'a PathBuf>) -> Resu
 /// # Errors
 /// `Invalid` with a sentence that names file and line, `Denied` when it may not be read.
 pub(crate) fn add_file(keys: &mut Keys, path: &Path) -> Result<()> {
-    read(path)?.into_iter().try_for_each(|pair| keys.insert(&pair.access_key, pair.secret))
+    read(path)?.into_iter().try_for_each(|pair| {
+        if let Some(doubt) = pair.doubt {
+            tracing::warn!(file = %path.display(), %doubt, "a pair may not be the one meant");
+        }
+        keys.insert(&pair.access_key, pair.secret)
+    })
 }
 
 /// The one pair of such a file.
@@ -75,6 +84,9 @@ pub(crate) fn only_pair(path: &Path) -> Result<KeyPair> {
     let one: Result<[Pair; 1], _> = read(path)?.try_into();
     let [pair] =
         one.map_err(|_| Error::invalid(format!("{} must have one profile", path.display())))?;
+    if let Some(doubt) = pair.doubt {
+        return Err(doubt.context(path.display()));
+    }
     Ok(KeyPair { access_key_id: pair.access_key.into(), secret_access_key: pair.secret.into() })
 }
 
@@ -100,6 +112,8 @@ fn read(path: &Path) -> Result<Vec<Pair>> {
 struct Pair {
     access_key: String,
     secret: String,
+    /// Why it may not be what its writer meant.
+    doubt: Option<Error>,
 }
 
 /// A profile while its lines are read.
@@ -108,6 +122,7 @@ struct ProfileLines {
     line: usize,
     access_key: Option<String>,
     secret: Option<String>,
+    doubt: Option<Error>,
 }
 
 fn parse(text: &str) -> Result<Vec<Pair>> {
@@ -135,11 +150,19 @@ fn parse(text: &str) -> Result<Vec<Pair>> {
             .as_mut()
             .ok_or_else(|| malformed(number, "a [profile] line must come before the keys"))?;
         let value = unquoted(value.trim()).to_owned();
-        match name.trim() {
-            "aws_access_key_id" => current.access_key = Some(value),
-            "aws_secret_access_key" => current.secret = Some(value),
-            // Other tools keep more here (region, session token); it is theirs.
-            _ => {}
+        let has_more = value.contains(char::is_whitespace);
+        // In any case, as AWS's tools read them.
+        let doubt = match name.trim().to_ascii_lowercase().as_str() {
+            "aws_access_key_id" => current.access_key.replace(value).map(|_| TWICE),
+            "aws_secret_access_key" => {
+                current.secret.replace(value).map(|_| TWICE).or(has_more.then_some(COMMENT))
+            }
+            "aws_session_token" if !value.is_empty() => Some(TEMPORARY),
+            // Other tools keep more here, such as a region; it is theirs.
+            _ => None,
+        };
+        if let Some(doubt) = doubt {
+            current.doubt.get_or_insert_with(|| malformed(number, doubt));
         }
     }
     finish(&mut pairs, draft)?;
@@ -150,9 +173,9 @@ fn parse(text: &str) -> Result<Vec<Pair>> {
 }
 
 fn finish(pairs: &mut Vec<Pair>, draft: Option<ProfileLines>) -> Result<()> {
-    let Some(ProfileLines { line, access_key, secret }) = draft else { return Ok(()) };
+    let Some(ProfileLines { line, access_key, secret, doubt }) = draft else { return Ok(()) };
     match (access_key, secret) {
-        (Some(access_key), Some(secret)) => pairs.push(Pair { access_key, secret }),
+        (Some(access_key), Some(secret)) => pairs.push(Pair { access_key, secret, doubt }),
         (None, None) => {}
         _ => {
             let both = "a profile needs aws_access_key_id and aws_secret_access_key";

@@ -55,6 +55,7 @@ async fn purge(
     sent: Sent<PathQuery>,
 ) -> Result<Json<Receipt>, Refused> {
     let path: Path = received(sent)?.path.parse()?;
+    facts.filesystem.discover(path.mount.as_str()).await?;
     facts.filesystem.mount(&path.mount)?;
     Ok(Json(facts.register.purge(&path).await?))
 }
@@ -71,6 +72,7 @@ async fn decisions(
         ))
         .into());
     }
+    facts.filesystem.discover(path.mount.as_str()).await?;
     let caller = Caller {
         address: from,
         ..Caller::new(FaceKind::Control, Principal::Holder(key.into(), holder))

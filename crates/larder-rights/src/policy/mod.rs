@@ -179,16 +179,19 @@ impl Policy {
             Test::Delimiter(_) => true,
             Test::Address(_) => it.holds(Scope::Mount, from, true),
         };
+        // A Deny of just this directory's listing leaves those below it open.
+        let deeper = format!("{directory}{}", char::MAX);
         [action::GET, action::PUT, action::DELETE, action::LIST].into_iter().any(|action| {
-            let scope = if action == action::LIST {
-                Scope::Names(Some(directory), Some("/"))
-            } else {
-                Scope::File(directory)
+            let is_forbidden = |key| {
+                let is_listing = action == action::LIST;
+                let scope =
+                    if is_listing { Scope::Names(Some(key), Some("/")) } else { Scope::File(key) };
+                self.judge(&Wish { action, mount, scope }, from).is_forbidden()
             };
             self.0
                 .iter()
                 .any(|it| it.allows && is_about(it, action) && it.conditions.iter().all(may_hold))
-                && !self.judge(&Wish { action, mount, scope }, from).is_forbidden()
+                && !(is_forbidden(directory) && is_forbidden(deeper.as_str()))
         })
     }
 
@@ -227,6 +230,12 @@ impl Condition {
             | (Test::Delimiter(all), Scope::Names(_, Some(text))) => Some(among(all, text)),
             (Test::Address(all), _) => {
                 from.map(|from| all.iter().any(|it| it.contains(&from.to_canonical())))
+            }
+            // A listing without it is the same as one with an empty one, which may be forbidden.
+            (Test::Prefix(all) | Test::Delimiter(all), Scope::Names(..))
+                if !allows && !self.is_negated =>
+            {
+                Some(among(all, ""))
             }
             _ => None,
         };

@@ -165,7 +165,9 @@ fn resource(text: &str, user: &str) -> Result<Option<Pattern>, String> {
         ["arn", _, "s3" | "*", "" | "*", "" | "*", name]
             if !name.is_empty() && !name.starts_with(['/', ':']) =>
         {
-            name.to_owned()
+            // A snapshot, as people write it.
+            let (mount, key) = name.split_at(name.find('/').unwrap_or(name.len()));
+            mount.replacen('@', "--", 1) + key
         }
         ["arn", _, "iam", _, _, name] => {
             format!("{ROLE}{}", name.strip_prefix("role/").unwrap_or(name))

@@ -3,6 +3,7 @@
 
 use std::{collections::HashSet, num::NonZeroU64, sync::Arc};
 
+use futures::future::join_all;
 use larder_core::{Error, KeyPair, Result, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use super::{
     book::{Book, Entries, Entry},
     shares,
 };
-use crate::{Limits, Policy, secret::new_pair, session::parent_of};
+use crate::{Limits, Policy, Rights, secret::new_pair, session::parent_of};
 
 const KEYS_MAX: usize = 20_000;
 /// The page store tells few classes apart.
@@ -82,6 +83,9 @@ pub struct Changed {
     pub keys: Vec<KeyReport>,
     /// The nodes that have not confirmed it, a sentence each.
     pub untold: Vec<String>,
+    /// The keys whose change is lost, for another node changed them at the same time.
+    #[serde(default)]
+    pub overtaken: Vec<String>,
 }
 
 impl Register {
@@ -104,6 +108,7 @@ impl Register {
                 let former = next.entries.get(&change.name);
                 let known = former.and_then(|it| it.key.as_deref());
                 let key = change.applied(known, now)?;
+                change.check_owners(known, &self.rights)?;
                 if key.as_ref() != known {
                     let entry = Entry::after(former, key, now)?;
                     keys.extend(report(
@@ -116,7 +121,7 @@ impl Register {
                 }
             }
             if changes.iter().any(|it| it.verb != Verb::Remove) {
-                check(&next, &self.rights.owners())?;
+                check(&next)?;
             }
             self.take(&mut book, entries.clone());
         }
@@ -127,17 +132,64 @@ impl Register {
         }
         self.remember();
         let (saved, told) = tokio::join!(self.save(), self.tell_all(&entries, None));
+        let confirmed = told.iter().filter(|(_, told)| told.is_ok() && !entries.is_empty());
+        // A node that has just confirmed and does not answer now is asked again by the next round.
+        join_all(confirmed.map(|(node, _)| self.learn_from(&node.address))).await;
+        let overtaken = self.overtaken(&changes, &entries);
+        keys.retain(|key| !overtaken.contains(&key.name));
         let untold = told.into_iter().filter_map(|(node, told)| {
             Some(format!("{}: {}", node.address, told.err()?.message()))
         });
         Ok(Changed {
             keys,
             untold: untold.chain(saved.err().map(|error| format!("this node: {error}"))).collect(),
+            overtaken,
         })
+    }
+
+    /// The keys that are not what these changes made of them.
+    fn overtaken(&self, changes: &[KeyChange], made: &Entries) -> Vec<String> {
+        let book = self.book();
+        let lost = changes.iter().filter(|change| {
+            let both = made.get(&change.name).zip(book.entries.get(&change.name));
+            both.is_some_and(|(made, now)| !change.stands(made.key.as_deref(), now.key.as_deref()))
+        });
+        lost.map(|change| change.name.clone()).collect()
     }
 }
 
 impl KeyChange {
+    /// Whether what it has made of a key is still so; others may have changed the rest.
+    fn stands(&self, made: Option<&KeyRecord>, now: Option<&KeyRecord>) -> bool {
+        let Some((made, now)) = made.zip(now) else { return made.is_none() && now.is_none() };
+        let (own, other) = (made.limits, now.limits);
+        let limits = [
+            (self.requests_per_second, own.requests_per_second == other.requests_per_second),
+            (self.bytes_per_second, own.bytes_per_second == other.bytes_per_second),
+            (self.cache_bytes, own.cache_bytes == other.cache_bytes),
+        ];
+        (self.verb == Verb::Set || now.pairs().any(|it| *it == made.pair))
+            && (self.policy.is_none() || made.policy == now.policy)
+            && limits.into_iter().all(|(wish, is_same)| wish.is_none() || is_same)
+    }
+
+    /// A pair that is an owner's too may everything as soon as no named key has it.
+    fn check_owners(&self, known: Option<&KeyRecord>, rights: &Rights) -> Result<()> {
+        let is_owner = |pair: &&KeyPair| rights.owner(&pair.access_key_id).is_some();
+        if let Some(KeyPair { access_key_id: id, .. }) = self.pair.as_ref().filter(is_owner) {
+            return Err(Error::invalid(format!("{id} is in use; give another pair")));
+        }
+        let ending = known.filter(|_| self.verb != Verb::Set);
+        match ending.and_then(|key| key.pairs().find(is_owner)) {
+            Some(KeyPair { access_key_id: id, .. }) => Err(Error::invalid(format!(
+                "{id} of {} is in s3.credentials_files too, and would then be an owner; take it \
+                 out there and send SIGHUP first",
+                self.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn applied(&self, known: Option<&KeyRecord>, now: UnixMillis) -> Result<Option<KeyRecord>> {
         let name = &self.name;
         if !is_name(name, 64) {
@@ -203,14 +255,14 @@ fn checked(pair: KeyPair) -> Result<KeyPair> {
 }
 
 /// What no single key shows.
-fn check(book: &Book, owners: &[KeyPair]) -> Result<()> {
+fn check(book: &Book) -> Result<()> {
     if book.keys().count() > KEYS_MAX || shares(book).len() > SHARES_MAX {
         return Err(Error::invalid(format!(
             "there can be {KEYS_MAX} keys, {SHARES_MAX} of them with a share of the cache; \
              remove some"
         )));
     }
-    let mut seen: HashSet<_> = owners.iter().map(|it| &it.access_key_id).collect();
+    let mut seen = HashSet::new();
     match book.keys().flat_map(|(_, key)| key.pairs()).find(|it| !seen.insert(&it.access_key_id)) {
         Some(twice) => {
             Err(Error::invalid(format!("{} is in use; give another pair", twice.access_key_id)))

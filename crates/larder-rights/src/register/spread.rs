@@ -189,7 +189,7 @@ impl Register {
         }
     }
 
-    async fn learn_from(&self, address: &str) -> Result<()> {
+    pub(super) async fn learn_from(&self, address: &str) -> Result<()> {
         let mut after = String::new();
         loop {
             let digest = self.book().digest();

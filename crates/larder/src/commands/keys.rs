@@ -40,8 +40,17 @@ pub(super) async fn run(state: &Path, asked: KeysCommand, format: Format) -> Res
         }
         KeysCommand::Apply { directory, prune } => applied(&directory, &known().await?, prune)?,
     };
-    let Changed { keys, untold } = Control::connect(state).await?.post(ROUTE, &changes).await?;
+    let Changed { keys, untold, overtaken } =
+        Control::connect(state).await?.post(ROUTE, &changes).await?;
     let told = keys.iter().try_for_each(|key| tell(key, format));
+    if !overtaken.is_empty() {
+        let names = overtaken.join(", ");
+        let sentence = format!(
+            "another node changed {names} at the same time, and that stands; see `larder keys \
+             show`, then change it again"
+        );
+        return Err(Failure::new(Exit::Failed, sentence));
+    }
     if untold.is_empty() {
         return told;
     }
@@ -78,9 +87,13 @@ fn applied(directory: &Path, known: &[KeyReport], prune: bool) -> Result<Vec<Key
     let mut changes = Vec::new();
     for file in files.map_err(|error| unread(directory, error))? {
         let name = file.file_name().to_string_lossy().into_owned();
-        let Some(name) = name.strip_suffix(".json").filter(|it| !it.starts_with('.')) else {
+        let Some((name, end)) = name.rsplit_once('.') else { continue };
+        if name.is_empty() || name.starts_with('.') || !end.eq_ignore_ascii_case("json") {
             continue;
-        };
+        }
+        if changes.iter().any(|it: &KeyChange| it.name == name) {
+            return Err(Error::invalid(format!("{name} has two files; remove one")));
+        }
         let verb = if known.iter().any(|it| it.name == name) { Verb::Set } else { Verb::Add };
         changes
             .push(KeyChange { policy: Some(read(&file.path())?), ..change(name.to_owned(), verb) });
