@@ -58,6 +58,15 @@ def test_each_key_sees_the_names_that_it_may_list(writable):
     assert api(writable, "free", owner, order)["files"] == 1
 
 
+def test_a_job_with_failures_is_not_hidden_by_later_ones(larder, origin, bucket, tmp_path):
+    origin.s3.put_object(Bucket=bucket, Key="d/a", Body=b"a")
+    (tmp_path / "to/a/in the way").mkdir(parents=True)
+    assert larder.cli("sync", "/lake/d", f"file://{tmp_path}/to", check=False).returncode == 1
+    for _ in range(6):
+        larder.cli("load", "/lake/d")
+    assert "has failures" in larder.cli("status", "--since", "1h").stdout
+
+
 def test_any_node_tells_of_all_and_of_who_is_away(make_cluster, origin, bucket):
     first, dying, leaving = nodes = make_cluster(3).nodes
     for at in range(12):

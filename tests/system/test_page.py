@@ -28,6 +28,7 @@ def is_readable(page, name):
     for width, scheme in [(360, "dark"), (1200, "light")]:
         page.set_viewport_size({"width": width, "height": 800})
         page.emulate_media(color_scheme=scheme)
+        page.evaluate("scrollTo(0, 0)")
         page.screenshot(path=ROOT / f".run/page/{name}-{width}.png", full_page=True, caret="initial")
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         found = Axe().run(page)
@@ -46,6 +47,8 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     page.goto(larder.http)
     has("h1", "All is well")
     has("#savings", "48.00")
+    has("#savings", "Hits fell from 87 % to 59 % since")
+    has("#misses", "in the last day")
     is_readable(page, "public")
     page.keyboard.press("Tab")
     page.keyboard.press("Enter")
@@ -64,6 +67,10 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
         page.get_by_role("button", name=verb).click()
         has("#explained", answer)
     assert page.locator("b").count() == 0
+    assert get(larder.s3, odd) == b"12345"
+    page.get_by_label("Path").fill(f"/lake/{odd[:-2]}")
+    page.get_by_role("button", name="Free").click()
+    has("#explained", "512 B freed")
 
     lake, cache = Lake(origin, bucket, larder), disk.path / "cache"
     larder.cli("cache", "add", f"{cache}:48MiB")
@@ -77,6 +84,7 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     is_readable(page, "owner")
     page.get_by_label("In the last").select_option(label="month")
     has("#top tbody tr", "/lake/sales/")
+    has("#misses", "in the last month")
     page.get_by_text("Forget the key").click()
     has("h1", "Disk 2 of this node has failed")
     assert "/lake/" not in page.locator("main").inner_text()

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What all nodes told, added up for one viewer. `openapi.json` of the HTTP face has each field.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use larder_client::{
     Filesystem,
@@ -21,6 +21,8 @@ use crate::{
 /// Of each table of names, and of jobs that are over.
 const ROWS_MAX: usize = 20;
 const JOBS_OVER_MAX: usize = 5;
+/// A job that ended with failures is told for so long.
+const JOB_TOLD: Duration = Duration::from_secs(24 * 3_600);
 
 /// How a cluster is doing.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -86,9 +88,9 @@ pub(crate) struct Job {
     pub(crate) id: String,
     what: String,
     state: Course,
-    pub(crate) since: UnixMillis,
+    since: UnixMillis,
     /// It could not go on, or left files out; and no later one does the same work.
-    pub(crate) needs_care: bool,
+    needs_care: bool,
     files: u64,
     files_found: u64,
     bytes: u64,
@@ -157,7 +159,7 @@ impl Overview {
             clients: rows(By::Client, &|_| is_owner),
             readers: rows(By::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
-            jobs: Job::all(jobs, viewer),
+            jobs: Job::all(jobs, viewer, now),
             nodes: nodes.into_iter().map(|(node, view)| Node::of(node, view, is_owner)).collect(),
         };
         Self { findings: findings::of(&told), ..told }
@@ -176,23 +178,28 @@ impl Node {
 }
 
 impl Job {
-    /// Those that go on, then the newest of the others.
-    fn all(mut reports: Vec<JobReport>, viewer: &Viewer) -> Vec<Self> {
-        let is_over = |it: &JobReport| matches!(it.state, Course::Done | Course::Stopped);
-        reports.sort_by_key(|it| (is_over(it), Reverse(it.job.began)));
-        reports.truncate(reports.partition_point(|it| !is_over(it)) + JOBS_OVER_MAX);
+    pub(crate) fn is_a_finding(&self, now: UnixMillis) -> bool {
+        self.needs_care && (!is_over(self.state) || now.since(self.since) < JOB_TOLD)
+    }
+
+    /// Those that go on, then the newest of the others and those that failed lately.
+    fn all(mut reports: Vec<JobReport>, viewer: &Viewer, now: UnixMillis) -> Vec<Self> {
+        reports.sort_by_key(|it| (is_over(it.state), Reverse(it.job.began)));
+        let newest = reports.partition_point(|it| !is_over(it.state)) + JOBS_OVER_MAX;
         let one = |it: &JobReport| {
             let (verb, places) = it.job.work.words();
-            let is_repeated = reports.iter().any(|later| {
-                later.job.began > it.job.began && later.job.work.words() == it.job.work.words()
-            });
+            let is_repeated = || {
+                reports.iter().any(|later| {
+                    later.job.began > it.job.began && later.job.work.words() == it.job.work.words()
+                })
+            };
             let is_seen = places.iter().all(|place| viewer.sees(place));
             Self {
                 id: it.job.id.clone(),
                 what: if is_seen { it.job.work.to_string() } else { verb.to_owned() },
                 state: it.state,
                 since: it.since,
-                needs_care: (it.why.is_some() || it.tally.failed_files > 0) && !is_repeated,
+                needs_care: (it.why.is_some() || it.tally.failed_files > 0) && !is_repeated(),
                 files: it.tally.files_done(),
                 files_found: it.files_found,
                 bytes: it.tally.bytes_done(),
@@ -202,6 +209,11 @@ impl Job {
                 rate: it.rate,
             }
         };
-        reports.iter().map(one).collect()
+        let all = reports.iter().map(one).enumerate();
+        all.filter(|(at, it)| *at < newest || it.is_a_finding(now)).map(|(_, it)| it).collect()
     }
+}
+
+fn is_over(state: Course) -> bool {
+    matches!(state, Course::Done | Course::Stopped)
 }

@@ -1,16 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is wrong, and which command helps. It is made of what the viewer sees anyway.
 
-use std::time::Duration;
-
 use larder_client::message::{DiskReport, DiskState};
 use larder_core::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 use crate::{Overview, document::Node};
-
-/// A job that failed is told for so long.
-const JOB_TOLD: Duration = Duration::from_secs(24 * 3_600);
 
 /// Something that needs a person.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,9 +32,7 @@ pub(crate) fn of(overview: &Overview) -> Vec<Finding> {
     let stores = overview.mounts.iter().filter(|it| it.error.is_some());
     let stores =
         stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
-    let jobs =
-        overview.jobs.iter().filter(|it| it.needs_care && overview.now.since(it.since) < JOB_TOLD);
-    let jobs = jobs.map(|it| {
+    let jobs = overview.jobs.iter().filter(|it| it.is_a_finding(overview.now)).map(|it| {
         warning(format!("Job {} has failures", it.id), &format!("larder jobs {}", it.id))
     });
     let mut all: Vec<_> =

@@ -17,6 +17,8 @@ async function refresh() {
     show(place("findings"));
     return show(place("verdict"), finding({ is_failure: true, what: "Larder does not answer", since: null, command: "systemctl status larder" }));
   }
+  const period = document.querySelector("#seconds :checked")?.textContent;
+  document.querySelectorAll(".period").forEach((it) => show(it, `in the last ${period}`));
   document.body.classList.toggle("has-key", !!signer);
   document.body.classList.toggle("is-owner", told.is_owner);
   show(place("viewer"), signer ? "Forget the key" : "Enter a key to see names");
@@ -45,11 +47,13 @@ const VERBS = {
   explain: async (path) => explanation(await ask(`explain?path=${encoded(path)}`)),
   load: async (path) => element("p", {}, `Job ${(await ask("load", { path })).id} loads it.`),
   async free(path) {
-    const { bytes, untold } = await ask("free", { path, recursive: path.endsWith("/") });
+    const isDirectory = path.endsWith("/") || (await ask(`explain?path=${encoded(path)}`).then(() => false, (error) => error.cause === 409));
+    const { bytes, untold } = await ask("free", { path: isDirectory ? path.replace(/\/?$/, "/") : path, recursive: isDirectory });
     return element("p", {}, `${size(bytes)} freed.`, untold ? ` Not reached: ${untold.join(", ")}.` : "");
   },
 };
 
+place("insecure").hidden = isSecureContext;
 place("seconds").onchange = refresh;
 place("mount").onchange = listSnapshots;
 place("viewer").onclick = () => signer && forgetKey("");

@@ -10,8 +10,8 @@ const WHEN = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", 
 const count = (value) => (value < 1e6 ? Math.round(value).toLocaleString("en") : BRIEF.format(value));
 /** @param {number} value */
 const money = (value) => (value > 0 && value < 0.01 ? "< 0.01" : value.toFixed(2));
-/** @param {number} part @param {number} whole */
-const percent = (part, whole) => (whole ? `${Math.min(100, Math.floor((100 * part) / whole))}\u00a0%` : "–");
+/** Only the whole is 100 %. @param {number} part @param {number} whole */
+const percent = (part, whole) => (whole ? `${Math.min(part < whole ? 99 : 100, Math.round((100 * part) / whole))}\u00a0%` : "–");
 /** @param {number} seconds */
 const lasting = (seconds) =>
   seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${count(seconds / 60)} min` : `${count(seconds / 3600)} h`;
@@ -53,13 +53,14 @@ function table(label, heads, rows) {
   return element("div", { class: "rows", role: "region", tabindex: 0, "aria-label": label }, element("table", {}, head, body));
 }
 
-/** @param {string} label @param {{at: number, height: number, text: string}[]} columns */
-function chart(label, columns) {
+/** @param {string} label @param {string} top What a full column is. @param {{at: number, height: number, text: string}[]} columns */
+function chart(label, top, columns) {
   const drawn = columns.map(({ at, height, text }, x) =>
     element("rect", { x: x + 0.1, y: 1 - height, width: 0.8, height }, element("title", {}, `${WHEN.format(at)}: ${text}`)));
   const frame = { viewBox: `0 0 ${columns.length} 1`, preserveAspectRatio: "none", role: "img", "aria-label": label };
-  const ends = [WHEN.format(columns[0].at), "now"].map((it) => element("small", {}, it));
-  return element("figure", {}, element("figcaption", {}, label), element("svg", frame, ...drawn), element("div", { class: "head" }, ...ends));
+  const times = [WHEN.format(columns[0].at), WHEN.format(columns[columns.length >> 1].at), "now"].map((it) => element("small", {}, it));
+  const caption = element("figcaption", { class: "head" }, toned("", label), element("small", {}, top));
+  return element("figure", {}, caption, element("svg", frame, ...drawn), element("div", { class: "times" }, ...times));
 }
 
 /** Changes only what differs, so that focus, scrolling and open details stay.

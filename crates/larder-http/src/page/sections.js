@@ -24,9 +24,28 @@ function disk(it, at) {
 
 /** @param {string} head @param {Api["Row"][]} rows */
 const missing = (head, rows) =>
-  table(`Misses: ${head}`, [head, "Missed", "Misses", "Hits", "Read"], rows.map((it) => [
+  table(`Misses: ${head}`, [head, "Bytes missed", "Reads missed", "Hits", "Bytes read"], rows.map((it) => [
     noted(it.name, it.key ?? ""), size(it.missed_bytes), count(it.misses), percent(it.reads - it.misses, it.reads), size(it.bytes),
   ]));
+
+/** A fall of the hit ratio is told from so many points on, between so many reads before and after. */
+const FALL_MIN = 0.1, READS_MIN = 1000;
+
+/** Names the step that divides good hits from bad ones best. @param {Api["Overview"]} told */
+function fall({ steps, total }) {
+  let [reads, hit, best, sentence] = [0, 0, 0, ""];
+  for (const { at, figures } of steps) {
+    const [laterReads, laterHit] = [total.reads - reads, total.hits - hit];
+    const by = hit / reads - laterHit / laterReads;
+    const weight = by * by * reads * laterReads;
+    if (figures.reads && Math.min(reads, laterReads) >= READS_MIN && by >= FALL_MIN && weight > best) {
+      [best, sentence] = [weight, `Hits fell from ${percent(hit, reads)} to ${percent(laterHit, laterReads)}${since(at)}. `];
+    }
+    reads += figures.reads;
+    hit += figures.hits;
+  }
+  return sentence ? [toned("warn", sentence), element("a", { href: "#misses" }, "See what misses most.")] : [];
+}
 
 /** @param {Api["Job"]} it */
 function job(it) {
@@ -54,7 +73,10 @@ const SECTIONS = {
     return more.length ? [more.length > 4 ? folded(`${more.length} more`, list) : list] : [];
   },
 
-  savings({ total, steps, has_prices }) {
+  savings(told) {
+    const { total, steps, has_prices } = told;
+    const minutes = (steps[1].at - steps[0].at) / 60_000;
+    const step = minutes < 60 ? "minute" : minutes === 60 ? "hour" : `${minutes / 60} hours`;
     const most = Math.max(...steps.map((it) => it.figures.store_bytes));
     const busy = steps.filter(({ figures }) => figures.reads || figures.store_requests).reverse();
     return [
@@ -64,9 +86,10 @@ const SECTIONS = {
         "Bytes saved": noted(size(total.saved_bytes), `${size(total.store_bytes)} came from stores`),
         "Money saved": has_prices ? noted(money(total.saved_cost), `${money(total.cost)} spent`) : noted("–", "no mount has prices"),
       }),
+      element("p", {}, ...fall(told)),
       element("div", { class: "charts" },
-        chart("Hits, up to 100 %", steps.map(({ at, figures: it }) => ({ at, height: Math.min(1, it.hits / it.reads || 0), text: hits(it) }))),
-        chart(`From stores, up to ${size(most)}`, steps.map(({ at, figures: it }) => ({ at, height: it.store_bytes / most || 0, text: size(it.store_bytes) })))),
+        chart("Reads that hit the cache", percent(1, 1), steps.map(({ at, figures: it }) => ({ at, height: Math.min(1, it.hits / it.reads || 0), text: hits(it) }))),
+        chart(`Bytes from stores per ${step}`, size(most), steps.map(({ at, figures: it }) => ({ at, height: it.store_bytes / most || 0, text: size(it.store_bytes) })))),
       folded("As a table", table("History", ["From", "Reads", "Hits", "Saved", "From stores"],
         busy.map(({ at, figures: it }) => [WHEN.format(at), count(it.reads), hits(it), size(it.saved_bytes), size(it.store_bytes)]))),
     ];
@@ -78,13 +101,14 @@ const SECTIONS = {
     const sorted = [...nodes].sort((a, b) => +isSick(b) - +isSick(a) || a.address.localeCompare(b.address, "en", { numeric: true }));
     const rows = sorted.map((it) => [
       noted(it.address || "This node", it.zone),
-      toned(it.state === "away" ? "warn" : "", it.state === "here" ? "ok" : it.state, since(it.away_since)),
+      it.disks.some((one) => one.state === "faulty") ? toned("bad", "a disk has failed")
+        : toned(it.state === "away" ? "warn" : "", it.state === "here" ? "ok" : it.state, since(it.away_since)),
       percent(it.share, 1000),
       it.figures ? count(it.figures.reads) : "",
       element("div", {}, ...it.disks.map(disk)),
     ]);
     const answer = nodes.length > 1 ? `${nodes.filter((it) => it.state !== "away").length} of ${nodes.length} nodes answer.` : "";
-    return [element("p", {}, answer), table("Nodes", ["Node", "State", "Owns", "Reads", "Disks"], rows)];
+    return [element("p", {}, answer), table("Nodes", ["Node", "State", "Share of data", "Reads", "Disks"], rows)];
   },
 
   mounts: ({ mounts }) => [
@@ -98,9 +122,9 @@ const SECTIONS = {
 
   top: (told) => signer ? [
     missing("Prefix", told.prefixes),
-    folded("By key", missing("Key", told.keys)),
-    folded("By prefix and key", missing("Prefix and key", told.readers)),
-    told.is_owner ? folded("By client", missing("Client", told.clients)) : "",
+    folded("By access key", missing("Access key", told.keys)),
+    folded("By prefix and access key", missing("Prefix and access key", told.readers)),
+    told.is_owner ? folded("By client address", missing("Client", told.clients)) : "",
   ] : [],
 
   jobs: ({ jobs }) => [table("Jobs", ["Job", "How far", "State"], jobs.map(job))],
@@ -108,7 +132,7 @@ const SECTIONS = {
   refusals({ total, refusals }) {
     const rows = refusals.map((it) => [it.name === "/" ? "Unknown key or wrong signature" : it.name, it.key ?? "", count(it.refusals)]);
     const sentence = total.refusals ? `Refused requests: ${count(total.refusals)}.` : "None.";
-    return [element("p", {}, sentence), rows.length ? table("Refusals", ["Prefix", "Key", "Times"], rows) : ""];
+    return [element("p", {}, sentence), rows.length ? table("Refusals", ["Prefix", "Access key", "Times"], rows) : ""];
   },
 };
 

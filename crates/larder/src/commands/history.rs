@@ -54,6 +54,8 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
     show(state, since, format, |told| {
         if told.prefixes.is_empty() {
             output::say(&format!("larder: nothing was read in the last {since}"));
+        } else {
+            output::say(&format!("In the last {since}; --since names another time, up to 31d."));
         }
         let all = [
             ("PREFIX", &told.prefixes),
@@ -68,7 +70,7 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
 }
 
 fn rows(head: &str, all: &[Row]) -> Result<(), Failure> {
-    let mut rows = table([head, "MISSED", "MISSES", "READ", "READS", "REFUSALS"]);
+    let mut rows = table([head, "BYTES MISSED", "READS MISSED", "BYTES", "READS", "REFUSALS"]);
     for Row { name, key, counts } in all {
         rows.add_row([
             shown::text(format!("{key} {name}").trim_start()),
