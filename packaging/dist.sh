@@ -52,7 +52,7 @@ Installed-Size: $(du -sk "$tree/usr" | cut -f1)
 Depends: ${libraries#*=}, ca-certificates, fuse3, passwd
 Suggests: libgssapi-krb5-2
 Description: cache and data access layer for object stores
- Larder keeps data of object stores on local disks and serves it by S3 and as a mount.
+ Larder caches object-store data on local disks and serves it by S3 and as a mount.
 END
     dpkg-deb --root-owner-group -Zgzip -z6 --build "$tree" "$out" >/dev/null
 }

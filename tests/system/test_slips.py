@@ -5,6 +5,7 @@ import json
 import os
 import pty
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -38,12 +39,30 @@ advertise = "host"
 """
 
 
-def test_one_check_names_all_mistakes_with_their_lines(tmp_path):
-    (tmp_path / "a.toml").write_text(SLIPS)
+DOUBTS = """memory_budget = 512
+[cluster]
+listen = "0.0.0.0:9712"
+[[mount]]
+name = "data"
+uri = "file:///no/such/directory"
+[[rules]]
+path = "/data"
+quota = 50
+"""
+
+
+@pytest.mark.parametrize(("text", "told"), [
+    (SLIPS, (2, [3, 9, 21, 23], [8, 12, 15, 17])),
+    (DOUBTS, (0, [], [1, 3, 6, 9])),
+    ('[[cache]]\npath = "a"\nsize = 200GiB\n[[mount]]\nname = lake\n', (2, [3, 5], [])),
+    ('[s3]\ncredentials_files = ["a.toml"]\n', (2, [2], [])),
+], ids=["slips", "doubts", "quotes", "keys"])
+def test_one_check_names_all_mistakes_with_their_lines(tmp_path, text, told):
+    (tmp_path / "a.toml").write_text(text)
     command = [BINARIES / "larder", "--json", "config", "check", tmp_path / "a.toml"]
     done = subprocess.run(command, capture_output=True, env=clean_environment())
-    lines = lambda kind: sorted(int(it.split(":")[1]) for it in json.loads(done.stdout)[kind])
-    assert (done.returncode, lines("problems"), lines("warnings")) == (2, [3, 9, 21, 23], [8, 12, 15, 17]), done
+    lines = lambda kind: sorted(int(it.split(":")[1]) for it in json.loads(done.stdout).get(kind, []))
+    assert (done.returncode, lines("problems"), lines("warnings")) == told, done
 
 
 def test_directories_are_known_as_such_and_a_whole_mount_is_not_removed_unasked(writable, stored, tmp_path):
@@ -58,6 +77,27 @@ def test_directories_are_known_as_such_and_a_whole_mount_is_not_removed_unasked(
         os.write(ours, answer)
         command = [BINARIES / "larder", "--state", writable.state, "rm", "-r", "/lake"]
         assert subprocess.run(command, stdin=theirs, stderr=theirs).returncode == exit_code and list(stored()) == left
+
+
+def test_one_file_is_copied_and_moved_into_a_directory(writable, stored, tmp_path):
+    (tmp_path / "a").write_text("a")
+    writable.cli("put", tmp_path / "a", "/lake")
+    for target in ["/lake/d/x", "/lake/e/x", "/lake/e"]:
+        writable.cli("cp", "/lake/a", target)
+    writable.cli("cp", f"file://{tmp_path}/a", "/lake/d")
+    writable.cli("mv", "/lake/d/x", "/lake")
+    assert list(stored()) == ["a", "d/a", "e/a", "e/x", "x"]
+    assert json.loads(writable.cli("--json", "explain", "/lake/d").stdout)["is_directory"]
+
+
+def test_systemd_is_told_once_the_mount_and_the_keys_are_there(make_larder, bucket, tmp_path):
+    name = f"larder-test-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{name}")
+        systemd.settimeout(30)
+        larder = make_larder({"lake": f"s3://{bucket}"}, fuse=tmp_path / "mnt", environment={"NOTIFY_SOCKET": f"@{name}"}).spawn()
+        assert systemd.recv(100) == b"READY=1"
+    assert os.listdir(larder.fuse) == ["lake"] and (larder.state / "credentials").exists()
 
 
 def test_keys_in_quotes_are_read_and_read_again(make_larder, origin, bucket, tmp_path):

@@ -20,6 +20,8 @@ use crate::{
 
 /// The state of the service that packages install. It is asked by those who have none of their own.
 const SERVICE_STATE: &str = "/var/lib/larder";
+/// Its configuration.
+const SERVICE_FILE: &str = "/etc/larder/larder.toml";
 
 /// The configuration with its layers and the directory of the state.
 #[derive(Debug, Clone)]
@@ -64,6 +66,18 @@ impl Effective {
         Ok(Self { config, layers, file, state })
     }
 
+    /// Whether nobody named a file or a state, and this user has neither of their own.
+    fn has_no_larder(&self) -> bool {
+        self.file.is_none() && self.config.general.state.is_none() && !self.state.exists()
+    }
+
+    /// For `doctor`: the service, if it can be reached and this user has no Larder of their own.
+    /// Its file is not read, for the keys of its stores are in an environment that only it has.
+    pub(crate) fn or_service(self) -> Self {
+        let is_service = self.has_no_larder() && socket_of(SERVICE_STATE.as_ref()).exists();
+        if is_service { Self { state: SERVICE_STATE.into(), ..self } } else { self }
+    }
+
     /// Takes the mounts that another node told.
     ///
     /// # Errors
@@ -83,9 +97,9 @@ impl Effective {
 pub(crate) fn state_directory(everywhere: &Everywhere, origins: &Origins) -> Result<PathBuf> {
     let error = match Effective::gather(everywhere, None, origins) {
         Ok(effective) => {
-            let is_untold = effective.file.is_none() && effective.config.general.state.is_none();
-            let runs = |state: &Path| socket_of(state).exists();
-            let is_service = is_untold && !effective.state.exists() && runs(SERVICE_STATE.as_ref());
+            // Who may not look there is told so, and not to start another Larder.
+            let may_run = || socket_of(SERVICE_STATE.as_ref()).try_exists().unwrap_or(true);
+            let is_service = effective.has_no_larder() && may_run();
             return Ok(if is_service { SERVICE_STATE.into() } else { effective.state });
         }
         Err(error) => error,
@@ -212,6 +226,13 @@ fn text(path: &Path) -> Result<&str> {
 pub(crate) fn file_of_user() -> Option<PathBuf> {
     let directory = base_directory("XDG_CONFIG_HOME", ".config")?;
     Some(directory.join("larder/larder.toml")).filter(|file| file.exists())
+}
+
+/// The file of the service, for a root who has no Larder of their own.
+pub(crate) fn file_of_service(everywhere: &Everywhere, origins: &Origins) -> Option<PathBuf> {
+    let is_meant = rustix::process::geteuid().is_root()
+        && Effective::gather(everywhere, None, origins).is_ok_and(|it| it.has_no_larder());
+    Some(PathBuf::from(SERVICE_FILE)).filter(|file| is_meant && file.exists())
 }
 
 fn state_of_user() -> Result<PathBuf> {

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder config check | show | docs`.
 
+use std::path::PathBuf;
+
 use larder_core::{Error, Result};
 use serde::Serialize;
 
@@ -8,10 +10,9 @@ use super::mistakes;
 use crate::{
     arguments::{ConfigCommand, Everywhere, Origins},
     config,
-    effective::{Effective, file_of_user},
+    effective::{Effective, file_of_service, file_of_user},
     exit::Failure,
     output::{self, Format},
-    up,
 };
 
 pub(super) fn run(
@@ -26,9 +27,9 @@ pub(super) fn run(
         }
         ConfigCommand::Docs => output::data(config::reference().as_bytes()),
         ConfigCommand::Check { file, overrides } => {
-            everywhere.config = file.clone().or(everywhere.config).or_else(file_of_user);
+            everywhere.config = file.clone().or_else(|| file_meant(&everywhere, origins));
             let checked = Effective::gather(&everywhere, Some(overrides), origins)
-                .and_then(|effective| up::check(&effective.config).map(|()| effective));
+                .and_then(|effective| mistakes::check(&effective.config).map(|()| effective));
             let Some(file) = &everywhere.config else { return tell(checked, Vec::new(), format) };
             let mistakes::Found { mistakes, warnings } = mistakes::of(file, overrides, origins);
             let all = |first| {
@@ -37,9 +38,15 @@ pub(super) fn run(
             tell(checked.map_err(all), warnings, format)
         }
         ConfigCommand::Show(overrides) => {
+            everywhere.config = file_meant(&everywhere, origins);
             show(&Effective::gather(&everywhere, Some(overrides), origins)?, format)
         }
     }
+}
+
+fn file_meant(everywhere: &Everywhere, origins: &Origins) -> Option<PathBuf> {
+    let own = everywhere.config.clone().or_else(file_of_user);
+    own.or_else(|| file_of_service(everywhere, origins))
 }
 
 /// What `config check --json` found.

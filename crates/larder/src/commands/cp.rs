@@ -16,6 +16,7 @@ use larder_core::{ByteSize, Key, Path, Status};
 use super::{
     follow::Begin,
     many::{each, target},
+    one_file::inside,
     places::{Kind, Places, is_surely_local},
 };
 use crate::{
@@ -32,6 +33,19 @@ const ONE_FILE: &str = "are for whole directories; add --recursive";
 pub(super) enum Original {
     Stays,
     Goes,
+}
+
+/// One file goes into a target that is a directory, as it does with `put`.
+pub(super) async fn aimed(state: &Directory, options: &Copy) -> Result<Copy, Failure> {
+    let Copy { from, to, recursive, detach, choose } = options;
+    let to = if *recursive || is_surely_local(to) { to.clone() } else { inside(state, to).await };
+    Ok(Copy {
+        from: from.clone(),
+        to,
+        recursive: *recursive,
+        detach: *detach,
+        choose: choose.clone(),
+    })
 }
 
 pub(super) async fn copy(

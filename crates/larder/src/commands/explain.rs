@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use larder_client::{message::Explanation, rights::Verdict};
 use larder_core::ByteSize;
+use serde::Serialize;
 
 use super::{one_file::is_directory, shown};
 use larder_control::Control;
@@ -15,6 +16,15 @@ use crate::{
     output::{self, Format},
 };
 
+/// The line of `--json`.
+#[derive(Serialize)]
+struct Shown<'a> {
+    #[serde(flatten)]
+    told: &'a Explanation,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_directory: bool,
+}
+
 pub(super) async fn run(
     control: Control,
     state: &Path,
@@ -22,12 +32,13 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<(), Failure> {
     let told: Explanation = control.get("/v1/explain", &[("path", path)]).await?;
-    if format == Format::Json {
-        return output::json(&told);
-    }
     // It answers also while the store is away.
     let asked = tokio::time::timeout(Duration::from_secs(2), is_directory(state, &told.path));
-    if told.status.is_none() && asked.await == Ok(true) {
+    let is_directory = told.status.is_none() && asked.await == Ok(true);
+    if format == Format::Json {
+        return output::json(&Shown { told: &told, is_directory });
+    }
+    if is_directory {
         return output::line(&format!("{path} is a directory; `larder ls {path}` names its files"));
     }
     let (version, length) = match &told.status {

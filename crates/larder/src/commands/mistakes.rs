@@ -6,11 +6,13 @@
 
 use std::path::Path;
 
-use larder_core::ByteSize;
+use larder_core::{ByteSize, ErrorKind, Result};
+use larder_s3::Keys;
 
 use crate::{
     arguments::{Origins, Overrides},
     config::{Config, Entry, Layers},
+    credentials::add_file,
     effective::{apply, check_ports},
     machine::Disk,
     up,
@@ -18,6 +20,8 @@ use crate::{
 
 /// Less than this is a number that lacks its unit.
 const CACHE_MIN: ByteSize = ByteSize(1 << 20);
+/// The same of other sizes, where 0 has a meaning.
+const SIZE_MIN: ByteSize = ByteSize(4 << 10);
 
 type Table<'a> = (&'static str, &'a Entry);
 
@@ -52,11 +56,24 @@ pub(super) fn of(file: &Path, overrides: &Overrides, origins: &Origins) -> Found
     Found { mistakes, warnings: warnings.collect() }
 }
 
+/// What ends a start, and a reload. A file of keys that this user does not find or may not read
+/// can be there for the one who runs Larder.
+pub(super) fn check(config: &Config) -> Result<()> {
+    up::check(config)?;
+    let mut keys = Keys::new();
+    for file in config.s3.credentials_files.iter().flatten().filter(|it| it.exists()) {
+        match add_file(&mut keys, file) {
+            Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// Adds the good tables, and answers the others.
 fn sift<'a>(good: &mut Layers, tables: &[Table<'a>]) -> Vec<(&'a Entry, String)> {
     let tried = good.with(tables);
-    let checked =
-        Config::from_layers(&tried).map(|it| check_ports(&it).and_then(|()| up::check(&it)));
+    let checked = Config::from_layers(&tried).map(|it| check_ports(&it).and_then(|()| check(&it)));
     match (checked, tables) {
         (Ok(Ok(())), _) => {
             *good = tried;
@@ -71,9 +88,7 @@ fn sift<'a>(good: &mut Layers, tables: &[Table<'a>]) -> Vec<(&'a Entry, String)>
 
 fn doubts(config: &Config) -> Vec<String> {
     let sizes = config.cache.iter().filter_map(|cache| match cache.size? {
-        size if size < CACHE_MIN => {
-            Some(format!("size is {0} bytes; add a unit, as in \"{0}GiB\"", size.0))
-        }
+        size if size < CACHE_MIN => Some(lacks_unit("size", size)),
         size => {
             let total = Disk::of(&cache.path).ok()?.total;
             (size > total).then(|| format!("size is {size} and its disk has {total}; lower it"))
@@ -84,5 +99,31 @@ fn doubts(config: &Config) -> Vec<String> {
     let files = files.map(|it| format!("there is no {}; correct credentials_file", it.display()));
     let rules = config.rules.iter().map(|it| it.path.0.to_string()).filter(|it| it.contains('*'));
     let rules = rules.map(|it| format!("the * in the path {it} is no pattern; name the directory"));
-    sizes.chain(files).chain(rules).collect()
+    // Flags may add what the cluster lacks.
+    let cluster = up::check_reach(&config.cluster).err().map(|it| format!("[cluster]: {it}"));
+    let all = sizes.chain(small_sizes(config)).chain(files).chain(missing_places(config));
+    all.chain(rules).chain(cluster).collect()
+}
+
+fn lacks_unit(name: &str, size: ByteSize) -> String {
+    format!("{name} is {0} bytes; add a unit, as in \"{0}MiB\" or \"{0}GiB\"", size.0)
+}
+
+fn small_sizes(config: &Config) -> impl Iterator<Item = String> {
+    let rules = config.rules.iter().flat_map(|it| [("pin", it.pin), ("quota", it.quota)]);
+    let syncs = config.sync.iter().map(|it| ("bwlimit", it.bwlimit));
+    let own = [("memory_budget", config.general.memory_budget), ("rate", Some(config.scrub.rate))];
+    rules.chain(syncs).chain(own).filter_map(|(name, size)| {
+        size.filter(|it| it.0 > 0 && *it < SIZE_MIN).map(|it| lacks_unit(name, it))
+    })
+}
+
+/// They may be there by the time Larder starts.
+fn missing_places(config: &Config) -> impl Iterator<Item = String> {
+    let stores = config.mount.iter().filter_map(|it| it.uri.strip_prefix("file://"));
+    let key = config.cluster.key_file.as_deref().map(|it| ("key_file", it));
+    let log = config.access_log.file.as_deref().and_then(Path::parent).map(|it| ("file", it));
+    let all = stores.map(|it| ("uri", Path::new(it))).chain(key).chain(log);
+    all.filter(|(_, place)| place.try_exists().is_ok_and(|is_there| !is_there))
+        .map(|(name, place)| format!("there is no {}; make it, or correct {name}", place.display()))
 }

@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
         Command::Man { directory } => man::run(directory.as_deref()),
         Command::Config(asked) => config::run(&asked, format, everywhere, origins),
         Command::Up(it) => up::run(gather(Some(&it.overrides))?, it.mark_mountpoint, format),
-        Command::Doctor(overrides) => doctor::run(gather(Some(&overrides))?, format),
+        Command::Doctor(overrides) => doctor::run(gather(Some(&overrides))?.or_service(), format),
         Command::Top { since } => block_on(history::top(&state()?, &since, format)),
         Command::Status { since: Some(it) } => block_on(history::status(&state()?, &it, format)),
         Command::Status { since: None } => block_on(status::run(&state()?, format)),
@@ -125,6 +125,7 @@ fn copy(
     source: Original,
     format: Format,
 ) -> Result<(), Failure> {
+    let options = &block_on(cp::aimed(state, options))?;
     if cp::is_with_local(options) {
         return block_on(cp::copy_with_local(state, options, source, format));
     }
@@ -158,7 +159,7 @@ fn about(
 }
 
 /// Runs a small command on this thread.
-fn block_on(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| Failure::new(Exit::Failed, format!("can't start a runtime: {error}")))?;

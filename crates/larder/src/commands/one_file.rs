@@ -72,6 +72,9 @@ fn below(path: &Path) -> String {
 /// The target with a slash behind it, if it is a directory and no file.
 pub(super) async fn inside(state: &Directory, target: &str) -> String {
     let Ok(path) = target.parse::<Path>() else { return target.to_owned() };
+    if path.key.is_root() {
+        return below(&path);
+    }
     let is_file = async {
         let Ok(control) = Control::connect(state).await else { return false };
         control.get::<StatAnswer>("/v1/stat", &[("path", target)]).await.is_ok()

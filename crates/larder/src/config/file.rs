@@ -53,8 +53,12 @@ pub(super) fn apply(layers: &mut Layers, path: &Path, text: &str) -> Result<(), 
     let (spans, values) = match parsed {
         Ok(parsed) => parsed,
         Err(error) => {
-            let start = error.span().map_or(0, |span| span.start);
-            reader.report(start, error.message().trim());
+            for error in std::iter::once(error).chain(DeTable::parse_recoverable(text).1) {
+                reader.report(error.span().map_or(0, |span| span.start), error.message().trim());
+            }
+            // What else is said of a line follows from its first mistake.
+            reader.problems.sort_by_key(|(line, _)| *line);
+            reader.problems.dedup_by_key(|(line, _)| *line);
             return Err(reader.conclude());
         }
     };

@@ -1,5 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is said when everything serves: to people on stderr, with `--json` to programs on stdout.
+//! What is said when everything serves: to people on stderr, with `--json` to programs on stdout,
+//! and to systemd.
+
+use std::{
+    io,
+    os::{
+        linux::net::SocketAddrExt,
+        unix::{
+            ffi::OsStrExt,
+            net::{SocketAddr, UnixDatagram},
+        },
+    },
+};
 
 use larder_client::Filesystem;
 use larder_control::FaceAddress;
@@ -55,6 +67,9 @@ pub(super) fn started(
         log.say(&format!("{:8} {path}, up to {size}", "cache"));
     }
     log.say("ready");
+    if let Err(error) = notify() {
+        tracing::warn!(%error, "systemd is not told that all serves; check NOTIFY_SOCKET");
+    }
     if format == Format::Text {
         return;
     }
@@ -75,4 +90,16 @@ pub(super) fn started(
             tracing::warn!(why = failure.message, "it is not told on stdout that all serves");
         }
     });
+}
+
+/// What `sd_notify` does: `systemctl start` returns, and units that come after this one begin.
+fn notify() -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match name.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&name)?,
+    };
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(b"READY=1", &address).map(drop)
 }

@@ -61,6 +61,33 @@ pub(super) fn check(settings: &config::Cluster) -> Result<()> {
     Err(Error::invalid(format!("advertise: write '{told}' as a HOST:PORT that other nodes reach")))
 }
 
+/// # Errors
+/// `Invalid` when other nodes could not reach this one, or anybody could.
+pub(crate) fn check_reach(settings: &config::Cluster) -> Result<()> {
+    let Some(address) = settings.listen.map(|it| it.0) else {
+        if settings.join.as_ref().is_none_or(Vec::is_empty) {
+            return Ok(());
+        }
+        return Err(Error::invalid(
+            "a node that joins others has to answer them; name an address of this machine that \
+             they reach with --peer-listen ADDR:PORT",
+        ));
+    };
+    if address.ip().is_unspecified() && settings.advertise.is_none() {
+        return Err(Error::invalid(format!(
+            "--peer-listen {address}: other nodes are told this address; name one that they \
+             reach, here or with --peer-advertise HOST:PORT"
+        )));
+    }
+    if settings.key_file.is_none() && !address.ip().is_loopback() {
+        return Err(Error::invalid(format!(
+            "--peer-listen {address}: whoever reaches it could read every mount; make a key with \
+             `openssl rand -hex 32 > FILE` and give it to each node with --cluster-key FILE"
+        )));
+    }
+    Ok(())
+}
+
 impl Joining {
     /// `None` where no other node is wanted.
     ///
@@ -72,33 +99,12 @@ impl Joining {
         capacity_bytes: u64,
         clock: &Clock,
     ) -> Result<Option<Self>> {
+        check_reach(settings)?;
+        let Some(address) = settings.listen.map(|it| it.0) else { return Ok(None) };
         let join = settings.join.clone().unwrap_or_default();
-        let Some(listen) = settings.listen else {
-            if join.is_empty() {
-                return Ok(None);
-            }
-            return Err(Error::invalid(
-                "a node that joins others has to answer them; name an address of this machine that \
-                 they reach with --peer-listen ADDR:PORT",
-            ));
-        };
-        let address = listen.0;
-        if address.ip().is_unspecified() && settings.advertise.is_none() {
-            return Err(Error::invalid(format!(
-                "--peer-listen {address}: other nodes are told this address; name one that they \
-                 reach, here or with --peer-advertise HOST:PORT"
-            )));
-        }
         let key = match &settings.key_file {
             Some(file) => ClusterKey::read(file)?,
-            None if address.ip().is_loopback() => ClusterKey::none(),
-            None => {
-                return Err(Error::invalid(format!(
-                    "--peer-listen {address}: whoever reaches it could read every mount; make a \
-                     key with `openssl rand -hex 32 > FILE` and give it to each node with \
-                     --cluster-key FILE"
-                )));
-            }
+            None => ClusterKey::none(),
         };
         let face = PeerFace::bind(address, key.clone())?;
         let zone = settings.zone.clone().unwrap_or_default();

@@ -38,6 +38,7 @@ use larder_ufs::mount::Seams;
 use larder_worker::{Rule, Store, Worker};
 use tokio::task::JoinSet;
 
+pub(crate) use cluster::check_reach;
 pub(crate) use mounts::{check, open_stores};
 pub(crate) use probe::{Finding, probe};
 
