@@ -2,13 +2,14 @@
 """Azure: Azurite, and a small server for the tokens and the hierarchical namespace that it lacks."""
 
 import base64
+import re
 import time
 import urllib.parse
 
 import pytest
 from azure.storage.blob import ContainerClient, generate_container_sas
 from conftest import FULL
-from named_keys import get
+from named_keys import code, get
 from stores import conforms, is_a_whole_store, mount, refusal, serving, started
 
 KEY = base64.b64encode(b"larder-secret").decode()
@@ -70,3 +71,50 @@ def test_a_hierarchical_namespace_is_listed_in_the_order_of_keys(make_larder, tm
         for _ in range(2):
             larder.cli("sync", "/lake", f"file://{tmp_path}/copy", "--delete")
             assert sorted(it.name for it in (tmp_path / "copy").rglob("*") if it.is_file()) == ["A-B", "x", "y "]
+
+
+def test_no_name_reaches_the_blob_of_another(make_larder):
+    """An empty container with a hierarchical namespace, which changes names as Azure does."""
+    blobs = {}
+
+    def answer(request):
+        path, _, query = request.path.partition("?")
+        name = re.sub(r"\.*[/\\]+", "/", urllib.parse.unquote(path[5:])).rstrip(".")
+        if "restype=account" in query:
+            return 200, {"x-ms-is-hns-enabled": "true"}, b""
+        if "comp=list" in query:
+            is_file = any(f"prefix={it}%2F" in query for it in ["a", "d%2Fa"])
+            return 409 if is_file else 200, {}, b"<EnumerationResults><Blobs/></EnumerationResults>"
+        if request.command == "PUT":
+            blobs[name] = None if request.headers["x-ms-meta-hdi_isfolder"] else request.body
+        if name not in blobs:
+            return 404, {}, b""
+        body = blobs.pop(name) if request.command == "DELETE" else blobs[name]
+        return 200, {"etag": '"1"', "x-ms-resource-type": "directory" if body is None else "file"}, body or b""
+
+    with serving(answer) as url:
+        environment = {"AZURE_STORAGE_ACCOUNT": "larder", "AZURE_STORAGE_KEY": KEY}
+        (larder := make_larder({}, config=mount("az://box", endpoint=url, writable=True), environment=environment)).start()
+        put = lambda key, body, **more: code(larder.s3.put_object, Bucket="lake", Key=key, Body=body, **more)
+        assert [put("d/", b""), put("d/a", b"kept")] == ["ok", "ok"]
+        for key in ["d/a.", "d./a", "d\\a", "d//a"]:
+            assert put(key, b"other") != "ok" and get(larder.s3, key) == "NoSuchKey"
+            larder.s3.delete_object(Bucket="lake", Key=key)
+        assert put("b", b"", ContentDisposition="attachment; filename=ü") not in ("ok", "InternalError")
+        assert blobs == {"d": None, "d/a": b"kept"}
+        assert larder.s3.list_objects_v2(Bucket="lake", Prefix="d/a/b/")["KeyCount"] == 0
+
+
+def test_a_principal_that_is_refused_does_not_become_the_machine(make_larder):
+    def answer(request):
+        if "oauth2" in request.path:
+            return 401, {}, {}
+        if "machine" in request.path:
+            return 200, {}, {"access_token": "machine", "expires_on": str(int(time.time()) + 3600)}
+        return 200, {}, b"<EnumerationResults><Blobs/></EnumerationResults>"
+
+    with serving(answer) as url:
+        environment = {"PATH": "/none", "AZURE_IMDS_ENDPOINT": f"{url}/machine", "AZURE_AUTHORITY_HOST": url,
+                       "AZURE_TENANT_ID": "t", "AZURE_CLIENT_ID": "c", "AZURE_CLIENT_SECRET": "expired"}
+        larder = make_larder({}, config=mount("az://box", endpoint=url), environment=environment)
+        assert "client secret token request failed" in refusal(larder)

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Google Cloud Storage: a server for its data, and small ones for its credentials."""
 
+import email
 import gzip
 import json
 import subprocess
+import urllib.parse
 
 import pytest
 from conftest import FULL, call
-from named_keys import get
+from named_keys import code, get
 from stores import conforms, is_a_whole_store, mount, refusal, serving, started
 
 
@@ -64,3 +66,69 @@ def test_hmac_keys_go_by_s3(make_larder, origin, bucket, tmp_path):
     config = mount(f"gs://{bucket}", endpoint=origin.url, profile="gs", credentials_file=tmp_path / "keys")
     (larder := make_larder({}, config=config)).start()
     assert get(larder.s3, "a") == b"x"
+
+
+@pytest.mark.parametrize("source", ["file", "machine"])
+def test_a_busy_token_service_ends_no_start(make_larder, tmp_path, source):
+    trouble = [503, 429]
+
+    def answer(request):
+        if "token" in request.path:
+            return trouble.pop() if trouble else 200, {}, {"access_token": source, "expires_in": 3600}
+        assert "computeMetadata" not in request.path and request.headers["authorization"] == f"Bearer {source}"
+        return 200, {"x-goog-generation": 7}, {}
+
+    with serving(answer) as url:
+        login = {"type": "authorized_user", "client_id": "a", "client_secret": "b", "refresh_token": "c"}
+        file = tmp_path / "application_default_credentials.json"
+        if source == "file":
+            file.write_text(json.dumps(login), encoding="utf-8-sig")
+        environment = {"HOME": tmp_path, "CLOUDSDK_CONFIG": tmp_path, "GCE_METADATA_HOST": url[7:],
+                       "CLOUDSDK_AUTH_TOKEN_HOST": f"{url}/token"}
+        make = lambda **more: make_larder({}, config=mount("gs://bucket", endpoint=url, **more), environment=environment)
+        (larder := make()).start()
+        assert get(larder.s3, "a") == b"{}"
+        # Neither makes it the machine.
+        file.write_text("[default]")
+        assert "failed to parse credential file" in refusal(make())
+        assert "can't read /none" in refusal(make(credentials_file="/none"))
+
+
+def test_what_google_minds_and_its_emulator_does_not(make_larder, tmp_path):
+    objects, removals = {"./odd": 1, "from/a": 1}, []
+    about = lambda name: {"name": name, "size": "1", "generation": str(objects[name]), "updated": "2026-01-01T00:00:00Z"}
+
+    def answer(request):
+        path, _, query = urllib.parse.unquote(request.path).partition("?")
+        query = dict(urllib.parse.parse_qsl(query, keep_blank_values=True))
+        if request.headers["x-goog-user-project"] != "payer":
+            return 400, {}, {"error": {"message": "no user project provided"}}
+        if request.command == "POST":
+            message = email.message_from_bytes(f"content-type: {request.headers['content-type']}\n\n".encode() + request.body)
+            resource, media = message.get_payload()
+            told = json.loads(resource.get_payload())
+            if told["contentType"] not in (None, media["content-type"]):
+                return 400, {}, {"error": {"message": "Content-Type specified in the upload does not match"}}
+            objects[told["name"]] = 1
+            return 200, {}, about(told["name"])
+        if request.command == "DELETE":
+            removals.append(query.get("ifGenerationMatch"))
+            return 412, {}, {}
+        if path.endswith("/o"):
+            names = [it for it in sorted(objects) if it.startswith(query["prefix"]) and it >= query.get("startOffset", "")]
+            return 200, {}, {"items": [about(it) for it in names]}
+        if path == "/bucket/secret":
+            return 403, {}, b"<Error><Code>AccessDenied</Code><Details>ana lacks storage.objects.get</Details></Error>"
+        told = {"x-goog-generation": 1, "last-modified": "Thu, 01 Jan 2026 00:00:00 GMT"}
+        return (200, told, b"x") if path[8:] in objects else (404, {}, b"")
+
+    with serving(answer) as url:
+        config = mount("gs://bucket", endpoint=url, anonymous=True, writable=True, requester_pays=True)
+        (larder := make_larder({}, config=config, environment={"GOOGLE_CLOUD_QUOTA_PROJECT": "payer"})).start()
+        assert code(larder.s3.put_object, Bucket="lake", Key="a.csv", Body=b"x") == "ok"
+        assert "ana lacks" in larder.cli("cat", "/lake/secret", check=False).stderr
+        # Somebody replaces it between the copy and the removal.
+        moved = larder.cli("mv", "-r", "/lake/from", f"file://{tmp_path}/to", check=False)
+        assert moved.returncode != 0 and set(removals) == {"1"}, moved.stderr
+        synced = larder.cli("sync", "/lake", f"file://{tmp_path}/all", check=False)
+        assert synced.returncode != 0 and "as a part are left out: /lake/./odd" in synced.stdout + synced.stderr

@@ -90,3 +90,11 @@ def test_checksums_of_a_gateway_spare_the_reading(make_larder):
     with serving(answer) as url:
         (larder := make_larder({it * 3: f"webhdfs://{url[7:]}/{it}" for it in "abc"})).start()
         assert [larder.cli("verify", "/aaa", it, check=False).returncode for it in ("/bbb", "/ccc")] == [0, 1]
+
+
+def test_a_file_is_no_mount_and_a_failing_gateway_ends_no_start(make_larder):
+    file = {"pathSuffix": "", "type": "FILE", "length": 1, "modificationTime": 1, "permission": "644"}
+    listing = {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": [file]}}, "remainingEntries": 0}}
+    trouble = [(500, {}, b"<html>")]
+    with serving(lambda _: trouble.pop() if trouble else (200, {}, listing)) as url:
+        assert "/f is a file; mount its directory" in refusal(make_larder({"lake": f"webhdfs://{url[7:]}/f"}))

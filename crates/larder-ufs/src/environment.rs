@@ -36,13 +36,6 @@ impl Environment {
         names.iter().find_map(set).map(String::as_str)
     }
 
-    /// The same with another value of a variable, if one is given.
-    pub(crate) fn with(&self, name: &str, value: Option<&str>) -> Self {
-        let mut other = self.clone();
-        other.variables.extend(value.map(|value| (name.to_owned(), value.to_owned())));
-        other
-    }
-
     /// All variables.
     pub(crate) fn variables(&self) -> &HashMap<String, String> {
         &self.variables

@@ -4,14 +4,17 @@
 //! Reads go by the XML API, which tells metadata with the bytes; all else by the JSON API. Each
 //! read accepts gzip, or an object stored so would be unpacked on its way.
 
+use std::path::PathBuf;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, request::Parts};
-use larder_core::{Attributes, Error, Random, Result, Status};
+use larder_core::{Attributes, Error, Random, Result, Status, Version};
 use reqsign_core::{Context, ProvideCredential, Signer};
 use reqsign_google::{
-    Credential, DefaultCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
+    Credential, FileCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
+    VmMetadataCredentialProvider,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -19,7 +22,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     Condition, ListRequest, ListStart, NewFile, Over, ReadOutcome,
     adapter::{
-        Adapter, Identity, Page, listed,
+        Adapter, Identity, Page, listed, of_machine,
         rest::{self, Reply, Rest, query, word},
         versioned,
     },
@@ -30,13 +33,15 @@ use crate::{
 
 /// How a token begins that is a name.
 const FROM: &str = "from:";
-const FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+const PAYER: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
 
 pub(crate) struct Google {
     rest: Rest,
     identity: Identity<Credential>,
     endpoint: String,
     bucket: String,
+    /// The project that pays for requests, where the bucket does not.
+    payer: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -63,9 +68,23 @@ struct Rewritten {
 }
 
 /// Application Default Credentials. A key is traded for a token once, not for each request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Tokens {
-    is_named: bool,
+    named: Option<PathBuf>,
+    /// Where `gcloud` puts those of a login.
+    usual: Option<PathBuf>,
+}
+
+impl Tokens {
+    fn new(config: &S3Config, environment: &Environment) -> Self {
+        let path = |name| environment.first(&[name]).map(PathBuf::from);
+        let settings = path("XDG_CONFIG_HOME").or(environment.home().map(|it| it.join(".config")));
+        let own = path("CLOUDSDK_CONFIG").or(settings.map(|it| it.join("gcloud")));
+        Self {
+            named: config.credentials_file.clone().or(path("GOOGLE_APPLICATION_CREDENTIALS")),
+            usual: own.map(|it| it.join("application_default_credentials.json")),
+        }
+    }
 }
 
 impl ProvideCredential for Tokens {
@@ -75,10 +94,15 @@ impl ProvideCredential for Tokens {
         &self,
         context: &Context,
     ) -> reqsign_core::Result<Option<Credential>> {
-        let all = DefaultCredentialProvider::builder();
         // A file that does not work must not make Larder somebody else.
-        let sources = if self.is_named { all.no_well_known().no_vm_metadata() } else { all };
-        match sources.build().provide_credential(context).await? {
+        let Some(file) = self.named.as_ref().or(self.usual.as_ref().filter(|it| it.exists()))
+        else {
+            return of_machine(
+                VmMetadataCredentialProvider::new().provide_credential(context).await,
+            );
+        };
+        let file = FileCredentialProvider::new(file.to_string_lossy());
+        match file.provide_credential(context).await? {
             Some(Credential { service_account: Some(account), token: None, .. }) => {
                 ServiceAccountTokenCredentialProvider::new(account)
                     .provide_credential(context)
@@ -96,15 +120,28 @@ impl Google {
         config: &S3Config,
         environment: &Environment,
     ) -> Self {
-        let environment =
-            environment.with(FILE, config.credentials_file.as_ref().and_then(|it| it.to_str()));
-        let is_named = environment.first(&[FILE]).is_some();
+        let tokens = Tokens::new(config, environment);
+        let advice = match tokens.named {
+            Some(_) => "name a JSON file of Google that is valid, or a profile for HMAC keys",
+            None => {
+                "set credentials_file or GOOGLE_APPLICATION_CREDENTIALS, run `gcloud auth \
+                 application-default login`, or set anonymous = true"
+            }
+        };
         let make =
-            move |context| Signer::new(context, Tokens { is_named }, RequestSigner::new("storage"));
-        let advice = "set credentials_file or GOOGLE_APPLICATION_CREDENTIALS, or anonymous = true";
+            move |context| Signer::new(context, tokens.clone(), RequestSigner::new("storage"));
         let identity =
-            Identity::new(&rest, &environment, (!config.anonymous).then_some(make), advice);
-        Self { rest, identity, endpoint, bucket }
+            Identity::new(&rest, environment, (!config.anonymous).then_some(make), advice);
+        let payer = environment.first(&[PAYER, "GOOGLE_CLOUD_PROJECT"]);
+        let payer = payer.filter(|_| config.requester_pays).map(str::to_owned);
+        Self { rest, identity, endpoint, bucket, payer }
+    }
+
+    async fn send(&self, mut head: Parts, body: Outgoing) -> Result<Reply> {
+        if let Some(project) = &self.payer {
+            rest::set(&mut head, "x-goog-user-project", project)?;
+        }
+        self.identity.send(head, body).await
     }
 
     fn what(&self, name: &str) -> String {
@@ -128,13 +165,11 @@ impl Google {
 
     async fn fetch(&self, mut head: Parts) -> Result<Reply> {
         rest::set(&mut head, "accept-encoding", "gzip")?;
-        self.identity.send(head, Outgoing::none()).await
+        self.send(head, Outgoing::none()).await
     }
 
     async fn ask<T: DeserializeOwned>(&self, head: Parts, body: Outgoing, name: &str) -> Result<T> {
-        self.rest
-            .json(self.rest.good(self.identity.send(head, body).await?, &self.what(name)).await?)
-            .await
+        self.rest.json(self.rest.good(self.send(head, body).await?, &self.what(name)).await?).await
     }
 
     /// The status of what was written, with attributes unless it is another one by now.
@@ -178,9 +213,12 @@ fn status(told: &HeaderMap) -> Result<Status> {
     attributes
         .passed_on
         .extend(sum.map(|sum| ("x-amz-checksum-crc32c".to_owned(), sum.to_owned())));
+    // What is stored as gzip may come without another length.
+    let stored = rest::text(told, "x-goog-stored-content-length").and_then(|it| it.parse().ok());
+    let length = rest::length(told).or_else(|error| stored.ok_or(error))?;
     Ok(Status {
         attributes: Some(attributes.into()),
-        ..listed(rest::length(told)?, generation, headers::modified(told).unwrap_or_default())
+        ..listed(length, generation, headers::modified(told).unwrap_or_default())
     })
 }
 
@@ -272,12 +310,18 @@ impl Adapter for Google {
         if file.length == 0 {
             source.ended().await?;
         }
-        let part = |kind| format!("--{mark}\r\nContent-Type: application/{kind}\r\n\r\n");
+        // Google refuses bytes of another type than the resource names.
+        let kind = rest::typed(name, file.attributes).content_type;
+        let kind = kind.as_deref().unwrap_or("application/octet-stream");
+        if kind.contains(['\r', '\n']) {
+            return Err(Error::invalid("a content type has no line end"));
+        }
+        let part = |kind| format!("--{mark}\r\nContent-Type: {kind}\r\n\r\n");
         let before = format!(
             "{}{}\r\n{}",
-            part("json"),
+            part("application/json"),
             resource(name, file.attributes),
-            part("octet-stream")
+            part(kind)
         );
         let behind = format!("\r\n--{mark}--");
         let length = file.length + (before.len() + behind.len()) as u64;
@@ -292,12 +336,11 @@ impl Adapter for Google {
         self.written(object.map_err(|error| rest::taken(error, file.over, name))?).await
     }
 
-    async fn delete(&self, name: &str) -> Result<()> {
-        let head = rest::head(Method::DELETE, &format!("{}/{}", self.objects(), word(name)))?;
-        self.rest
-            .good(self.identity.send(head, Outgoing::none()).await?, &self.what(name))
-            .await
-            .map(drop)
+    async fn delete(&self, name: &str, version: Option<&Version>) -> Result<()> {
+        let condition = condition(version.map_or(Over::Anything, Over::Version));
+        let url = format!("{}/{}?{condition}", self.objects(), word(name));
+        let reply = self.send(rest::head(Method::DELETE, &url)?, Outgoing::none()).await?;
+        self.rest.good(reply, &self.what(name)).await.map(drop)
     }
 
     async fn copy(

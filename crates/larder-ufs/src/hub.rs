@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, request::Parts};
 use larder_core::{
-    Attributes, Error, FileId, Result, Status,
+    Attributes, Error, ErrorKind, FileId, Result, Status,
     hub::{self, Commit, Entry},
 };
 use quick_cache::sync::Cache;
@@ -25,7 +25,7 @@ use crate::{
         versioned,
     },
     environment::Environment,
-    http::Asked,
+    http::{Asked, headers},
     settings::StoreConfig,
 };
 
@@ -39,10 +39,29 @@ pub(crate) struct Hub {
     token_file: Option<PathBuf>,
     token: Option<String>,
     fresh_for: Duration,
-    /// With when it was asked for.
-    current: Mutex<Option<(Arc<Commit>, Duration)>>,
+    /// Held while the hub is asked about a revision.
+    resolving: Mutex<Resolving>,
     commits: Cache<String, Arc<Commit>>,
     walker: Walker,
+}
+
+#[derive(Default)]
+struct Resolving {
+    /// With when it was asked for.
+    current: Option<(Arc<Commit>, Duration)>,
+    /// With when it ended: it is the answer for all who waited for it.
+    failure: Option<(Error, Duration)>,
+    /// A large tree has more pages than the hub gives at a time, so the next try goes on from here.
+    tree: Tree,
+}
+
+/// What has come of the tree of a commit.
+#[derive(Default)]
+struct Tree {
+    sha: String,
+    entries: Vec<Entry>,
+    /// The query of the next page.
+    next: Option<String>,
 }
 
 impl Hub {
@@ -74,16 +93,15 @@ impl Hub {
                 .filter(|_| !config.s3.anonymous),
             token,
             fresh_for: config.fresh_for,
-            current: Mutex::default(),
+            resolving: Mutex::default(),
             commits: Cache::new(COMMITS_MAX),
             walker: Walker::default(),
         }
     }
 
     async fn send(&self, mut head: Parts) -> Result<Reply> {
-        if let Some(token) =
-            self.token_file.as_deref().map(rest::read).transpose()?.or(self.token.clone())
-        {
+        let token = self.token_file.as_deref().map(rest::read).transpose()?.or(self.token.clone());
+        if let Some(token) = token.as_deref().map(str::trim).filter(|it| !it.is_empty()) {
             rest::set(&mut head, "authorization", &format!("Bearer {token}"))?;
         }
         let mut reply = self.rest.follow(head.clone()).await?;
@@ -92,13 +110,19 @@ impl Hub {
             reply = self.rest.follow(head).await?;
         }
         match reply.status().as_u16() {
-            401 | 403 => Err(Error::denied(format!(
-                "{} is private, gated or misspelt; give a token that may read it by HF_TOKEN or \
-                 credentials_file",
-                self.repository
-            ))),
+            401 | 403 => Err(self.denied(rest::text(reply.headers(), "x-error-message"))),
             _ => Ok(reply),
         }
+    }
+
+    fn denied(&self, said: Option<&str>) -> Error {
+        let said = said.map(|it| format!(" (the hub says: {})", headers::clean(it, 200)));
+        Error::denied(format!(
+            "{} is private, gated or misspelt; give a token that may read it by HF_TOKEN or \
+             credentials_file{}",
+            self.repository,
+            said.unwrap_or_default()
+        ))
     }
 
     async fn api(&self, path: &str, what: &str) -> Result<Reply> {
@@ -108,23 +132,55 @@ impl Hub {
     }
 
     async fn commit(&self, id: Option<&str>) -> Result<Arc<Commit>> {
-        let asked = self.rest.0.clock().elapsed();
-        if let Some(known) = id.and_then(|id| self.commits.get(id)) {
+        let (clock, known) = (self.rest.0.clock(), || id.and_then(|id| self.commits.get(id)));
+        let asked = clock.elapsed();
+        if let Some(known) = known() {
             return Ok(known);
         }
-        let mut current = self.current.lock().await;
-        match (id, &*current) {
-            (Some(id), _) => Box::pin(self.resolve(id)).await,
-            (None, Some((commit, at))) if asked.saturating_sub(*at) <= self.fresh_for => {
+        let Resolving { current, failure, tree } = &mut *self.resolving.lock().await;
+        match (id, &*current, &*failure) {
+            (Some(_), ..) if let Some(known) = known() => Ok(known),
+            (Some(id), ..) => Box::pin(self.resolve(id, tree)).await,
+            (None, Some((commit, at)), _) if asked.saturating_sub(*at) <= self.fresh_for => {
                 Ok(commit.clone())
             }
-            (None, _) => {
-                Ok(current.insert((Box::pin(self.resolve(&self.revision)).await?, asked)).0.clone())
-            }
+            (None, _, Some((error, ended))) if asked < *ended => Err(error.duplicate()),
+            (None, ..) => Box::pin(self.resolve(&self.revision, tree))
+                .await
+                .inspect(|commit| *current = Some((Arc::clone(commit), asked)))
+                .inspect_err(|error| *failure = Some((error.duplicate(), clock.elapsed()))),
         }
     }
 
-    async fn resolve(&self, revision: &str) -> Result<Arc<Commit>> {
+    /// The files and directories of a commit, by path.
+    async fn tree(&self, sha: &str, what: &str, tree: &mut Tree) -> Result<Vec<Entry>> {
+        if tree.sha != sha {
+            let next = Some("recursive=true".to_owned());
+            *tree = Tree { sha: sha.to_owned(), entries: Vec::new(), next };
+        }
+        while let Some(query) = &tree.next {
+            let reply = self.api(&format!("tree/{sha}?{query}"), what).await?;
+            let link = rest::text(reply.headers(), "link")
+                .and_then(|all| all.split(',').find(|it| it.contains("rel=\"next\"")));
+            let next =
+                link.and_then(|it| Some(it.split_once('?')?.1.split_once('>')?.0.to_owned()));
+            if next == tree.next {
+                return Err(Error::unavailable("the store's listing does not move on"));
+            }
+            let page: Vec<Entry> = self.rest.json(reply).await?;
+            // Anybody may list a gated repository, but sees stars for the hashes of large files.
+            if page.iter().any(|it| it.version().starts_with('*')) {
+                return Err(self.denied(None));
+            }
+            tree.entries.extend(page);
+            tree.next = next;
+        }
+        let mut entries = std::mem::take(tree).entries;
+        entries.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(entries)
+    }
+
+    async fn resolve(&self, revision: &str, tree: &mut Tree) -> Result<Arc<Commit>> {
         let what = format!("the revision {revision} of {}", self.repository);
         let told: Value = self
             .rest
@@ -139,15 +195,11 @@ impl Hub {
         if let Some(known) = self.commits.get(sha).filter(|it| it.is_public == is_public) {
             return Ok(known);
         }
-        let (mut tree, mut next) = (Vec::<Entry>::new(), Some("recursive=true".to_owned()));
-        while let Some(query) = next {
-            let reply = self.api(&format!("tree/{sha}?{query}"), &what).await?;
-            let link = rest::text(reply.headers(), "link")
-                .and_then(|all| all.split(',').find(|it| it.contains("rel=\"next\"")));
-            next = link.and_then(|it| Some(it.split_once('?')?.1.split_once('>')?.0.to_owned()));
-            tree.extend(self.rest.json::<Vec<_>>(reply).await?);
-        }
-        tree.sort_by(|one, other| one.path.cmp(&other.path));
+        let tree = self.tree(sha, &what, tree).await.inspect_err(|error| {
+            if !matches!(error.kind(), ErrorKind::Exhausted | ErrorKind::Unavailable) {
+                *tree = Tree::default();
+            }
+        })?;
         let date = told["lastModified"].as_str().unwrap_or_default().to_owned();
         let commit = Arc::new(Commit {
             sha: sha.to_owned(),

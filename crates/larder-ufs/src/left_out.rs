@@ -30,6 +30,8 @@ pub enum Why {
     TooLong,
     /// It holds a NUL.
     HoldsNul,
+    /// It has `.` or `..` as a part, which servers on the way to its store resolve.
+    HasDots,
     /// A symbolic link whose target lies outside of the mount's directory, or nowhere.
     LinkLeadsOut,
     /// A symbolic link back to a directory that it lies in, or one behind many others.
@@ -56,6 +58,7 @@ impl Why {
             Self::NotUtf8 => "are not UTF-8",
             Self::TooLong => "are longer than 1,024 bytes",
             Self::HoldsNul => "hold a NUL",
+            Self::HasDots => "have `.` or `..` as a part",
             Self::LinkLeadsOut => "are links that lead out of the mount's directory or nowhere",
             Self::LinkLeadsBack => "are links back to a directory that they lie in",
             Self::OwnDirectory => "are Larder's own mount point, state or cache",

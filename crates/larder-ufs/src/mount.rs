@@ -81,8 +81,8 @@ pub struct MountedStore {
     s3: Option<Arc<S3Store>>,
     /// Where it is a directory.
     local: Option<LocalStore>,
-    /// Where it is neither.
-    remote: Option<Arc<Rooted>>,
+    /// Where it is neither, with what counts its requests.
+    remote: Option<(Arc<Rooted>, Meter)>,
     view: Option<View>,
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
@@ -143,7 +143,7 @@ impl MountedStore {
 
     /// Has a store with snapshots of its own make or remove one; whether it did.
     pub async fn own_snapshot(&self, name: &str, is_wanted: bool) -> bool {
-        let Some(remote) = &self.remote else { return false };
+        let Some((remote, _)) = &self.remote else { return false };
         remote.adapter.snapshot(name, is_wanted).await
     }
 
@@ -225,6 +225,12 @@ impl MountedStore {
     /// `Stale` where it is another; else as [`UnderStorage::delete`].
     pub async fn delete_version(&self, key: &Key, version: Option<&Version>) -> Result<()> {
         let priority = Priority::new(Urgency::Bulk);
+        if let (Some((remote, meter)), Layers::Budgeted { share, .. }, Some(_)) =
+            (&self.remote, &self.layers, version.filter(|it| it.is_told()))
+        {
+            let removal = meter.count("delete", remote.delete_version(key, version));
+            return share.admitted(&priority, removal, |_| false).await;
+        }
         match self.s3().ok().zip(version) {
             Some(((s3, share), version)) => {
                 share.admitted(&priority, s3.remove_version(key, version), |_| false).await
@@ -256,7 +262,7 @@ impl MountedStore {
     /// # Errors
     /// `Unsupported` where the store can't; else what the file system answered.
     pub async fn by_name(&self, key: Key, call: NameCall) -> Result<Vec<Link>> {
-        if let (Some(remote), NameCall::Rename { from, replaces }) = (&self.remote, &call) {
+        if let (Some((remote, _)), NameCall::Rename { from, replaces }) = (&self.remote, &call) {
             return remote.rename(from, &key, *replaces).await.map(|()| Vec::new());
         }
         let (Some(local), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
@@ -408,13 +414,10 @@ pub fn open_in(
             (store.authority().to_owned(), Arc::new(Metered::new(store, meter)))
         }
         Location::Remote(place) => {
-            let store = remote.insert(Arc::new(place.open(
-                config,
-                environment,
-                seams.clock.clone(),
-                left_out.clone(),
-            )?));
-            (place.endpoint(config, environment)?, Arc::new(Metered::new(Arc::clone(store), meter)))
+            let store =
+                Arc::new(place.open(config, environment, seams.clock.clone(), left_out.clone())?);
+            remote = Some((Arc::clone(&store), meter.clone()));
+            (place.endpoint(config, environment)?, Arc::new(Metered::new(store, meter)))
         }
         Location::Local { directory } => {
             let address = format!("file://{}", directory.display());

@@ -55,6 +55,10 @@ impl Remote {
             _ => return None,
         };
         let all: Vec<&str> = rest.trim_end_matches('/').split('/').collect();
+        // The oldest repositories are known without their owners, such as `gpt2`.
+        let is_ownerless = world == World::Hub
+            && (all.len() == 2 || all.get(1).is_some_and(|it| it.contains('@')));
+        let steps = steps - usize::from(is_ownerless);
         let (top, below) = all.split_at(steps.min(all.len()));
         let (top, prefix): (_, String) =
             (top.join("/"), below.iter().map(|step| format!("{step}/")).collect());
@@ -147,7 +151,7 @@ impl Remote {
             World::Hub => Box::new(Hub::new(rest, (endpoint, &self.top), config, environment)),
             World::Site => {
                 prefix.clear();
-                Box::new(Site::new(rest, uri.clone(), config.names_file.as_deref())?)
+                Box::new(Site::new(rest, &uri, config.names_file.as_deref())?)
             }
             World::WebHdfs => {
                 let web = Arc::new(WebHdfs::new(

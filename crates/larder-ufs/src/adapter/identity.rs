@@ -11,18 +11,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response, Uri, header::CONTENT_LENGTH, request::Parts};
+use http::{Request, Response, StatusCode, Uri, header::CONTENT_LENGTH, request::Parts};
 use hyper::body::Body;
 use larder_core::{Error, Result};
 use reqsign_core::{
-    CommandExecute, CommandOutput, Context, HttpSend, Signer, SigningCredential, StaticEnv,
+    CommandExecute, CommandOutput, Context, ErrorKind, FileRead, HttpSend, Signer,
+    SigningCredential, StaticEnv,
 };
 use reqsign_file_read_tokio::TokioFileRead;
 
 use super::rest::{Reply, Rest};
 use crate::{
     environment::Environment,
-    http::{Client, Outgoing, Proxies},
+    http::{Client, Outgoing, Proxies, headers},
 };
 
 const REPLY_MAX: usize = 1 << 20;
@@ -56,7 +57,7 @@ impl<K: SigningCredential> Identity<K> {
             environment.first(&["CLOUDSDK_AUTH_TOKEN_HOST"]).and_then(|it| it.parse().ok());
         let outside = Outside { http: rest.0.by(Proxies::of_credentials(environment)), tokens };
         let context = Context::new()
-            .with_file_read(TokioFileRead)
+            .with_file_read(outside.clone())
             .with_http_send(outside.clone())
             .with_command_execute(outside)
             .with_env(StaticEnv { home_dir: environment.home().cloned(), envs: set.collect() });
@@ -79,16 +80,17 @@ impl<K: SigningCredential> Identity<K> {
             .0
             .get_or_insert_with(make)
             .clone();
-        match Box::pin(signer.sign(&mut head, None)).await {
-            Ok(()) => self.has_signed.store(true, Ordering::Relaxed),
-            Err(error) if error.is_retryable() || self.has_signed.load(Ordering::Relaxed) => {
-                return Err(Error::unavailable(
-                    "the credentials of the store can't be renewed now",
-                ));
-            }
-            Err(_) => return Err(Error::denied(format!("no credentials work; {}", self.advice))),
-        }
-        Ok(head)
+        let Err(error) = Box::pin(signer.sign(&mut head, None)).await else {
+            self.has_signed.store(true, Ordering::Relaxed);
+            return Ok(head);
+        };
+        // What follows a colon is the answer of a service or a program, and may be a secret.
+        let why = headers::clean(error.to_string().split(": ").next().unwrap_or_default(), 200);
+        Err(if error.is_retryable() || self.has_signed.load(Ordering::Relaxed) {
+            Error::unavailable(format!("the credentials of the store can't be renewed now ({why})"))
+        } else {
+            Error::denied(format!("no credentials work ({why}); {}", self.advice))
+        })
     }
 
     /// Signs and sends.
@@ -118,12 +120,32 @@ impl<K: SigningCredential> Identity<K> {
     }
 }
 
-/// The services and programs that give credentials.
+/// What the service of a machine gave, which is asked last. One that does not answer is not there;
+/// one that is busy will answer later.
+pub(crate) fn of_machine<K>(
+    given: reqsign_core::Result<Option<K>>,
+) -> reqsign_core::Result<Option<K>> {
+    match given {
+        Ok(Some(_)) => given,
+        Err(error) if error.kind() == ErrorKind::RateLimited => Err(error),
+        _ => Err(reqsign_core::Error::credential_invalid("none were found")),
+    }
+}
+
+/// The files, services and programs that give credentials.
 #[derive(Debug, Clone)]
 struct Outside {
     http: Client,
     /// Where Google gives tokens, if not where it usually does.
     tokens: Option<Uri>,
+}
+
+impl FileRead for Outside {
+    async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
+        let unread = |_| reqsign_core::Error::config_invalid(format!("can't read {path}"));
+        let bytes = TokioFileRead.file_read(path).await.map_err(unread)?;
+        Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+    }
 }
 
 impl HttpSend for Outside {
@@ -136,8 +158,18 @@ impl HttpSend for Outside {
         {
             *request.uri_mut() = tokens.clone();
         }
-        let reply = self.http.exchange(request, REPLY_MAX, WAIT_MAX).await;
-        reply.map_err(|error| reqsign_core::Error::unexpected(error.message()).set_retryable(true))
+        let host = request.uri().host().unwrap_or_default().to_owned();
+        let reply = self.http.exchange(request, REPLY_MAX, WAIT_MAX).await.map_err(|error| {
+            let said = format!("{host} gave {}", error.message());
+            reqsign_core::Error::unexpected(said).set_retryable(true)
+        })?;
+        // The library would take these for a refusal of the credentials.
+        match reply.status() {
+            code if code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS => {
+                Err(reqsign_core::Error::rate_limited(format!("{host} says {code}")))
+            }
+            _ => Ok(reply),
+        }
     }
 }
 

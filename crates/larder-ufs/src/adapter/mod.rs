@@ -10,6 +10,6 @@ pub(crate) mod rest;
 mod rooted;
 mod walk;
 
-pub(crate) use identity::Identity;
-pub(crate) use rooted::{Adapter, Page, Rooted, copy_through, listed, versioned};
+pub(crate) use identity::{Identity, of_machine};
+pub(crate) use rooted::{Adapter, Page, Rooted, copy_through, has_dots, listed, versioned};
 pub(crate) use walk::{Level, Levels, Walker};

@@ -2,7 +2,7 @@
 //! Requests to a store, and what its replies mean. No address is ever part of an error: its query
 //! may be a secret.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
 use bytes::Bytes;
 use http::{
@@ -142,6 +142,20 @@ pub(crate) fn unreadable(error: impl std::fmt::Display) -> Error {
     Error::invalid(format!("the endpoint answers as no store of this kind ({error}); check it"))
 }
 
+/// The text of an element of a refusal in XML.
+fn element<'a>(body: &'a [u8], name: &str) -> Option<&'a str> {
+    let behind = str::from_utf8(body).ok()?.split_once(&format!("<{name}>"))?.1;
+    Some(behind.split_once('<')?.0)
+}
+
+/// How long a limit lasts that was reached, as Hugging Face tells it: `RateLimit: "api";r=0;t=55`.
+fn window_end(head: &http::response::Parts) -> Option<Duration> {
+    let told = text(&head.headers, "ratelimit")
+        .filter(|_| head.status == StatusCode::TOO_MANY_REQUESTS)?;
+    let seconds = told.split([';', ',']).find_map(|it| it.trim().strip_prefix("t="))?;
+    Some(Duration::from_secs(seconds.parse().ok()?).min(refusal::RETRY_AFTER_MAX))
+}
+
 impl Rest {
     pub(crate) fn new(config: &S3Config, environment: &Environment, clock: Clock) -> Result<Self> {
         let S3Config { ca_file, connect_timeout_ms, read_timeout_ms, .. } = config.clone();
@@ -163,11 +177,18 @@ impl Rest {
 
     /// Follows redirects. Credentials stay with the server that they were meant for.
     pub(crate) async fn follow(&self, mut head: Parts) -> Result<Reply> {
+        let mut got_slash = false;
         for _ in 0..REDIRECTS_MAX {
             let reply = self.send(head.clone(), Outgoing::none()).await?;
             let Some(place) = text(reply.headers(), LOCATION.as_str())
                 .filter(|_| reply.status().is_redirection())
             else {
+                // A page about a directory, or the refusal to make one.
+                let kind = text(reply.headers(), "content-type").unwrap_or_default();
+                let is_page = reply.status().is_success() && kind.starts_with("text/html");
+                if got_slash && (is_page || reply.status() == StatusCode::FORBIDDEN) {
+                    return Err(Error::not_found("that is a directory"));
+                }
                 return Ok(reply);
             };
             let from = Url::parse(&head.uri.to_string()).map_err(unreadable)?;
@@ -175,6 +196,7 @@ impl Rest {
             if to.scheme() != "https" && to.scheme() != from.scheme() {
                 return Err(Error::denied("the server redirects to an address without TLS"));
             }
+            got_slash = to.path().strip_suffix('/') == Some(from.path());
             if to.origin() != from.origin() {
                 head.headers.remove(AUTHORIZATION);
             }
@@ -194,11 +216,13 @@ impl Rest {
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let code =
             ["x-ms-error-code", "x-error-code"].iter().find_map(|name| text(&head.headers, name));
-        let why = code.or(json["error"]["message"].as_str()).or(head.status.canonical_reason());
+        let why = (code.or(json["error"]["message"].as_str()))
+            .or_else(|| element(&body, "Details").or_else(|| element(&body, "Code")))
+            .or(head.status.canonical_reason());
         let said =
             format!("{} {}", head.status.as_u16(), headers::clean(why.unwrap_or_default(), 300));
         let error = refusal::by_status(head.status, &what.replace('\0', " in version "), &said);
-        Err(match refusal::retry_after(&head.headers) {
+        Err(match refusal::retry_after(&head.headers).or_else(|| window_end(&head)) {
             Some(wait) => error.with_retry_after(wait),
             None => error,
         })

@@ -28,7 +28,8 @@ pub(crate) trait Adapter: Send + Sync {
         Err(read_only())
     }
 
-    async fn delete(&self, _name: &str) -> Result<()> {
+    /// Where a version is named, only that; else `Stale`.
+    async fn delete(&self, _name: &str, _version: Option<&Version>) -> Result<()> {
         Err(read_only())
     }
 
@@ -114,7 +115,7 @@ fn read_only() -> Error {
 }
 
 /// Servers on the way resolve them, and would lead out of the mount.
-fn has_dots(key: &str) -> bool {
+pub(crate) fn has_dots(key: &str) -> bool {
     key.split(['/', '\\']).any(|step| step == "." || step == "..")
 }
 
@@ -128,6 +129,22 @@ impl Rooted {
             ));
         }
         Ok([&self.prefix, key.as_str()].concat())
+    }
+
+    /// Removes a file; where a version is named, only that.
+    pub(crate) async fn delete_version(&self, key: &Key, version: Option<&Version>) -> Result<()> {
+        let Ok(name) = self.name(key, ErrorKind::NotFound) else { return Ok(()) };
+        let Err(error) = self.adapter.delete(&name, version).await else { return Ok(()) };
+        let is_gone = match error.kind() {
+            // A directory that has files has no marker.
+            ErrorKind::NotFound | ErrorKind::NotEmpty => true,
+            // A condition fails as well where there is nothing.
+            ErrorKind::Stale => {
+                self.adapter.stat(&name).await.is_err_and(|it| it.kind() == ErrorKind::NotFound)
+            }
+            _ => false,
+        };
+        if is_gone { Ok(()) } else { Err(error) }
     }
 
     pub(crate) async fn rename(&self, from: &Key, to: &Key, replaces: bool) -> Result<()> {
@@ -182,6 +199,7 @@ impl UnderStorage for Rooted {
             for (name, status) in items {
                 let name = &name[self.prefix.len()..];
                 match (Key::new(name), status) {
+                    _ if has_dots(name) => self.left_out.note(Why::HasDots, name),
                     (Ok(key), Some(status)) => {
                         page.entries.push(ListEntry { key, status, storage_class: None })
                     }
@@ -204,14 +222,7 @@ impl UnderStorage for Rooted {
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
-        let Ok(name) = self.name(key, ErrorKind::NotFound) else { return Ok(()) };
-        match self.adapter.delete(&name).await {
-            // A directory that has files has no marker.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotEmpty) => {
-                Ok(())
-            }
-            done => done,
-        }
+        self.delete_version(key, None).await
     }
 
     async fn copy(

@@ -5,13 +5,15 @@ use std::path::PathBuf;
 
 use larder_core::{Error, Result};
 use reqsign_azure_storage::{
-    Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider,
+    ClientCertificateCredentialProvider, ClientSecretCredentialProvider, Credential,
+    DefaultCredentialProvider, EnvCredentialProvider, ImdsCredentialProvider, RequestSigner,
+    StaticCredentialProvider, WorkloadIdentityCredentialProvider,
 };
-use reqsign_core::Signer;
+use reqsign_core::{Context, ProvideCredential, Signer};
 
 use crate::{
     adapter::{
-        Identity,
+        Identity, of_machine,
         rest::{self, Rest},
     },
     environment::Environment,
@@ -24,6 +26,42 @@ pub(crate) struct Account {
     file: Option<PathBuf>,
     environment: Environment,
     is_anonymous: bool,
+}
+
+/// Tokens of Entra. A principal that the variables name is the only one that is tried: a secret
+/// that has expired must not make Larder somebody else.
+#[derive(Debug)]
+struct Tokens;
+
+impl ProvideCredential for Tokens {
+    type Credential = Credential;
+
+    async fn provide_credential(
+        &self,
+        context: &Context,
+    ) -> reqsign_core::Result<Option<Credential>> {
+        if let Some(given) = EnvCredentialProvider::new().provide_credential(context).await? {
+            return Ok(Some(given));
+        }
+        let names = |proof| {
+            ["AZURE_TENANT_ID", "AZURE_CLIENT_ID", proof]
+                .iter()
+                .all(|it| context.env_var(it).is_some())
+        };
+        if names("AZURE_CLIENT_CERTIFICATE_PATH") {
+            ClientCertificateCredentialProvider::new().provide_credential(context).await
+        } else if names("AZURE_CLIENT_SECRET") {
+            ClientSecretCredentialProvider::new().provide_credential(context).await
+        } else if names("AZURE_FEDERATED_TOKEN_FILE") {
+            WorkloadIdentityCredentialProvider::new().provide_credential(context).await
+        } else {
+            let others = DefaultCredentialProvider::builder().no_imds().build();
+            match others.provide_credential(context).await? {
+                None => of_machine(ImdsCredentialProvider::new().provide_credential(context).await),
+                found => Ok(found),
+            }
+        }
+    }
 }
 
 fn field(connection: &str, wanted: &str) -> Option<String> {
@@ -91,11 +129,7 @@ impl Account {
             ) {
                 (Some(key), _) => StaticCredentialProvider::new_shared_key(&name, &key),
                 (_, None) if file.is_none() => {
-                    return Signer::new(
-                        context,
-                        DefaultCredentialProvider::new(),
-                        RequestSigner::new(),
-                    );
+                    return Signer::new(context, Tokens, RequestSigner::new());
                 }
                 (_, token) => StaticCredentialProvider::new_sas_token(
                     token.unwrap_or_default().trim_start_matches('?'),
@@ -103,7 +137,8 @@ impl Account {
             };
             Signer::new(context, fixed, RequestSigner::new())
         };
-        let advice = "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or run `az login`";
+        let advice = "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or the variables of a \
+                      principal, or run `az login`";
         Identity::new(rest, &environment, (!is_anonymous).then_some(make), advice)
     }
 }

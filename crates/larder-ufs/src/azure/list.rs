@@ -25,7 +25,28 @@ impl Azure {
                 page => drop(page?),
             }
         }
+        // An empty container shows nothing. Not all credentials may ask the account.
+        if self.is_tree.get().is_none() {
+            let url = format!("{}?restype=account&comp=properties", self.container);
+            let told = self.ask(rest::head(Method::GET, &url)?, Outgoing::none(), "").await.ok();
+            let said = told.as_ref().and_then(|it| rest::text(it.headers(), "x-ms-is-hns-enabled"));
+            if let Some(said) = said {
+                self.is_tree.get_or_init(|| said == "true");
+            }
+        }
         Ok(self.is_tree.get() == Some(&true))
+    }
+
+    /// Whether a directory, or the nearest above it that is there, is known to be a file.
+    async fn leads_through_file(&self, directory: &str) -> bool {
+        for (end, _) in directory.rmatch_indices('/') {
+            match self.look(&directory[..end]).await {
+                Ok(told) => return rest::text(&told, "x-ms-resource-type") == Some("file"),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(_) => break,
+            }
+        }
+        false
     }
 
     pub(super) async fn page(&self, request: &ListRequest) -> Result<Page> {
@@ -99,7 +120,17 @@ impl Levels for Azure {
         };
         let mut level = Level::new();
         loop {
-            let page = self.page(&request).await?;
+            let page = match self.page(&request).await {
+                // Azure refuses a prefix that leads through a file.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unavailable)
+                        && self.is_tree.get() == Some(&true)
+                        && self.leads_through_file(directory).await =>
+                {
+                    return Ok(Level::new());
+                }
+                page => page?,
+            };
             level.extend(
                 page.items
                     .into_iter()

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use async_trait::async_trait;
 use http::{HeaderMap, Method, request::Parts};
-use larder_core::{Attributes, Error, Result, Span, Status};
+use larder_core::{Attributes, Error, ErrorKind, Result, Span, Status, Version};
 use reqsign_azure_storage::Credential;
 
 use super::account::Account;
@@ -66,6 +66,15 @@ impl Azure {
             }
             Some("DirectoryIsNotEmpty") => Err(Error::not_empty(format!("{name} has files"))),
             Some("BlobArchived") => Err(Error::denied(format!("{name} is archived; rehydrate it"))),
+            Some("SnapshotsPresent") => {
+                Err(Error::denied(format!("{name} has snapshots; remove them at Azure first")))
+            }
+            // Their statuses are those of a new version and of a busy store.
+            Some(
+                code @ ("LeaseIdMissing"
+                | "BlobImmutableDueToPolicy"
+                | "BlobImmutableDueToLegalHold"),
+            ) => Err(Error::denied(format!("{name} is locked at Azure ({code})"))),
             _ => Ok(reply),
         }
     }
@@ -83,6 +92,21 @@ impl Azure {
             .into_parts()
             .0
             .headers)
+    }
+
+    /// Refuses a name that Azure would take for another one, whose file it would read or replace.
+    async fn holds(&self, name: &str, kind: ErrorKind) -> Result<()> {
+        let name = versioned(name).0;
+        let change = if name.contains('\\') {
+            "turns `\\` into `/`"
+        } else if name.split('/').any(|part| part.ends_with('.')) {
+            "drops a dot at the end of a part"
+        } else if (name.starts_with('/') || name.contains("//")) && self.has_directories().await? {
+            "drops an empty part"
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(kind, format!("Azure can't hold the name {name:?}, because it {change}")))
     }
 
     /// The name of the real directory that a marker stands for.
@@ -114,6 +138,7 @@ fn file(told: &HeaderMap) -> Result<Status> {
 #[async_trait]
 impl Adapter for Azure {
     async fn stat(&self, name: &str) -> Result<Status> {
+        self.holds(name, ErrorKind::NotFound).await?;
         match self.directory(name).await? {
             Some(_) => {
                 self.marker(name).await?.ok_or_else(|| Error::not_found("no such directory"))
@@ -123,6 +148,7 @@ impl Adapter for Azure {
     }
 
     async fn read(&self, name: &str, asked: Asked<'_>) -> Result<ReadOutcome> {
+        self.holds(name, ErrorKind::NotFound).await?;
         if self.directory(name).await?.is_some() {
             return asked.answer_without_bytes(self.stat(name).await?);
         }
@@ -151,17 +177,22 @@ impl Adapter for Azure {
     }
 
     async fn write(&self, name: &str, file: NewFile<'_>) -> Result<Status> {
+        self.holds(name, ErrorKind::Invalid).await?;
         let over = file.over;
         Box::pin(self.put(name, file)).await.map_err(|error| rest::taken(error, over, name))
     }
 
-    async fn delete(&self, name: &str) -> Result<()> {
+    async fn delete(&self, name: &str, version: Option<&Version>) -> Result<()> {
+        self.holds(name, ErrorKind::NotFound).await?;
         // There a file and a directory have the same kind of name.
         if self.has_directories().await? {
             self.stat(name).await?;
         }
-        let head =
-            rest::head(Method::DELETE, &self.url(self.directory(name).await?.unwrap_or(name)))?;
+        let directory = self.directory(name).await?;
+        let mut head = rest::head(Method::DELETE, &self.url(directory.unwrap_or(name)))?;
+        if let (Some(version), None) = (version, directory) {
+            rest::set(&mut head, "if-match", &version.to_etag())?;
+        }
         self.ask(head, Outgoing::none(), name).await.map(drop)
     }
 
@@ -172,6 +203,7 @@ impl Adapter for Azure {
         attributes: Option<&Attributes>,
         over: Over<'_>,
     ) -> Result<Status> {
+        self.holds(to, ErrorKind::Invalid).await?;
         Box::pin(self.copy_blob(from, to, attributes, over))
             .await
             .map_err(|error| rest::taken(error, over, to))

@@ -46,6 +46,10 @@ impl Azure {
         for (name, value) in &attributes.user {
             set(&mut head, &format!("x-ms-meta-{}", name.replace('-', "_")), value)?;
         }
+        // The signer panics on others.
+        if let Some((name, _)) = head.headers.iter().find(|(_, value)| value.to_str().is_err()) {
+            return Err(Error::invalid(format!("Azure takes only ASCII in {name}; encode it")));
+        }
         match over {
             Over::Anything => {}
             Over::Nothing => set(&mut head, "if-none-match", "*")?,
@@ -90,6 +94,7 @@ impl Azure {
 
     /// Answers the request that makes a file of them. Azure sums no such file by itself.
     async fn put_blocks(&self, name: &str, file: NewFile<'_>) -> Result<(Parts, Outgoing)> {
+        let mut head = self.head(name, "&comp=blocklist", file.attributes, file.over)?;
         let sum = Arc::new(Mutex::new(Md5::new()));
         let summed = Arc::clone(&sum);
         let body = file
@@ -107,7 +112,6 @@ impl Azure {
             self.ask(head, source.take(size.min(file.length - number * size)), name).await?;
             list += &format!("<Uncommitted>{id}</Uncommitted>");
         }
-        let mut head = self.head(name, "&comp=blocklist", file.attributes, file.over)?;
         let sum = sum.lock().unwrap_or_else(PoisonError::into_inner).clone().finalize();
         set(&mut head, "x-ms-blob-content-md5", &BASE64_STANDARD.encode(sum))?;
         Ok((head, Outgoing::whole(format!("<?xml version=\"1.0\"?><BlockList>{list}</BlockList>"))))

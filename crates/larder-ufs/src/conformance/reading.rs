@@ -168,8 +168,13 @@ async fn names(suite: &Suite) -> Result<(), String> {
     match suite.capabilities.keys {
         Keys::Raw => names.extend(RAW),
         Keys::Refused => refusals(suite).await?,
-        // HDFS has no name with a colon, and Google none with a line end.
-        Keys::Aliased => names.retain(|name| !name.contains([':', '\n'])),
+        // HDFS has no name with a colon, Google none with a line end, and Azure changes some.
+        Keys::Aliased => {
+            let is_azure =
+                ["az:", "abfs"].iter().any(|it| suite.store.uri(&suite.key("")).starts_with(it));
+            names.retain(|name| !name.contains([':', '\n']));
+            names.retain(|name| !(is_azure && (name.contains('\\') || name.ends_with('.'))));
+        }
     }
     for (seed, name) in names.iter().enumerate() {
         suite.put(name, &pattern(seed + 10, seed as u64)).await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
-use larder_core::{Attributes, Error, ErrorKind, Posix, Random, Result, Status};
+use larder_core::{Attributes, Error, ErrorKind, Posix, Random, Result, Status, Version};
 
 use super::files::{Files, Inode};
 use crate::{
@@ -93,6 +93,9 @@ impl Levels for Hdfs {
         let entries = self.names.entries(path).await;
         let entries =
             if directory == self.root { entries? } else { optional(entries)?.unwrap_or_default() };
+        if directory == self.root && entries.iter().any(|it| it.name.is_empty()) {
+            return Err(Error::invalid(format!("/{path} is a file; mount its directory")));
+        }
         let shown = entries.iter().filter(|it| !it.name.is_empty() && !it.name.starts_with(DRAFT));
         Ok(shown
             .map(|it| {
@@ -175,8 +178,11 @@ impl Adapter for Hdfs {
         written
     }
 
-    async fn delete(&self, name: &str) -> Result<()> {
-        self.inode(name).await?;
+    async fn delete(&self, name: &str, version: Option<&Version>) -> Result<()> {
+        let inode = self.inode(name).await?;
+        if !inode.is_directory && version.is_some_and(|it| *it != inode.status().version) {
+            return Err(Error::stale(format!("/{name} has a new version")));
+        }
         self.files.delete(legal(name)?).await
     }
 

@@ -110,7 +110,17 @@ impl WebHdfs {
                  or mount hdfs://",
             )),
             400..=404 | 500 => {
-                let told = self.rest.json::<Value>(reply).await?;
+                let code = reply.status();
+                let told = match self.rest.json::<Value>(reply).await {
+                    // A gateway on the way speaks for itself.
+                    Err(error) if error.kind() == ErrorKind::Invalid => {
+                        return Err(match code.as_u16() {
+                            500 => Error::unavailable(format!("WebHDFS says {code} of /{path}")),
+                            _ => rest::unreadable(code),
+                        });
+                    }
+                    told => told?,
+                };
                 let text = |name| told["RemoteException"][name].as_str().unwrap_or_default();
                 let is_standby = text("message").contains("StandbyException");
                 Err(refusal(
@@ -212,7 +222,7 @@ impl Files for WebHdfs {
             )
             .await?;
         // HttpFS knows no options, and says only that it did not.
-        match self.rest.json::<Value>(reply).await {
+        match serde_json::from_slice::<Value>(&self.rest.bytes(reply).await?) {
             Ok(told) if told["boolean"] == false => Err(Error::already_exists(format!(
                 "/{to} is there, and this server replaces nothing"
             ))),
