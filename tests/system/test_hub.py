@@ -7,11 +7,13 @@ import pathlib
 import subprocess
 import sys
 import tempfile
+import time
 import types
 
+import huggingface_hub
 import pytest
-from conftest import FULL, clean_environment, free_port, is_free, until
-from named_keys import allow, get, give
+from conftest import FULL, call, clean_environment, free_port, is_free, until
+from named_keys import allow, code, get, give
 from stores import mount, refusal, serving
 
 
@@ -87,6 +89,51 @@ def test_a_private_model_is_for_keys(make_larder, hub, tmp_path):
     assert "403" in download(larder, "org/model", HF_TOKEN=token)
 
 
+def test_a_gated_model_whose_names_are_public_wants_a_token(make_larder):
+    large = {"type": "file", "path": "weights", "oid": "1", "size": 1, "lfs": {"oid": "*" * 64, "size": 1}}
+    about = {"sha": "a" * 40, "private": False, "gated": "manual"}
+    with serving(lambda request: (200, {}, [large] if "/tree/" in request.path else about)) as url:
+        assert "give a token" in refusal(make_larder({}, config=mount("hf://models/org/model", endpoint=url, anonymous=True)))
+
+
+def test_a_tree_goes_on_when_the_limit_of_the_hub_ends(make_larder):
+    pages = []
+
+    def answer(request):
+        if "/tree/" not in request.path:
+            return 200, {}, {"sha": "a" * 40, "private": False}
+        pages.append((page := request.path.partition("?")[2], time.monotonic()))
+        if len(pages) == 2:
+            return 429, {"ratelimit": '"api";r=0;t=1'}, {}
+        link = {} if page == "cursor=2" else {"link": '</?cursor=2>; rel="next"'}
+        return 200, link, [{"type": "file", "path": page, "oid": "1"}]
+
+    with serving(answer) as url:
+        (larder := make_larder({}, config=mount("hf://datasets/org/set", endpoint=url, anonymous=True))).start()
+        until(lambda: len(pages) > 2)
+        assert larder.s3.list_objects_v2(Bucket="lake")["KeyCount"] == 2
+        assert [page for page, _ in pages] == ["recursive=true", "cursor=2", "cursor=2"]
+        assert pages[2][1] - pages[1][1] >= 1
+
+
+def test_a_model_without_an_owner_in_one_commit(make_larder):
+    sha, tree = "a" * 40, [{"type": "file", "path": name, "oid": "1", "size": 2} for name in ["a +ü", "b"]]
+
+    def answer(request):
+        assert request.headers["authorization"] == "Bearer hf_secret"
+        return 200, {}, {f"/api/models/gpt2/revision/{sha}": {"sha": sha, "private": False},
+                         f"/api/models/gpt2/tree/{sha}?recursive=true": tree, f"/gpt2/resolve/{sha}/b": b"hi"}[request.path]
+
+    with serving(answer) as url:
+        config = mount(f"hf://models/gpt2@{sha}", endpoint=url)
+        (larder := make_larder({}, config=config, environment={"HF_TOKEN": "hf_secret\n"})).start()
+        api = huggingface_hub.HfApi(endpoint=larder.http, token=False)
+        assert api.model_info("GPT2").sha == sha
+        assert [it.path for it in api.get_paths_info("gpt2", ["a +ü", "none"], revision=sha)] == ["a +ü"]
+        assert call(f"{larder.http}/gpt2/resolve/{sha}/b") == "hi"
+        assert not api.revision_exists("gpt2", "main")
+
+
 @FULL
 def test_a_real_model(make_larder):
     name = "sentence-transformers/all-MiniLM-L6-v2"
@@ -113,6 +160,27 @@ def test_a_web_server(make_larder, tmp_path, etag):
             assert [it.read_bytes() for it in (larder.fuse / "lake").glob("*/*")] == [body]
             file.write_bytes(b"new")
             assert [get(larder.s3, key) for key in ["d/a ü", "none", "../conf"]] == [b"new", "NoSuchKey", "NoSuchKey"]
+            assert [code(larder.s3.get_object, Bucket=it, Key="d") for it in ["lake", "bare"]] == ["NoSuchKey"] * 2
             assert "names_file" in larder.cli("ls", "/bare", check=False).stderr
         finally:
             nginx.terminate()
+
+
+def test_a_web_server_without_head_and_what_is_wrong_with_a_mount(make_larder, tmp_path):
+    def answer(request):
+        body = {"/my%20data/a": b"abc", "/my%20data/empty": b""}.get(request.path)
+        if request.command == "HEAD" or body is None:
+            return 403, {}, b""
+        if request.headers["range"] != "bytes=0-0":
+            return 200, {"etag": '"1"'}, body
+        return (206, {"etag": '"1"', "content-range": "bytes 0-0/3"}, body[:1]) if body else (416, {}, b"")
+
+    with serving(answer) as url:
+        (names := tmp_path / "names").write_text(f"{url}/my%20data/a\nempty")
+        (larder := make_larder({}, config=mount(f"{url}/my data", names_file=names))).start()
+        assert [it["Size"] for it in larder.s3.list_objects_v2(Bucket="lake")["Contents"]] == [3, 0]
+        names.write_text(f"a\n{url}/other/b?sig=secret")
+        assert f"names {url}/other/b; name only" in refusal(make_larder({}, config=larder.config))
+    (tmp_path / "larder.toml").write_text(mount(url))
+    said = make_larder({}).cli("doctor", "--config", tmp_path / "larder.toml", check=False).stdout
+    assert "lake: the store answers" not in said and "is the store up" in said

@@ -4,7 +4,7 @@
 //! No hash of Xet is told, or they would fetch past Larder. What the hub gives to anybody is given
 //! to anybody; all else to a key.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use axum::{
     Json,
@@ -27,14 +27,22 @@ use serde_json::json;
 
 use crate::{problem::Refused, signer};
 
+/// Bytes of a form that names paths, and how long it may take to come.
+const FORM_MAX: usize = 1 << 20;
+const FORM_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// Commits that were read: a download goes on with its own when the branch has moved.
 pub(crate) struct Hub(Cache<(MountName, String), Arc<Commit>>);
+
+/// The hub's code for what is not there, and a sentence.
+type Missing = (&'static str, &'static str);
 
 /// What a path asks for.
 pub(crate) struct Asked {
     repository: String,
     verb: String,
-    revision: String,
+    /// `None`: the repository itself is asked about, and any that is mounted will do.
+    revision: Option<String>,
     path: String,
 }
 
@@ -57,16 +65,25 @@ impl Asked {
         let kind = steps
             .next_if(|it| matches!(&**it, "models" | "datasets" | "spaces"))
             .or((!is_api).then(|| "models".into()))?;
-        let repository = format!("{kind}/{}/{}", steps.next()?, steps.next()?);
-        let [verb, revision] =
-            ["revision", "main"].map(|usual| steps.next().map_or(usual.to_owned(), Into::into));
-        let is_known = matches!((is_api, &*verb), (true, "revision" | "tree") | (false, "resolve"))
-            && request.method.is_safe();
-        is_known.then(|| Self {
-            repository,
-            verb,
-            revision,
-            path: steps.collect::<Vec<_>>().join("/"),
+        let steps: Vec<_> = steps.collect();
+        let is_verb = |verb: &str| match verb {
+            "resolve" => !is_api && request.method.is_safe(),
+            "revision" | "tree" => is_api && request.method.is_safe(),
+            _ => is_api && verb == "paths-info" && request.method == Method::POST,
+        };
+        // The oldest repositories are known without their owners, such as `gpt2`.
+        let at = [2, 1].into_iter().find(|at| steps.get(*at).is_some_and(|it| is_verb(it)));
+        let is_bare = matches!(steps.len(), 1 | 2) && is_verb("revision");
+        let (name, asked) = match at {
+            _ if is_bare => steps.split_at(steps.len()),
+            at => steps.split_at(at?),
+        };
+        let revision = asked.get(1).map_or("main", |it| it);
+        Some(Self {
+            repository: format!("{kind}/{}", name.join("/")),
+            verb: asked.first().map_or("revision", |it| it).to_owned(),
+            revision: (!is_bare).then(|| revision.to_owned()),
+            path: asked.get(2..).unwrap_or_default().join("/"),
         })
     }
 }
@@ -84,7 +101,7 @@ impl Hub {
     pub(crate) async fn answer(
         &self,
         filesystem: &Arc<Filesystem>,
-        request: &Parts,
+        (request, body): (&Parts, Body),
         asked: Asked,
     ) -> Result<Response, Refused> {
         let principal =
@@ -94,14 +111,45 @@ impl Hub {
             ..Caller::new(FaceKind::S3, principal)
         };
         filesystem.take_turn(&caller).await?;
-        let mut why = (
+        let (mount, commit) = match self.find(filesystem, &caller, &asked).await? {
+            Ok(found) => found,
+            Err((code, why)) => return Ok(refusal(StatusCode::NOT_FOUND, code, why)),
+        };
+        let (action, scope) = match &*asked.verb {
+            "resolve" => (action::GET, Scope::File(&asked.path)),
+            _ => (action::LIST, Scope::Names(None, None)),
+        };
+        filesystem.permit(&caller, &Wish { action, mount: mount.as_str(), scope })?;
+        let reply = match &*asked.verb {
+            "resolve" => {
+                let path = Path::new(mount, Key::new(&asked.path)?.of_version(&commit.sha)?);
+                let caller = Caller { permitted: Some(action), ..caller };
+                Box::pin(file(filesystem, &caller, request, &commit, &path)).await?
+            }
+            "paths-info" => Some(chosen(&commit, body).await?),
+            _ => names(&commit, &asked, request.uri.query().unwrap_or_default()),
+        };
+        let reply = reply.unwrap_or_else(|| {
+            refusal(StatusCode::NOT_FOUND, "EntryNotFound", "There is no such file")
+        });
+        Ok(([("x-repo-commit", &*commit.sha)], reply).into_response())
+    }
+
+    /// The mount and the commit that are meant, or why there are none.
+    async fn find(
+        &self,
+        filesystem: &Arc<Filesystem>,
+        caller: &Caller,
+        asked: &Asked,
+    ) -> Result<Result<(MountName, Arc<Commit>), Missing>> {
+        let mut found = Err((
             "RepoNotFound",
             "Larder has no such mount; for a private one set HF_TOKEN to ACCESS_KEY:SECRET",
-        );
-        let mounts = filesystem.mounts();
-        let is_it = |uri: &str| {
-            uri.split('@').next().is_some_and(|it| it.ends_with(&format!("//{}", asked.repository)))
-        };
+        ));
+        let (mounts, uri) = (filesystem.mounts(), format!("hf://{}", asked.repository));
+        let is_it =
+            |own: &str| own.split('@').next().is_some_and(|it| it.eq_ignore_ascii_case(&uri));
+        let revision = asked.revision.as_deref().unwrap_or("main");
         for mount in mounts.iter() {
             if mount.kind != StoreKind::Hub || !is_it(&mount.uri) {
                 continue;
@@ -114,40 +162,18 @@ impl Hub {
             if !now.is_public && caller.principal == Principal::Anonymous {
                 continue;
             }
-            why = ("RevisionNotFound", "Larder has mounted another revision");
-            let former = || self.0.get(&(mount.name.clone(), asked.revision.clone()));
-            let Some(commit) = Some(now)
-                .filter(|it| [&it.revision, &it.sha].contains(&&asked.revision))
-                .or_else(former)
-            else {
-                continue;
+            if now.revision == revision || now.sha == revision {
+                return Ok(Ok((mount.name.clone(), now)));
+            }
+            if let Some(former) = self.0.get(&(mount.name.clone(), revision.to_owned())) {
+                return Ok(Ok((mount.name.clone(), former)));
+            }
+            found = match asked.revision {
+                None => Ok((mount.name.clone(), now)),
+                Some(_) => Err(("RevisionNotFound", "Larder has mounted another revision")),
             };
-            let (action, scope) = match &*asked.verb {
-                "resolve" => (action::GET, Scope::File(&asked.path)),
-                _ => (action::LIST, Scope::Names(None, None)),
-            };
-            filesystem.permit(&caller, &Wish { action, mount: mount.name.as_str(), scope })?;
-            let path =
-                Path::new(mount.name.clone(), Key::new(&asked.path)?.of_version(&commit.sha)?);
-            let reply = match action {
-                action::GET => {
-                    Box::pin(file(
-                        filesystem,
-                        &Caller { permitted: Some(action), ..caller },
-                        request,
-                        &commit,
-                        &path,
-                    ))
-                    .await?
-                }
-                _ => names(&commit, &asked, request.uri.query().unwrap_or_default()),
-            };
-            let reply = reply.unwrap_or_else(|| {
-                refusal(StatusCode::NOT_FOUND, "EntryNotFound", "There is no such file")
-            });
-            return Ok(([("x-repo-commit", &*commit.sha)], reply).into_response());
         }
-        Ok(refusal(StatusCode::NOT_FOUND, why.0, why.1))
+        Ok(found)
     }
 
     async fn commit(&self, filesystem: &Arc<Filesystem>, mount: &MountName) -> Result<Arc<Commit>> {
@@ -193,6 +219,21 @@ fn names(commit: &Commit, asked: &Asked, query: &str) -> Option<Response> {
     };
     let entries: Vec<_> = commit.tree.iter().filter(|it| is_shown(&it.path)).collect();
     (!entries.is_empty()).then(|| Json(entries).into_response())
+}
+
+/// The entries whose paths a form names.
+async fn chosen(commit: &Commit, form: Body) -> Result<Response> {
+    let form = tokio::time::timeout(FORM_WAIT_MAX, axum::body::to_bytes(form, FORM_MAX)).await;
+    let form = form.ok().and_then(Result::ok);
+    let form = form.ok_or_else(|| Error::invalid("the form is too long, or did not come"))?;
+    let form = String::from_utf8_lossy(&form).replace('+', " ");
+    let paths = form.split('&').filter_map(|it| it.strip_prefix("paths="));
+    let paths: HashSet<_> = paths.map(|it| percent_decode_str(it).decode_utf8_lossy()).collect();
+    if paths.is_empty() {
+        return Err(Error::invalid("name the paths in a form, as paths=A&paths=B"));
+    }
+    let entries: Vec<_> = commit.tree.iter().filter(|it| paths.contains(&*it.path)).collect();
+    Ok(Json(entries).into_response())
 }
 
 async fn file(

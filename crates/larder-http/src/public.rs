@@ -117,12 +117,16 @@ async fn no_page(State(served): Shared, request: Request) -> Response {
         request.headers().get(AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"AWS"));
     let presigned = request.uri().query().is_some_and(|query| query.contains("X-Amz-Signature="));
     let is_s3 = signed || presigned || request.headers().contains_key("x-amz-date");
-    let request = request.into_parts().0;
+    let (request, body) = request.into_parts();
     if !is_s3 && request.method.is_safe() && request.uri.path() == "/" {
         return page::answer();
     }
     if !is_s3 && let Some(asked) = Asked::of(&request) {
-        return served.hub.answer(&served.facts.filesystem, &request, asked).await.into_response();
+        return served
+            .hub
+            .answer(&served.facts.filesystem, (&request, body), asked)
+            .await
+            .into_response();
     }
     if !is_s3 {
         return Refused::from(Error::not_found(NO_PAGE)).into_response();

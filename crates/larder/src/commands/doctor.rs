@@ -14,6 +14,7 @@ use larder_client::message::DiskState;
 use larder_control::{Control, FaceAddress, StatusDocument};
 use larder_core::{ByteSize, Clock, MemoryBudget, Metrics};
 use larder_fuse::{MARK, Passthrough, passthrough_obstacle};
+use larder_protocol::mounts::MountRecord;
 use larder_s3::Keys;
 use larder_ufs::{abilities::Abilities, mount::Seams};
 use serde::Serialize;
@@ -401,14 +402,19 @@ fn memory(effective: &Effective) -> Check {
 /// What the running larder says of its stores.
 fn mounts_of(status: &StatusDocument) -> Vec<Check> {
     let mounts = status.workers.iter().flat_map(|worker| &worker.mounts);
-    let checks = mounts.map(|mount| {
+    let checks = mounts.clone().map(|mount| {
         let name = &mount.record.name;
         match &mount.last_error {
             None => Check::new(Verdict::Ok, "mount", format!("{name}: the store answers")),
             Some(error) => Check::new(Verdict::Warn, "mount", format!("{name}: {error}")),
         }
     });
-    checks.collect()
+    checks.chain(mounts.filter_map(|mount| lacks(&mount.record))).collect()
+}
+
+/// What no store of its kind can do.
+fn lacks(mount: &MountRecord) -> Option<Check> {
+    Some(Check::new(Verdict::Ok, "store", format!("{} {}", mount.uri, mount.kind.lacks()?)))
 }
 
 async fn mounts(effective: &Effective) -> Vec<Check> {
@@ -435,12 +441,6 @@ async fn mounts(effective: &Effective) -> Vec<Check> {
         }
         Finding::Refuses(error) => Check::new(Verdict::Fail, subject, format!("{name}: {error}")),
     };
-    let lacks = stores
-        .iter()
-        .filter_map(|it| Some(format!("{} {}", it.record.uri, it.record.kind.lacks()?)));
-    found
-        .into_iter()
-        .map(to_check)
-        .chain(lacks.map(|it| Check::new(Verdict::Ok, "store", it)))
-        .collect()
+    let lacks = stores.iter().filter_map(|it| lacks(&it.record));
+    found.into_iter().map(to_check).chain(lacks).collect()
 }
