@@ -2,12 +2,16 @@
 //! Whether a file is whole, by what its format says of itself. The format is known by the name.
 //!
 //! Of tables and tensors only the structure is read; archives are read to their end, for they have
-//! checksums.
+//! checksums. Structures are walked here and not by the formats' libraries: those build in memory
+//! whatever a file tells them to, and one such file would end the node.
 
-mod archives;
+mod packed;
+mod parquet;
 mod ranges;
 mod tables;
+mod tar;
 mod tensors;
+mod zip;
 
 use larder_core::{Error, Result};
 pub use ranges::Fetch;
@@ -18,19 +22,23 @@ use ranges::{Ranges, Verdict};
 /// # Errors
 /// `Corrupt` with what is wrong; else why its bytes could not be had.
 pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<()> {
-    let name = name.to_ascii_lowercase();
+    let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    // What macOS notes about a file lies under its name with this before it.
+    if name.starts_with("._") {
+        return Ok(());
+    }
+    let (stem, end) = name.rsplit_once('.').unwrap_or_default();
     let (format, check): (_, fn(&mut Ranges) -> Verdict) =
-        match name.rsplit_once('.').unwrap_or_default() {
-            (_, "parquet") => ("Parquet", |file| tables::parquet(file).map(drop)),
+        match (stem.rsplit_once('.').unwrap_or_default().1, end) {
+            (_, "parquet") => ("Parquet", parquet::check),
+            ("parquet", "gz" | "gzip" | "zst" | "zstd") => ("Parquet", packed_table),
             (_, "orc") => ("ORC", tables::orc),
             (_, "avro") => ("Avro", tables::avro),
-            (stem, end) if end == "tgz" || (end == "gz" && stem.ends_with(".tar")) => {
-                ("tar", archives::tar_in_gzip)
-            }
-            (_, "gz") => ("gzip", archives::gzip),
-            (_, "zst" | "zstd") => ("zstd", archives::zstd),
-            (_, "zip" | "npz" | "jar" | "whl") => ("zip", archives::zip),
-            (_, "tar") => ("tar", |file| archives::tar(file)),
+            (_, "tgz" | "tzst") | ("tar", "gz" | "zst" | "zstd") => ("tar", tar::packed),
+            (_, "gz") => ("gzip", packed::gzip),
+            (_, "zst" | "zstd") => ("zstd", packed::zstd),
+            (_, "zip" | "npz" | "jar" | "whl") => ("zip", zip::check),
+            (_, "tar") => ("tar", tar::by_name),
             (_, "safetensors") => ("safetensors", tensors::safetensors),
             (_, "npy") => ("NumPy", tensors::numpy),
             _ => return Ok(()),
@@ -40,12 +48,23 @@ pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<()> {
         .map_err(|why| Error::corrupt(format!("it is no whole {format} file: {why}")))
 }
 
+/// Such a name mostly says how the pages are compressed, and at times how the file is.
+fn packed_table(file: &mut Ranges) -> Verdict {
+    if file.has(0, b"PAR") {
+        parquet::check(file)
+    } else if file.has(0, packed::GZIP) {
+        packed::gzip(file)
+    } else {
+        packed::zstd(file)
+    }
+}
+
 /// The columns of a Parquet file, each with its type.
 ///
 /// # Errors
 /// As [`check`].
 pub async fn schema(length: u64, fetch: Fetch) -> Result<Vec<String>> {
-    Ranges::read(length, fetch, tables::parquet)
+    Ranges::read(length, fetch, parquet::columns)
         .await?
         .map_err(|why| Error::corrupt(why.to_string()))
 }

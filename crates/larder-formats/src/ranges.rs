@@ -1,18 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A file at a store as libraries want one: they read and seek, on a thread of their own.
+//! A file at a store as decoders want one: they read and seek, on a thread of their own.
+//!
+//! Threads, and memory of which a file names the size, are bounded for the whole process.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use futures::{TryStreamExt, future::BoxFuture, stream::BoxStream};
 use larder_core::{ByteRange, Error, Result};
-use tokio::runtime::Handle;
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, SemaphorePermit, oneshot},
+};
 
 /// Bytes of one request; they grow while the file is read in order.
 const WINDOW_MIN: u64 = 64 << 10;
 const WINDOW_MAX: u64 = 16 << 20;
-/// Bytes of a header or a footer at most.
-const PART_MAX: u64 = 256 << 20;
+/// Files that are looked at at once. The reads that they wait for need threads of the same pool.
+const THREADS_MAX: usize = 256;
+/// Bytes of all leases together.
+pub(crate) const MEMORY_MAX: u64 = 256 << 20;
+pub(crate) const TOO_SHORT: &str = "it ends too early";
+
+static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
+static MEBIBYTES: Semaphore = Semaphore::const_new((MEMORY_MAX >> 20) as usize);
 
 /// Gives some bytes of one version of a file.
 pub type Fetch =
@@ -25,6 +36,24 @@ pub(crate) fn holds(is_so: bool, why: &str) -> Verdict {
     if is_so { Ok(()) } else { Err(why.into()) }
 }
 
+/// The number that bytes are, the lowest first.
+pub(crate) fn little(bytes: &[u8]) -> u64 {
+    bytes.iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// A number of seven bits in each byte, the lowest first.
+pub(crate) fn varint(bytes: &mut impl Read) -> Verdict<u64> {
+    let (mut number, mut byte) = (0, [0]);
+    for shift in (0..64).step_by(7) {
+        bytes.read_exact(&mut byte).map_err(|_| TOO_SHORT)?;
+        number |= u64::from(byte[0] & 0x7f) << shift;
+        if byte[0] < 0x80 {
+            return Ok(number);
+        }
+    }
+    Err("a number has no end".into())
+}
+
 pub(crate) struct Ranges {
     pub(crate) length: u64,
     pub(crate) at: u64,
@@ -33,6 +62,19 @@ pub(crate) struct Ranges {
     bytes: Vec<u8>,
     /// That of the store, which says nothing about the file.
     failure: Option<Error>,
+    /// Closed when nobody waits for the verdict, as when its job was stopped.
+    wanted: oneshot::Sender<()>,
+}
+
+/// Awaits work on a blocking thread while it is wanted.
+fn wait<T>(wanted: &mut oneshot::Sender<()>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    Handle::current().block_on(async {
+        tokio::select! {
+            biased;
+            () = wanted.closed() => Err(Error::unavailable("the check was given up")),
+            done = work => done,
+        }
+    })
 }
 
 impl Ranges {
@@ -41,27 +83,37 @@ impl Ranges {
         fetch: Fetch,
         look: fn(&mut Self) -> Verdict<T>,
     ) -> Result<Verdict<T>> {
-        let mut file = Self {
-            length,
-            at: 0,
-            fetch,
-            held: ByteRange::new(0, 0),
-            bytes: Vec::new(),
-            failure: None,
-        };
+        let ((wanted, _waiting), held) = (oneshot::channel(), ByteRange::new(0, 0));
+        let mut file =
+            Self { length, at: 0, fetch, held, bytes: Vec::new(), failure: None, wanted };
+        let thread = THREADS.acquire().await;
         let looked = tokio::task::spawn_blocking(move || {
-            let verdict = look(&mut file);
+            let (_thread, verdict) = (thread, look(&mut file));
             file.failure.map_or(Ok(verdict), Err)
         });
-        looked.await.unwrap_or_else(|_| Ok(Err("its library can't read it".into())))
+        looked.await.map_err(|error| Error::internal("the check broke off").with_source(error))?
     }
 
-    /// The next bytes.
+    /// Waits until so much memory may be taken. A file has one lease at a time.
+    pub(crate) fn lease(&mut self, bytes: u64) -> Verdict<SemaphorePermit<'static>> {
+        let lease = MEBIBYTES.acquire_many((bytes.min(MEMORY_MAX) >> 20) as u32);
+        Ok(wait(&mut self.wanted, async { Ok(lease.await) })??)
+    }
+
+    /// Bytes from here to the end.
+    pub(crate) fn left(&self) -> u64 {
+        self.length.saturating_sub(self.at)
+    }
+
+    pub(crate) fn skip(&mut self, count: u64) -> Verdict {
+        holds(count <= self.left(), TOO_SHORT)?;
+        self.at += count;
+        Ok(())
+    }
+
+    /// The next bytes; the caller bounds how many.
     pub(crate) fn next(&mut self, count: u64) -> Verdict<Vec<u8>> {
-        holds(
-            count <= PART_MAX && count <= self.length.saturating_sub(self.at),
-            "it ends too early",
-        )?;
+        holds(count <= self.left(), TOO_SHORT)?;
         let mut bytes = vec![0; count as usize];
         self.read_exact(&mut bytes)?;
         Ok(bytes)
@@ -74,14 +126,22 @@ impl Ranges {
 
     /// The next number of so many bytes, the lowest first.
     pub(crate) fn number(&mut self, bytes: u64) -> Verdict<u64> {
-        Ok(self.next(bytes)?.iter().rfold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+        Ok(little(&self.next(bytes)?))
+    }
+
+    /// Whether these bytes lie at `at`. The file stays where it is.
+    pub(crate) fn has(&mut self, at: u64, bytes: &[u8]) -> bool {
+        let before = std::mem::replace(&mut self.at, at);
+        let found = self.next(bytes.len() as u64);
+        self.at = before;
+        found.is_ok_and(|it| it == bytes)
     }
 }
 
-impl Read for Ranges {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+impl BufRead for Ranges {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if self.at >= self.length {
-            return Ok(0);
+            return Ok(&[]);
         }
         if !(self.held.start..self.held.end).contains(&self.at) {
             let is_onward = (self.held.end..self.held.end + WINDOW_MIN).contains(&self.at);
@@ -91,31 +151,24 @@ impl Read for Ranges {
                 self.at.min(self.length.saturating_sub(WINDOW_MIN)),
                 self.length.min(self.at + window),
             );
-            match Handle::current()
-                .block_on(async { (self.fetch)(range).await?.try_collect::<Vec<_>>().await })
-            {
+            let body = (self.fetch)(range);
+            match wait(&mut self.wanted, async { body.await?.try_collect::<Vec<_>>().await }) {
                 Ok(parts) => (self.held, self.bytes) = (range, parts.concat()),
                 Err(error) => return Err(io::Error::other(self.failure.insert(error).to_string())),
             }
         }
-        let count = self
-            .bytes
-            .get((self.at - self.held.start) as usize..)
-            .unwrap_or_default()
-            .read(into)?;
+        Ok(self.bytes.get((self.at - self.held.start) as usize..).unwrap_or_default())
+    }
+
+    fn consume(&mut self, count: usize) {
         self.at += count as u64;
-        Ok(count)
     }
 }
 
-impl Seek for Ranges {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let at = match to {
-            SeekFrom::Start(at) => Some(at),
-            SeekFrom::End(by) => self.length.checked_add_signed(by),
-            SeekFrom::Current(by) => self.at.checked_add_signed(by),
-        };
-        self.at = at.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(self.at)
+impl Read for Ranges {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(into)?;
+        self.consume(count);
+        Ok(count)
     }
 }

@@ -1,42 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Parquet, ORC and Avro.
+//! ORC and Avro.
 
-use std::io::Read;
+use crate::ranges::{Ranges, Verdict, holds, varint};
 
-use larder_core::footer;
-use parquet::file::metadata::ParquetMetaDataReader;
-
-use crate::ranges::{Ranges, Verdict, holds};
-
-/// Answers its columns; none where the footer is encrypted.
-pub(crate) fn parquet(file: &mut Ranges) -> Verdict<Vec<String>> {
-    let (start, end) = (file.next(4)?, file.last(8)?);
-    let length = footer::length(&end, file.length)?;
-    holds(end.ends_with(&start), "it does not begin with PAR1")?;
-    if start == b"PARE" {
-        return Ok(Vec::new());
-    }
-    let told = ParquetMetaDataReader::decode_metadata(&file.last(length + 8)?[..length as usize])?;
-    let chunks = told.row_groups().iter().flat_map(|group| group.columns());
-    let bytes = chunks
-        .filter(|it| it.file_path().is_none())
-        .fold(0_u64, |sum, it| sum.saturating_add(it.compressed_size().cast_unsigned()));
-    holds(bytes <= file.length - length - 12, "its footer tells of more bytes than there are")?;
-    let columns = told.file_metadata().schema_descr().columns().iter();
-    Ok(columns
-        .map(|it| {
-            let meaning = it.logical_type_ref().map(|it| format!(" ({it:?})")).unwrap_or_default();
-            format!("{} {}{meaning}", it.path().string(), it.physical_type())
-        })
-        .collect())
-}
+/// The last field of a postscript. Its three letters alone are in many a text.
+const ORC: &[u8] = b"\x82\xf4\x03\x03ORC";
 
 /// Its last byte is the length of the postscript, whose first field is that of the footer.
 pub(crate) fn orc(file: &mut Ranges) -> Verdict {
     holds(file.next(3)? == b"ORC", "it does not begin with ORC")?;
     let length = u64::from(file.last(1)?[0]);
     let script = file.last(length + 1)?;
-    holds(script[..length as usize].ends_with(b"ORC"), "its postscript is missing")?;
+    holds(script[..length as usize].ends_with(ORC), "its postscript is missing")?;
     holds(varint(&mut &script[1..])? < file.length - length, "its footer is longer than it")
 }
 
@@ -57,16 +32,4 @@ pub(crate) fn avro(file: &mut Ranges) -> Verdict {
         holds(file.next(16)? == mark, "a block does not end with its mark")?;
     }
     Ok(())
-}
-
-fn varint(bytes: &mut impl Read) -> Verdict<u64> {
-    let (mut number, mut byte) = (0, [0]);
-    for shift in (0..64).step_by(7) {
-        bytes.read_exact(&mut byte).map_err(|_| "it ends too early")?;
-        number |= u64::from(byte[0] & 0x7f) << shift;
-        if byte[0] < 0x80 {
-            return Ok(number);
-        }
-    }
-    Err("a number has no end".into())
 }

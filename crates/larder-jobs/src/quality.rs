@@ -9,7 +9,7 @@ use std::{
 
 use futures::{FutureExt, TryStreamExt};
 use larder_client::message::ListStart;
-use larder_core::{ByteSize, Error, Result};
+use larder_core::{ByteSize, Error, ErrorKind, Result};
 use larder_protocol::wire::job::{Fault, Line, Mark};
 use quick_cache::sync::Cache;
 use xxhash_rust::xxh3::Xxh3;
@@ -24,6 +24,8 @@ use crate::{
 const REMEMBERED_MAX: usize = 1_000_000;
 /// Among fewer files none stands out.
 const FEW: usize = 8;
+/// Bytes of an object that stands for a symbolic link at most.
+const LINK_MAX: u64 = 4 << 10;
 const MONTH: i64 = 30 * 86_400_000;
 
 /// What a check knows of other files.
@@ -77,8 +79,9 @@ impl Errand {
         file: &Entry,
         neighbours: Option<&Neighbours>,
     ) -> Result<Vec<String>> {
-        // Such as `_SUCCESS`, `__init__.py` and `.keep`.
+        // Such as `_SUCCESS`, `__init__.py` and `.keep`, and what Hadoop writes for a directory.
         let is_sign = file.is_marker()
+            || path.ends_with("_$folder$")
             || path.rsplit('/').next().is_some_and(|it| it.starts_with(['_', '.']));
         if file.status.length == 0 {
             return if is_sign { Ok(Vec::new()) } else { Err(Error::corrupt("it is empty")) };
@@ -92,7 +95,12 @@ impl Errand {
             }
             .boxed()
         };
-        larder_formats::check(path, file.status.length, Box::new(fetch)).await?;
+        if let Err(error) = larder_formats::check(path, file.status.length, Box::new(fetch)).await {
+            // A link has the name of a table, say, and holds a path.
+            let may_be_link = error.kind() == ErrorKind::Corrupt && file.status.length <= LINK_MAX;
+            let is_link = may_be_link && Box::pin(self.from.described(file)).await?.is_link();
+            return if is_link { Ok(Vec::new()) } else { Err(error) };
+        }
         let Some(neighbours) = neighbours.filter(|_| !is_sign && !file.key.is_empty()) else {
             return Ok(Vec::new());
         };
