@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Copies from any mount to any other.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use larder_core::{Error, ErrorKind, MountName, Path, Result, Status};
 use larder_protocol::wire::{
@@ -10,6 +10,9 @@ use larder_protocol::wire::{
 };
 
 use crate::{Caller, Filesystem, ReadOptions};
+
+/// A file that is written so much later has another date, also where dates are whole seconds.
+const NEXT_DATE: Duration = Duration::from_secs(1);
 
 impl Filesystem {
     /// Moves a file: copies it, and removes just what was copied.
@@ -28,8 +31,18 @@ impl Filesystem {
         }
         let now = StatRequest { now: true, ..StatRequest::of(from.clone()) };
         let before = self.stat(caller, now.clone()).await?.status;
+        // Two mounts may reach one store by two addresses. A copy onto itself keeps its version,
+        // and only its date shows it.
+        let mark = |status: &Status| (status.version.clone(), status.modified.0.div_euclid(1_000));
+        let there = StatRequest { now: true, ..StatRequest::of(to.clone()) };
+        let may_be_one = from.mount != to.mount
+            && self.stat(caller, there).await.is_ok_and(|it| mark(&it.status) == mark(&before));
+        if may_be_one {
+            self.clock().sleep(NEXT_DATE).await;
+        }
         let copied = self.copy_to(caller, from.clone(), to.clone()).await?;
-        if self.stat(caller, now).await?.status.version != before.version {
+        let after = self.stat(caller, now).await?.status;
+        if after.version != before.version || (may_be_one && mark(&after) != mark(&before)) {
             return Err(Error::stale(format!(
                 "{from} was written while it was copied to {to}; it was not removed"
             )));
