@@ -126,7 +126,7 @@ impl Walk {
                     if !self.wants_file(&full) {
                         continue;
                     }
-                    if let Some(print) = self.print(root, &name, &full) {
+                    if let Some(print) = self.print(root, &name, &full)? {
                         return Ok(Some(Item::File { key: full, print }));
                     }
                 }
@@ -188,18 +188,29 @@ impl Walk {
     }
 
     /// The print of a file in the current directory; `None` when it is gone or something else.
-    fn print(&mut self, root: &Top<'_>, name: &Name, full: &str) -> Option<Print> {
+    fn print(&mut self, root: &Top<'_>, name: &Name, full: &str) -> Result<Option<Print>> {
         let stat = if name.kind == Kind::LinkedFile {
-            stat_link(root, full).ok()?
+            stat_link(root, full)
         } else {
-            let level = self.levels.last_mut()?;
+            let Some(level) = self.levels.last_mut() else { return Ok(None) };
             if level.open.is_none() {
-                level.open = Open::new(root, &level.path).ok()?.map(|open| open.directory);
+                level.open = Open::new(root, &level.path)?.map(|open| open.directory);
             }
-            statat(level.open.as_ref()?, &name.text, AtFlags::SYMLINK_NOFOLLOW).ok()?
+            let Some(open) = &level.open else { return Ok(None) };
+            statat(open, &name.text, AtFlags::SYMLINK_NOFOLLOW)
         };
-        let regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-        regular.then(|| Print::of(&stat))
+        match stat {
+            Ok(stat) => {
+                let regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
+                Ok(regular.then(|| Print::of(&stat)))
+            }
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => Ok(None),
+            // Who took it for gone would remove its copy.
+            Err(_) => {
+                root.root.left_out.note(Why::NotReadable, full);
+                Ok(None)
+            }
+        }
     }
 }
 
