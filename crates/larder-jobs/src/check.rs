@@ -1,17 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is wrong with a job from the beginning, so that it is refused at once.
 
-use std::sync::Arc;
-
-use larder_client::{Caller, Filesystem, MountRecord, message::ListStart};
+use larder_client::{Caller, MountRecord, message::ListStart};
 use larder_core::{Clock, Error, Path, Result, StoreKind, UnixMillis};
-use larder_protocol::wire::job::{Compare, Copy, Sameness, Work};
-use larder_ufs::mount::Seams;
+use larder_protocol::wire::job::{Copy, Sameness, Work};
 
 use crate::{
     filter::Filter,
+    local::real,
     pace::Pace,
-    place::{Place, is_local},
+    place::{FILE, Place, is_local},
+    room::Room,
     start::Wish,
     window::Window,
 };
@@ -39,25 +38,32 @@ pub(crate) fn check_choice(Wish { work, choice, files, .. }: &Wish) -> Result<()
 }
 
 /// Where a directory truly lies: the endpoint, if it has one, and the beginning of its URIs.
-fn place(name: &str, filesystem: &Filesystem) -> Result<(Option<String>, String)> {
+async fn place(name: &str, room: &Room) -> Result<(Option<String>, String)> {
     // A file is a place like the directory of its name.
-    let name = &format!("{}/", name.strip_suffix('/').unwrap_or(name));
-    if is_local(name) {
-        return Ok((None, name.to_owned()));
-    }
-    let path: Path = name.parse()?;
-    let record = MountRecord { endpoint: None, ..filesystem.mount(&path.mount)? };
-    let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
-    let endpoint = apart.or(filesystem.mount(&path.mount)?.endpoint);
-    Ok((endpoint, record.file_uri(&path.key)))
+    let name = format!("{}/", name.strip_suffix('/').unwrap_or(name));
+    let name = match room.shown_at(&name).await {
+        Some(shown) if shown == "/" => {
+            let sentence = format!("{name} is Larder's mount point; name one mount as /MOUNT");
+            return Err(Error::invalid(sentence));
+        }
+        shown => shown.unwrap_or(name),
+    };
+    let (endpoint, uri) = if is_local(&name) {
+        (None, name)
+    } else {
+        let path: Path = name.parse()?;
+        let record = room.filesystem.mount(&path.mount)?;
+        let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
+        let endpoint = apart.or_else(|| record.endpoint.clone());
+        (endpoint, MountRecord { endpoint: None, ..record }.file_uri(&path.key))
+    };
+    let Some(directory) = uri.strip_prefix(FILE) else { return Ok((endpoint, uri)) };
+    let directory = real(directory.as_ref()).await;
+    Ok((endpoint, format!("{FILE}{}/", directory.to_string_lossy().trim_end_matches('/'))))
 }
 
-pub(crate) async fn check(
-    work: &Work,
-    filesystem: &Arc<Filesystem>,
-    caller: &Caller,
-    seams: &Seams,
-) -> Result<()> {
+pub(crate) async fn check(work: &Work, room: &Room, caller: &Caller) -> Result<()> {
+    let (filesystem, seams) = (&room.filesystem, &room.seams);
     let writable = |place: &str| match is_local(place) {
         true => Ok(()),
         false => filesystem.check_writable(&place.parse::<Path>()?.mount),
@@ -68,15 +74,11 @@ pub(crate) async fn check(
             filesystem.discover(path.mount.as_str()).await?;
             filesystem.mount(&path.mount).map(drop)
         }
-        Work::Scan { path } | Work::Check { path } => place(path, filesystem).map(drop),
+        Work::Scan { .. } | Work::Check { .. } | Work::Verify(_) => Ok(()),
         Work::Remove { path } => writable(path),
         Work::Leave => filesystem.leave(false).await.map(drop),
-        Work::Verify(Compare { from, to, .. }) => {
-            place(from, filesystem)?;
-            place(to, filesystem).map(drop)
-        }
         Work::Copy(Copy { from, to, moves, removes_extra, .. }) => {
-            let (source, target) = (place(from, filesystem)?, place(to, filesystem)?);
+            let (source, target) = (place(from, room).await?, place(to, room).await?);
             let is_one_store = source.0 == target.0;
             if is_one_store && target.1.starts_with(&source.1) {
                 let sentence = format!("{to} lies at or in {from}; name another place");

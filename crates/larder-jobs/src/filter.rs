@@ -79,6 +79,15 @@ impl Filter {
                 xxh3_64_with_seed(path.as_bytes(), seed) % 1_000_000 < share.into()
             })
     }
+
+    /// Whether a name is excluded of which nothing else is known. It may be a directory, and is one
+    /// if it ends with a slash.
+    pub(crate) fn excludes(&self, path: &str) -> bool {
+        let matches = |path: &str| self.exclude.iter().any(|it| it.is_match(path));
+        // Only a pattern for all that lies in a directory matches this.
+        let deep_inside = format!("{}/\0/\0", path.trim_end_matches('/'));
+        (!path.ends_with('/') && matches(path)) || matches(&deep_inside)
+    }
 }
 
 /// Whether a pattern is one for all files.

@@ -42,7 +42,7 @@ impl Errand {
                 here.cheap = u64::from(here.read_bytes > 0);
                 tally.fetched_bytes = here.read_bytes;
             }
-            What::Remove => here.cheap = 1,
+            What::Remove => here.cheap = 1 + u64::from(self.chooses_by_status()),
             What::Scan | What::Check(_) => (here.cheap, here.read_bytes) = (1, length),
             What::Verify { to, .. } => {
                 here.cheap = 1;

@@ -20,6 +20,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 /// Length of the map, of which the file takes what it needs: some hundred million files.
 const MAP_BYTES: usize = 64 << 30;
 
+/// Files that are told at once. Between two keys of today there may have been millions.
+pub(crate) const KNOWN_MAX: usize = 2_000;
+
 /// Two places, of which one is copied to the other.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pair(u64);
@@ -62,7 +65,7 @@ impl Ledger {
         Self { directory, opened: OnceLock::new() }
     }
 
-    /// What is known of the keys behind one and up to another.
+    /// What is known of the keys from one up to another: of the first [`KNOWN_MAX`].
     pub(crate) fn known(
         &self,
         pair: Pair,
@@ -78,7 +81,8 @@ impl Ledger {
             };
             let reading = opened.env.read_txn()?;
             let mut known = HashMap::new();
-            for found in opened.files.range(&reading, &(Bound::Included(first.as_slice()), last))? {
+            let all = opened.files.range(&reading, &(Bound::Included(first.as_slice()), last))?;
+            for found in all.take(KNOWN_MAX) {
                 let (key, print) = found?;
                 if let (Ok(key), Ok(print)) = (std::str::from_utf8(&key[8..]), print.try_into()) {
                     known.insert(key.to_owned(), print);
@@ -149,5 +153,9 @@ mod tests {
         assert_eq!(keys, ["k", "l"]);
         assert_eq!(ledger.known(one, "", None).len(), 4);
         assert_eq!(ledger.known(other, "", None)["k"], print("another"));
+        let many: Vec<_> = (0..KNOWN_MAX + 5).map(|at| (format!("n{at:05}"), print(""))).collect();
+        ledger.note(one, &many);
+        assert_eq!(ledger.known(one, "n", None).len(), KNOWN_MAX);
+        assert_eq!(ledger.known(one, &many[KNOWN_MAX].0, None).len(), 5);
     }
 }

@@ -7,7 +7,7 @@ use larder_core::ErrorKind;
 use larder_protocol::wire::job::Fault;
 use larder_ufs::left_out::{Reason, Why};
 
-use crate::place::Place;
+use crate::{filter::Filter, place::Place};
 
 /// How often a name was met, and the last ones, by the reason.
 pub(crate) type Met = BTreeMap<String, (u64, Vec<String>)>;
@@ -38,8 +38,8 @@ impl Place {
         }
     }
 
-    /// What was left out since, a fault for each name.
-    pub(crate) async fn left_out_since(&self, before: &Met) -> Vec<Fault> {
+    /// What was left out since, a fault for each name that is not excluded anyway.
+    pub(crate) async fn left_out_since(&self, before: &Met, filter: &Filter) -> Vec<Fault> {
         let (prefix, shown) = match self {
             Self::Mount { directory, .. } => {
                 (directory.key.to_string(), format!("/{}/", directory.mount))
@@ -51,8 +51,10 @@ impl Place {
             let met = met.saturating_sub(before.get(&why).map_or(0, |(met, _)| *met));
             let new = latest.iter().take(usize::try_from(met).unwrap_or(usize::MAX));
             // A store may have a prefix before the key.
-            let below: BTreeSet<&String> =
-                new.filter(|name| name.contains(prefix.as_str())).collect();
+            let is_missed = |name: &&String| {
+                name.split_once(prefix.as_str()).is_some_and(|(_, path)| !filter.excludes(path))
+            };
+            let below: BTreeSet<&String> = new.filter(is_missed).collect();
             let fault = |name: String| Fault {
                 path: String::new(),
                 kind: ErrorKind::Unsupported,

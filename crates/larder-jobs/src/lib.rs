@@ -13,6 +13,7 @@
 //! | each file | `step`, which may happen twice; `foresee` in a dry run |
 //! | is it there? | `same`, by the `ledger`, `sums` and `compare` |
 //! | copying it | `copy`, `metadata`; `large` goes on after a break |
+//! | removing it | `remove`; `local` knows second names of a file |
 //! | what is known | `board` and `speed`; `book` on disk; `share` tells the other nodes |
 //!
 //! To add a kind of job: a variant of [`Work`], its line in `step`, and a command that asks for it.
@@ -30,6 +31,7 @@ mod large;
 mod leave;
 mod ledger;
 mod left_out;
+mod local;
 mod merge;
 mod metadata;
 mod named;
@@ -38,6 +40,7 @@ mod place;
 mod plan;
 mod quality;
 mod range;
+mod remove;
 mod room;
 mod run;
 mod same;

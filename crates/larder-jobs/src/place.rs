@@ -25,7 +25,7 @@ use larder_ufs::{
 /// Keys that one request lists.
 const PAGE: u32 = 1_000;
 /// How local directories are written.
-const FILE: &str = "file://";
+pub(crate) const FILE: &str = "file://";
 
 /// A directory, for somebody.
 #[derive(Debug, Clone)]
@@ -118,7 +118,30 @@ impl Place {
         }
     }
 
-    /// Files behind a key, in order.
+    /// Whether it is a whole mount.
+    pub(crate) fn is_top(&self) -> bool {
+        matches!(self, Self::Mount { directory, .. } if directory.key.is_root())
+    }
+
+    /// The page that follows the key `after`, in order. Ranges and comparisons rest on that order:
+    /// without it files would be skipped, or taken for extra ones and removed.
+    pub(crate) async fn list_after(&self, start: &ListStart, after: &str) -> Result<Page> {
+        let mut page = self.list(start).await?;
+        page.entries.sort_by(|one, other| one.key.cmp(&other.key));
+        match page.entries.first() {
+            Some(first) if !after.is_empty() && *first.key <= *after => {
+                Err(Error::unsupported(format!(
+                    "the store lists {} after {}; a job needs keys in the order of their bytes, \
+                     or a list of them with --files-from",
+                    self.name(&first.key),
+                    self.name(after)
+                )))
+            }
+            _ => Ok(page),
+        }
+    }
+
+    /// Files behind a key, as the store lists them.
     pub(crate) async fn list(&self, start: &ListStart) -> Result<Page> {
         match self {
             Self::Mount { filesystem, caller, directory, with_file, now } => {
@@ -190,11 +213,13 @@ impl Place {
             after => ListStart::After(after.to_owned()),
         };
         let place = self.clone();
-        let pages = futures::stream::try_unfold(Some(start), move |start| {
+        let first = Some((start, after.to_owned()));
+        let pages = futures::stream::try_unfold(first, move |start| {
             let (place, end) = (place.clone(), end.clone());
             async move {
-                let Some(start) = start else { return Ok(None) };
-                let Page { mut entries, mut next } = place.list(&start).await?;
+                let Some((start, after)) = start else { return Ok(None) };
+                let Page { mut entries, next } = place.list_after(&start, &after).await?;
+                let mut next = next.zip(Some(entries.last().map_or(after, |it| it.key.clone())));
                 if let Some(end) = end {
                     if entries.last().is_some_and(|last| last.key >= end) {
                         next = None;
@@ -297,22 +322,18 @@ impl Place {
 
     /// Removes a file; where a version is named and the store can judge, only that.
     pub(crate) async fn remove(&self, key: &str, version: Option<Version>) -> Result<()> {
+        // Links are followed, and what lies behind one has another name too.
+        if let Some(link) = self.link_above(key).await {
+            let link = link.display();
+            return Err(Error::denied(format!(
+                "nothing is removed behind the link {link}; remove the link, or exclude it"
+            )));
+        }
         match self {
             Self::Mount { filesystem, caller, .. } => {
                 filesystem.bulk_remove(caller, self.path(key)?, version).await
             }
-            Self::Local { store, prefix, .. } => {
-                // Links are followed, and what lies behind one has another name too.
-                for (at, _) in key.trim_end_matches('/').match_indices('/') {
-                    let above = format!("/{prefix}{}", &key[..at]);
-                    if tokio::fs::read_link(&above).await.is_ok() {
-                        return Err(Error::denied(format!(
-                            "nothing is removed behind the link {above}"
-                        )));
-                    }
-                }
-                bulk(store).delete(&self.local_key(key)?).await
-            }
+            Self::Local { store, .. } => bulk(store).delete(&self.local_key(key)?).await,
         }
     }
 

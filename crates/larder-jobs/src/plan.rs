@@ -6,14 +6,15 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use futures::TryStreamExt;
 use larder_client::message::ListStart;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use larder_protocol::wire::job::{Course, KeyRange};
 
 use crate::{
     board::{Board, Known},
     named::Named,
-    place::Entry,
+    place::{Entry, Place},
     step::{Errand, What},
     table::{self, Reach, place},
 };
@@ -55,13 +56,14 @@ pub(crate) async fn plan(
     errand: &Errand,
     listed: &Listed,
 ) -> Result<()> {
-    if round > 0 && matches!(errand.what, What::Copy { .. }) {
+    if let (1.., What::Copy { to, .. }) = (round, &errand.what) {
+        check_filled(&errand.from, to).await?;
         board.change(id, plan_removals);
         return Ok(());
     }
     // Looking files up again costs a request each.
     let ahead = if errand.named.is_some() { REMEMBERED / 2 } else { AHEAD };
-    let before = errand.from.left_out().await;
+    let mut left_out = Vec::new();
     let mut changes = board.changes();
     // Where the next page begins, and how far the keys were known then.
     let mut token: Option<(ListStart, String)> = None;
@@ -85,14 +87,18 @@ pub(crate) async fn plan(
                 "" => ListStart::Beginning,
                 after => ListStart::After(after.to_owned()),
             });
-            let page = errand.from.list(&start).await?;
+            let before = errand.from.left_out().await;
+            let page = errand.from.list_after(&start, &after).await?;
+            left_out.extend(errand.from.left_out_since(&before, &errand.filter).await);
             token = page.next.zip(Some(page.entries.last().map_or(&after, |it| &it.key).clone()));
             let takes = |entry: &Entry| errand.takes(entry);
             let mut ranges = cut(page.entries, after, token.is_none(), takes);
-            if token.is_none()
-                && let Some((last, _)) = ranges.last_mut()
-            {
-                last.left_out = errand.from.left_out_since(&before).await;
+            // Noted with their page, since another start or node may list the next. A name is met
+            // again by each listing that goes through its directory.
+            if let Some((last, _)) = ranges.last_mut().filter(|_| !left_out.is_empty()) {
+                let told = board.look(id, |known| known.table.sum(round).2.faults);
+                left_out.retain(|fault| !told.iter().flatten().any(|told| told == fault));
+                last.left_out = std::mem::take(&mut left_out);
             }
             ranges
         };
@@ -105,6 +111,18 @@ pub(crate) async fn plan(
         let numbered: Vec<KeyRange> = numbered.collect();
         board.change(id, |known| numbered.into_iter().for_each(|it| known.say(it)));
     }
+}
+
+/// Refuses a source that has only directories, as a disk that is not mounted has.
+async fn check_filled(from: &Place, to: &Place) -> Result<()> {
+    let mut entries = from.entries("", None);
+    while let Some(entry) = entries.try_next().await? {
+        if !entry.is_marker() {
+            return Ok(());
+        }
+    }
+    let (from, to) = (from.name(""), to.name(""));
+    Err(Error::invalid(format!("{from} is empty, so nothing was removed from {to}")))
 }
 
 /// Files are removed only in ranges where extra ones were counted, and no more than were: a source

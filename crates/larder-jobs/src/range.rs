@@ -19,12 +19,12 @@ use tokio::{
 
 use crate::{
     large::Notes,
-    ledger::{Print, print},
+    ledger::{KNOWN_MAX, Print, print},
     merge::Item,
     place::Entry,
     run::Run,
     step::{Done, What},
-    table::place,
+    table::{Reach, place},
 };
 
 /// Files under way at once while they are small, …
@@ -44,6 +44,9 @@ struct Unnoted {
     same: Vec<(String, Print)>,
 }
 
+/// What was read of the ledger, and up to where.
+type Recalled = Option<(HashMap<String, Print>, Reach)>;
+
 impl Run {
     /// Does all files of a range, unless another node turns out to have it. An error is about its
     /// listing.
@@ -60,7 +63,7 @@ impl Run {
         }
         let (room, id) = (Arc::clone(&self.room), self.job.id.clone());
         let notes = Notes { room, id, range: place(&range), moving: Arc::default() };
-        let mut known = self.known(&range).await;
+        let mut recalled = None;
         let items = self.errand.items(&range.after, range.end.clone(), files);
         let mut items = pin!(items.and_then(|item| self.admit(item, places)));
         let (mut steps, mut unnoted) = (JoinSet::<Done>::new(), Unnoted::default());
@@ -91,7 +94,7 @@ impl Run {
                     if self.is_taken(&range) {
                         return Ok(());
                     }
-                    item.known = item.from.as_ref().and_then(|it| known.remove(&it.key));
+                    item.known = self.known(&item, &range, &mut recalled).await;
                     let refusal = self.count_removal(&item, &mut removals);
                     let (run, round, notes) = (Arc::clone(self), range.round, notes.clone());
                     steps.spawn(async move {
@@ -159,20 +162,23 @@ impl Run {
         let _ = tokio::task::spawn_blocking(move || room.ledger.note(pair, &same)).await;
     }
 
-    /// The files of a range that were the same the last time.
-    async fn known(&self, range: &KeyRange) -> HashMap<String, Print> {
-        let Some(pair) = self.errand.pair().filter(|_| range.round == 0) else {
-            return HashMap::new();
-        };
-        let (room, after, end) = (Arc::clone(&self.room), range.after.clone(), range.end.clone());
-        let asking =
-            tokio::task::spawn_blocking(move || room.ledger.known(pair, &after, end.as_deref()));
-        let mut known = asking.await.unwrap_or_default();
-        let uploads = range.uploads.iter();
-        known.extend(
-            uploads.filter_map(|it| Some((it.key.clone(), print(&it.version, it.copy.as_ref()?)?))),
-        );
-        known
+    /// The versions in which a file was the same the last time. Keys are asked for in order.
+    async fn known(&self, item: &Item, range: &KeyRange, recalled: &mut Recalled) -> Option<Print> {
+        let key = &item.from.as_ref().filter(|_| item.to.is_some() && range.round == 0)?.key;
+        let upload = range.uploads.iter().find(|upload| upload.key == *key);
+        if let Some(copied) = upload.and_then(|it| print(&it.version, it.copy.as_ref()?)) {
+            return Some(copied);
+        }
+        let is_behind = |reach: &Reach| matches!(reach, Reach::Key(last) if key > last);
+        if recalled.as_ref().is_none_or(|(_, reach)| is_behind(reach)) {
+            let (room, pair) = (Arc::clone(&self.room), self.errand.pair()?);
+            let (first, end) = (key.clone(), range.end.clone());
+            let ask = move || room.ledger.known(pair, &first, end.as_deref());
+            let known = tokio::task::spawn_blocking(ask).await.unwrap_or_default();
+            let last = known.keys().max().filter(|_| known.len() == KNOWN_MAX).cloned();
+            *recalled = Some((known, last.map_or(Reach::End, Reach::Key)));
+        }
+        recalled.as_mut()?.0.remove(key)
     }
 
     fn is_taken(&self, range: &KeyRange) -> bool {

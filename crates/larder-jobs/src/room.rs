@@ -36,7 +36,7 @@ const TELL_EVERY: Duration = Duration::from_millis(200);
 pub struct Parts {
     /// This node.
     pub id: WorkerId,
-    /// Where jobs are kept.
+    /// Where jobs are kept: a directory of the node's state.
     pub directory: PathBuf,
     /// Where files are.
     pub filesystem: Arc<Filesystem>,
@@ -52,6 +52,10 @@ pub(crate) struct Room {
     pub(crate) id: WorkerId,
     pub(crate) board: Board,
     pub(crate) filesystem: Arc<Filesystem>,
+    /// The directory of this node's state.
+    pub(crate) state: PathBuf,
+    /// Where this node shows its mounts, if it does.
+    pub(crate) mountpoint: OnceLock<PathBuf>,
     pub(crate) ledger: Ledger,
     /// The other nodes, where there are any.
     pub(crate) others: OnceLock<Arc<dyn Others>>,
@@ -75,6 +79,7 @@ impl Jobs {
     pub fn open(parts: Parts) -> Result<Self> {
         let Parts { id, directory, filesystem, seams } = parts;
         let ledger = Ledger::new(directory.join("ledger"));
+        let state = directory.parent().unwrap_or(&directory).to_owned();
         let (book, board) = (Book::new(directory), Board::default());
         for news in book.read()? {
             board.learn(news);
@@ -83,6 +88,8 @@ impl Jobs {
             id,
             board,
             filesystem,
+            state,
+            mountpoint: OnceLock::new(),
             ledger,
             others: OnceLock::new(),
             book,
@@ -281,12 +288,21 @@ impl Room {
         if !self.can_do(&job) {
             return self.ended(id).await;
         }
-        let errand = |named| Errand::of(&job, named, &self.filesystem, &caller(&job), &self.seams);
-        match self.named(&job).await.and_then(errand) {
+        match self.errand(&job).await {
             Ok(Some(errand)) => Run { room: self, job, errand }.work().await,
             Ok(None) => {}
             Err(error) => self.give(id, Course::Stopped, Some(Fault::of("", &error))),
         }
+    }
+
+    async fn errand(self: &Arc<Self>, job: &Job) -> Result<Option<Errand>> {
+        self.check_places(job)?;
+        let named = self.named(job).await?;
+        let errand = Errand::of(job, named, &self.filesystem, &caller(job), &self.seams)?;
+        if let Some(errand) = &errand {
+            self.withhold_own(errand).await?;
+        }
+        Ok(errand)
     }
 
     /// Adds lines about files to what is written down.

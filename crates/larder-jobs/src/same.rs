@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// A copy is later than its source by so much at least where the clocks of two stores differ.
-const CLOCKS: Duration = Duration::from_secs(2);
+pub(crate) const CLOCKS: Duration = Duration::from_secs(2);
 
 /// What a file at the destination is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_client::MountRecord;
-use larder_core::{MountName, Path, Result};
+use larder_core::{Error, MountName, Path, Result};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Compare, Copy, Hears, Job, KeyRange, News, Others, Work},
@@ -15,7 +15,7 @@ use larder_protocol::{
 
 use crate::{
     board::Known,
-    place::is_local,
+    place::{FILE, is_local},
     room::{Jobs, Room},
 };
 
@@ -162,6 +162,18 @@ impl Room {
         job.node == self.id || (!job.is_local && job.places.iter().all(is_same))
     }
 
+    /// Refuses a job whose mount has got another store since it began, and kept its name.
+    pub(crate) fn check_places(&self, job: &Job) -> Result<()> {
+        let is_other = |(name, place): &(&MountName, &String)| {
+            self.filesystem.mount(name).is_ok_and(|mount| mount.place() != **place)
+        };
+        job.places.iter().find(is_other).map_or(Ok(()), |(name, _)| {
+            Err(Error::invalid(format!(
+                "the mount {name} stands for another place than when the job began; begin a new job"
+            )))
+        })
+    }
+
     /// What the mounts of some work stand for, and whether only this node can do it.
     pub(crate) fn places(&self, work: &Work) -> Result<(BTreeMap<MountName, String>, bool)> {
         let names: Vec<&String> = match work {
@@ -181,7 +193,14 @@ impl Room {
                 continue;
             }
             let path: Path = name.parse()?;
-            let mount: MountRecord = self.filesystem.mount(&path.mount)?;
+            let hinted = |error: Error| match work {
+                Work::Load { .. } | Work::Remove { .. } => error,
+                _ => {
+                    let hint = format!("for a path of this machine write {FILE}{name}");
+                    Error::new(error.kind(), format!("{error}; {hint}"))
+                }
+            };
+            let mount: MountRecord = self.filesystem.mount(&path.mount).map_err(hinted)?;
             is_alone |= !mount.is_shared;
             places.insert(path.mount, mount.place());
         }

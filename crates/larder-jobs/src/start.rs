@@ -79,7 +79,7 @@ impl Jobs {
             schedule,
         };
         Errand::of(&job, None, &room.filesystem, &caller(&job), &room.seams)?;
-        check(&job.work, &room.filesystem, &caller(&job), &room.seams).await?;
+        check(&job.work, room, &caller(&job)).await?;
         let id = job.id.clone();
         if let Some(named) = named {
             let id = id.clone();
@@ -119,11 +119,13 @@ impl Jobs {
                 job.node
             )));
         }
-        let files = match failed_keys(&report) {
-            None => room.named(job).await?.map(|named| named.0.to_vec()),
-            failed => failed,
-        };
+        room.check_places(job)?;
         let choice = aged(job, room.clock().now());
+        let (files, choice) = match failed_keys(&report) {
+            None => (room.named(job).await?.map(|named| named.0.to_vec()), choice),
+            // These are of the sample already.
+            failed => (failed, Choice { sample: None, ..choice }),
+        };
         self.start(uid, Wish { work: job.work.clone(), choice, files, names_files }).await
     }
 }

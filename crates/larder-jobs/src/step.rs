@@ -45,12 +45,16 @@ const WAITS: [Duration; 4] = [
 /// No try begins later: a large file has had tries of its own by then.
 const TRYING_MAX: Duration = Duration::from_secs(50);
 
+/// A file that is written so much later has another date, also where dates are whole seconds. By
+/// that a move sees that it has written over its source.
+const NEXT_DATE: Duration = Duration::from_secs(1);
+
 /// What is done with the files of a place.
 #[derive(Debug, Clone)]
 pub(crate) struct Errand {
     pub(crate) from: Place,
     pub(crate) what: What,
-    filter: Filter,
+    pub(crate) filter: Filter,
     pub(crate) pace: Option<Arc<Pace>>,
     pub(crate) window: Option<Window>,
     pub(crate) named: Option<Named>,
@@ -59,7 +63,7 @@ pub(crate) struct Errand {
     pub(crate) began: UnixMillis,
     /// Both places lie in one store, which has not refused to copy between them.
     pub(crate) store_copies: Arc<AtomicBool>,
-    clock: Clock,
+    pub(crate) clock: Clock,
 }
 
 #[derive(Debug, Clone)]
@@ -211,6 +215,9 @@ impl Errand {
             What::Copy { .. } => self.patiently(|| self.bring(from, &item, notes)).await,
             _ => self.deal(from, item.to.as_ref(), round).await.map(|tally| (tally, None)),
         };
+        if outcome.as_ref().is_ok_and(|(tally, _)| tally.excluded_files > 0) {
+            return Done { tally: outcome.unwrap_or_default().0, ..Done::default() };
+        }
         let fault = outcome.as_ref().err().map(|it| Fault::of(self.from.name(&from.key), it));
         let (mut tally, known) = outcome.unwrap_or_default();
         tally.there_files = u64::from(item.to.is_some());
@@ -243,10 +250,7 @@ impl Errand {
             What::Load { filesystem, caller } => {
                 tally.not_kept_bytes = self.missing(filesystem, caller, from).await?
             }
-            What::Remove => {
-                self.from.remove(&from.key, None).await?;
-                tally = dealt_with(from.status.length);
-            }
+            What::Remove => tally = self.patiently(|| self.remove(from)).await?,
             What::Scan => {
                 let count = if scan(self, from).await? { right } else { dealt_with };
                 tally = count(from.status.length);
@@ -274,8 +278,13 @@ impl Errand {
         let there = item.to.as_ref();
         let verdict = match there {
             // Two names of one store may lead to one file, which must not be removed.
-            Some(there) if *moves && there.status == from.status => Verdict::Differs,
+            Some(there) if *moves && there.status == from.status => {
+                self.clock.sleep(NEXT_DATE).await;
+                Verdict::Differs
+            }
             Some(there) => self.judge(from, to, there, item.known).await?,
+            // The top of a mount needs no marker, and can have none.
+            None if from.is_marker() && from.key.is_empty() && to.is_top() => Verdict::Same,
             None => Verdict::Differs,
         };
         if self.choice.is_dry_run {
@@ -385,7 +394,7 @@ impl Errand {
     }
 }
 
-fn dealt_with(bytes: u64) -> Tally {
+pub(crate) fn dealt_with(bytes: u64) -> Tally {
     Tally { files: 1, bytes, ..Tally::default() }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{KeyRange, Tally},
+    wire::job::{FAULTS_MAX, KeyRange, Tally},
 };
 
 /// So many ranges that are done become one.
@@ -72,6 +72,7 @@ impl Table {
         self.0.insert(at, told);
         if is_done {
             self.join();
+            self.forget_later_faults();
         }
         true
     }
@@ -141,6 +142,17 @@ impl Table {
     fn of(&self, round: u8) -> impl DoubleEndedIterator<Item = &KeyRange> + Clone {
         let first = |round| (round, String::new(), Reverse(u8::MAX));
         self.0.range(first(round)..first(round + 1)).map(|(_, range)| range)
+    }
+
+    /// Only a job's first failures are ever named. The others would be written down each second,
+    /// and told to each node.
+    fn forget_later_faults(&mut self) {
+        let mut left = FAULTS_MAX;
+        for range in self.0.values_mut().filter(|range| range.is_done) {
+            range.tally.faults.truncate(left);
+            range.tally.faults.shrink_to_fit();
+            left -= range.tally.faults.len();
+        }
     }
 
     /// Makes one of neighbours that are done, as long as there are enough.
@@ -215,6 +227,7 @@ fn rank(range: &KeyRange) -> (bool, &Option<String>, bool, u64, Option<WorkerId>
 #[cfg(test)]
 mod tests {
     use larder_core::Random;
+    use larder_protocol::wire::job::Fault;
 
     use super::*;
 
@@ -295,6 +308,19 @@ mod tests {
         table.learn(range(2, true));
         assert_eq!(table.next(0, WorkerId(1), &nodes, |_| false), None);
         assert!(table.next(0, WorkerId(1), &nodes[..1], |_| false).is_some());
+    }
+
+    #[test]
+    fn all_failures_are_counted_and_the_first_are_kept() {
+        let mut table = Table::default();
+        for number in (0..5).rev() {
+            let mut range = range(number, true);
+            let fault = Fault::of(number.to_string(), &larder_core::Error::denied("no"));
+            (0..600).for_each(|_| range.tally.fail(fault.clone()));
+            table.learn(range);
+        }
+        let kept: Vec<usize> = table.all().map(|range| range.tally.faults.len()).collect();
+        assert_eq!((kept, table.sum(0).2.failed_files), (vec![600, 400, 0, 0, 0], 3_000));
     }
 
     #[test]

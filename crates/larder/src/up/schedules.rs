@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! From `[[sync]]` and `[[check]]` to jobs that begin by themselves.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use larder_control::job::{Choice, Copy, Work};
 use larder_core::{Error, Path, Result};
@@ -12,11 +12,17 @@ use crate::config::{Config, Named, ScheduledSync};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
+/// What the configuration says to the jobs.
+pub(super) struct Planned {
+    schedules: Vec<Schedule>,
+    mountpoint: Option<PathBuf>,
+}
+
 /// All schedules.
 ///
 /// # Errors
 /// `Invalid`, one sentence.
-pub(super) fn of_config(config: &Config) -> Result<Vec<Schedule>> {
+pub(super) fn of_config(config: &Config) -> Result<Planned> {
     let one = |sync: &ScheduledSync| {
         schedule(sync, config).map_err(|error| error.context(format!("sync of {}", sync.from)))
     };
@@ -24,11 +30,16 @@ pub(super) fn of_config(config: &Config) -> Result<Vec<Schedule>> {
         let (path, _) = place(&it.path, config).map_err(|error| error.context("check"))?;
         Ok(Schedule { wish: Wish::of(Work::Check { path }), every: it.every.0.max(EVERY_MIN) })
     });
-    config.sync.iter().map(one).chain(checks).collect()
+    let schedules = config.sync.iter().map(one).chain(checks).collect::<Result<_>>()?;
+    Ok(Planned { schedules, mountpoint: config.fuse.mountpoint.clone() })
 }
 
 /// Does the jobs that there are and begins those of the schedules, until the answer is dropped.
-pub(super) fn begin(jobs: &Jobs, schedules: Vec<Schedule>) -> JoinSet<()> {
+pub(super) fn begin(jobs: &Jobs, planned: Planned) -> JoinSet<()> {
+    let Planned { schedules, mountpoint } = planned;
+    if let Some(mountpoint) = mountpoint {
+        jobs.beware_of(mountpoint);
+    }
     let (mut tasks, uid) = (jobs.begin(), rustix::process::geteuid().as_raw());
     for schedule in schedules {
         tasks.spawn(jobs.clone().repeat(uid, schedule));
