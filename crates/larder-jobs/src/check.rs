@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is wrong with a job from the beginning, so that it is refused at once.
 
-use larder_client::{Caller, MountRecord, message::ListStart};
+use larder_client::{Caller, Filesystem, MountRecord, message::ListStart};
 use larder_core::{Clock, Error, Path, Result, StoreKind, UnixMillis};
-use larder_protocol::wire::job::{Copy, Sameness, Work};
+use larder_protocol::wire::job::{Compare, Copy, Sameness, Work};
 
 use crate::{
     filter::Filter,
@@ -62,6 +62,24 @@ async fn place(name: &str, room: &Room) -> Result<(Option<String>, String)> {
     Ok((endpoint, format!("{FILE}{}/", directory.to_string_lossy().trim_end_matches('/'))))
 }
 
+/// Mounts the snapshot that the work reads, which nobody may have named at this node yet.
+pub(crate) async fn discover(work: &Work, filesystem: &Filesystem) -> Result<()> {
+    let places = match work {
+        Work::Load { path } | Work::Remove { path } => vec![path],
+        Work::Scan { path } | Work::Check { path } => vec![path],
+        Work::Copy(Copy { from, to, .. }) | Work::Verify(Compare { from, to, .. }) => {
+            vec![from, to]
+        }
+        Work::Leave => Vec::new(),
+    };
+    for place in places {
+        if !is_local(place) {
+            filesystem.discover(place.parse::<Path>()?.mount.as_str()).await?;
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn check(work: &Work, room: &Room, caller: &Caller) -> Result<()> {
     let (filesystem, seams) = (&room.filesystem, &room.seams);
     let writable = |place: &str| match is_local(place) {
@@ -71,7 +89,6 @@ pub(crate) async fn check(work: &Work, room: &Room, caller: &Caller) -> Result<(
     match work {
         Work::Load { path } => {
             let path: Path = path.parse()?;
-            filesystem.discover(path.mount.as_str()).await?;
             filesystem.mount(&path.mount).map(drop)
         }
         Work::Scan { .. } | Work::Check { .. } | Work::Verify(_) => Ok(()),

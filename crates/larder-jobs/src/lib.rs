@@ -41,6 +41,7 @@ mod plan;
 mod quality;
 mod range;
 mod remove;
+mod restore;
 mod room;
 mod run;
 mod same;

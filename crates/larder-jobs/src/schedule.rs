@@ -10,7 +10,7 @@ use std::time::Duration;
 use larder_core::Result;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{room::Jobs, start::Wish};
+use crate::{check::discover, room::Jobs, start::Wish};
 
 /// How often it is looked whether it is time.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -48,6 +48,7 @@ impl Jobs {
 
     async fn start_next(&self, uid: u32, Schedule { wish, every }: &Schedule) -> Result<()> {
         let room = &self.0;
+        discover(&wish.work, &room.filesystem).await?;
         let (places, is_alone) = room.places(&wish.work)?;
         let all = (&wish.work, &wish.choice, places, is_alone.then_some(room.id));
         let name = format!("{:016x}", xxh3_64(&serde_json::to_vec(&all).expect("plain values")));

@@ -7,7 +7,7 @@ use larder_protocol::wire::job::{
 };
 
 use crate::{
-    check::{check, check_choice},
+    check::{check, check_choice, discover},
     named::Named,
     room::{Jobs, Room, caller},
     step::Errand,
@@ -64,6 +64,7 @@ impl Jobs {
         wish.check()?;
         let (room, Wish { work, choice, files, names_files }) = (&self.0, wish);
         let named = files.map(Named::new).transpose()?;
+        discover(&work, &room.filesystem).await?;
         let (places, is_alone) = room.places(&work)?;
         let job = Job {
             id: room.new_name(),

@@ -287,6 +287,9 @@ impl Errand {
             None if from.is_marker() && from.key.is_empty() && to.is_top() => Verdict::Same,
             None => Verdict::Differs,
         };
+        if verdict == Verdict::Differs {
+            Box::pin(self.spare_links(to, &from.key)).await?;
+        }
         if self.choice.is_dry_run {
             let mut tally = Tally::default();
             self.foresee(from, verdict != Verdict::Differs, &mut tally).await?;
@@ -326,8 +329,11 @@ impl Errand {
             return Done { tally, line: Some(line), known: None };
         }
         let mut tally = Tally { removed_files: 1, removed_bytes: length, ..dealt_with(length) };
+        let above = extra.key.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
         let removed = if self.is_recent(&extra.status) {
             Err(kept(to, &extra.key))
+        } else if let Err(error) = Box::pin(self.spare_links(to, above)).await {
+            Err(error)
         } else if self.choice.is_dry_run {
             to.foresee_removal(&mut tally);
             Ok(())

@@ -8,8 +8,9 @@ use futures::{
     future::ready,
     stream::{self, BoxStream},
 };
-use larder_core::{Error, ErrorKind, Result, Span};
+use larder_core::{Error, ErrorKind, Result, Span, Status};
 use larder_ufs::{Condition, ReadOutcome, UnderStorage};
+use quick_cache::sync::Cache;
 
 use crate::{
     manifest::{Entries, Entry},
@@ -17,6 +18,9 @@ use crate::{
     shelf::AT_ONCE,
     view::View,
 };
+
+/// Tables of which a diff remembers a file that they had.
+const TABLES_KEPT: usize = 1_024;
 
 /// The files that came, went or changed, each as it was last.
 pub(crate) fn differences<'a>(
@@ -38,19 +42,20 @@ pub(crate) fn differences<'a>(
                 [None, None] => return Ok(None),
                 [Some(old), None] => ("went", old),
                 [None, Some(new)] => ("came", new),
-                [Some(old), Some(new)]
-                    if old.status.length == new.status.length
-                        && (old.status.version == new.status.version
-                            || !new.status.version.is_told()) =>
-                {
-                    continue;
-                }
+                [Some(old), Some(new)] if is_same(&old.status, &new.status) => continue,
                 [_, Some(new)] => ("changed", new),
             };
             return Ok(Some((found, sides)));
         }
     })
     .boxed()
+}
+
+/// By date where a listing tells no version; other answers have whole seconds only.
+fn is_same(old: &Status, new: &Status) -> bool {
+    let [then, now] = [old, new].map(|it| it.modified.0.div_euclid(1_000));
+    old.length == new.length
+        && if new.version.is_told() { old.version == new.version } else { then == now }
 }
 
 /// The directory of a Parquet file, above its partitions.
@@ -75,18 +80,27 @@ async fn schema(store: Arc<dyn UnderStorage>, entry: Entry) -> Result<Vec<String
 }
 
 /// How the columns of a file differ from those that it had, or else its table; empty: not.
-async fn drift(old: &View, store: &Arc<dyn UnderStorage>, new: &Entry) -> Result<String> {
+async fn drift(
+    old: &View,
+    store: &Arc<dyn UnderStorage>,
+    new: &Entry,
+    firsts: &Cache<String, Option<Entry>>,
+) -> Result<String> {
     let (Some(table), manifest) = (table_of(new), old.manifest().await?) else {
         return Ok(String::new());
     };
-    let below = manifest
-        .from(&*old.store, &table)
-        .try_take_while(|it| ready(Ok(it.key.as_str().starts_with(&table))));
-    let mut siblings = below.try_filter(|it| ready(table_of(it).as_ref() == Some(&table))).boxed();
-    let Some(former) = manifest.get(&*old.store, &new.key).await?.or(siblings.try_next().await?)
-    else {
-        return Ok(String::new());
+    // It may lie behind millions of other files, or be missing among them.
+    let first = async {
+        let below = manifest
+            .from(&*old.store, &table)
+            .try_take_while(|it| ready(Ok(it.key.as_str().starts_with(&table))));
+        below.try_filter(|it| ready(table_of(it).as_ref() == Some(&table))).boxed().try_next().await
     };
+    let former = match manifest.get(&*old.store, &new.key).await? {
+        None => firsts.get_or_insert_async(&table, first).await?,
+        same => same,
+    };
+    let Some(former) = former else { return Ok(String::new()) };
     let (before, now) = (
         schema(Arc::new(old.clone()), former).await?,
         schema(Arc::clone(store), new.clone()).await?,
@@ -105,10 +119,14 @@ pub(crate) async fn diff(
     new: Entries<'_>,
     listener: &Listener,
 ) -> Result<()> {
+    let firsts = &Cache::new(TABLES_KEPT);
     let all = differences(old.manifest().await?.from(&*old.store, ""), new).map_ok(
         |(what, entry)| async move {
-            let drift =
-                if what == "went" { Ok(String::new()) } else { drift(old, store, &entry).await };
+            let drift = if what == "went" {
+                Ok(String::new())
+            } else {
+                drift(old, store, &entry, firsts).await
+            };
             Ok((what, entry, drift.unwrap_or_else(|error| format!("not known: {error}"))))
         },
     );
@@ -124,17 +142,12 @@ pub(crate) async fn diff(
 }
 
 pub(crate) async fn verify(view: &View, listener: &Listener) -> Result<()> {
-    let ask = |key, version| async move {
-        (view.store.stat(&key).await?.version == version)
-            .then_some(())
-            .ok_or_else(|| Error::stale("it is another one"))
-    };
     view.manifest()
         .await?
         .from(&*view.store, "")
         .try_for_each_concurrent(AT_ONCE, |entry| async move {
             if entry.status.length > 0
-                && let Err(error) = view.find(&entry, ask).await
+                && let Err(error) = view.confirm(&entry).await
             {
                 if error.kind() != ErrorKind::Denied {
                     return Err(error);

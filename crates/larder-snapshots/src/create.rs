@@ -25,6 +25,8 @@ use crate::{
 
 /// Changed files that a manifest names.
 const NAMED_MAX: usize = 1_000;
+/// Changed files that wait for the second listing, so that it does not name them again.
+const WAITING_MAX: usize = 100_000;
 /// Where file systems show snapshots of their own.
 const OWN: [&str; 3] = [".snapshot", ".zfs/snapshot", ".snap"];
 
@@ -41,16 +43,14 @@ pub(crate) fn local(error: io::Error) -> Error {
     Error::unavailable("the state directory does not take the manifest").with_source(error)
 }
 
+pub(crate) fn taken(name: &str) -> Error {
+    Error::already_exists(format!("there is or was a snapshot {name}; choose another name"))
+}
+
 impl Making<'_> {
-    pub(crate) async fn run(mut self, about: About, mut file: File) -> Result<()> {
-        let (store, key, name) = (&self.shelf.store, key_of(&about.name)?, about.name.clone());
-        let is_free = async || match optional(store.stat(&key).await)? {
-            Some(_) => Err(Error::already_exists(format!(
-                "there is or was a snapshot {name}; choose another name"
-            ))),
-            None => Ok(()),
-        };
-        is_free().await?;
+    pub(crate) async fn run(mut self, about: About, file: File) -> Result<()> {
+        let name = about.name.clone();
+        self.is_free(&name).await?;
         let mut index = Index {
             about,
             made_own: self.shelf.mounted.own_snapshot(&name, true).await,
@@ -63,11 +63,25 @@ impl Making<'_> {
                 (index.about.own, self.keep) = (root, false);
             }
         }
-        let changed = self.write_blocks(&mut index, &mut file).await?;
+        let written = self.write(&mut index, file).await;
+        // Else a later try under this name would have the files of now.
+        if written.is_err() && index.made_own && self.is_free(&name).await.is_ok() {
+            self.shelf.mounted.own_snapshot(&name, false).await;
+        }
+        written
+    }
+
+    async fn is_free(&self, name: &str) -> Result<()> {
+        optional(self.shelf.store.stat(&key_of(name)?).await)?.map_or(Ok(()), |_| Err(taken(name)))
+    }
+
+    async fn write(&self, index: &mut Index, mut file: File) -> Result<()> {
+        let (store, key) = (&self.shelf.store, key_of(&index.about.name)?);
+        let changed = self.write_blocks(index, &mut file).await?;
         if index.about.files == 0 {
             return Err(Error::not_found("there is no file; name another directory"));
         }
-        self.list_again(&mut index, &mut file, changed).await?;
+        self.list_again(index, &mut file, changed).await?;
         let end = index.packed();
         let length = index.end() + end.len() as u64;
         file.rewind().await.map_err(local)?;
@@ -76,7 +90,7 @@ impl Making<'_> {
             .chain(stream::iter([Ok(end.into())]))
             .boxed();
         // Some stores can't judge that by themselves.
-        is_free().await?;
+        self.is_free(&index.about.name).await?;
         store
             .write(
                 &key,
@@ -102,14 +116,19 @@ impl Making<'_> {
                 if entry.as_ref().is_none_or(|it| {
                     listed.status.version.is_told() && it.status.version != listed.status.version
                 }) {
-                    changed.insert(listed.key);
+                    if changed.len() < WAITING_MAX {
+                        changed.insert(listed.key);
+                    } else {
+                        self.name(&mut index.about, "changed", &listed.key).await;
+                    }
                 }
                 entries.extend(entry);
             }
             for it in &entries {
                 let about = &mut index.about;
+                // Where versions are suspended, each write replaces the one of the id `null`.
                 let is_safe = it.kept.is_some()
-                    || it.version_id().is_some()
+                    || it.version_id().is_some_and(|id| id != "null")
                     || it.status.length == 0
                     || !about.own.is_empty();
                 about.files += 1;
@@ -207,12 +226,16 @@ impl Making<'_> {
             .or_else(|| Some(("changed", changed.first()?.clone())))
         {
             changed.remove(&key);
-            self.listener.found(what, key.as_str(), "while the snapshot was made".to_owned()).await;
-            about.changed_files += 1;
-            if about.changed.len() < NAMED_MAX {
-                about.changed.push(key.to_string());
-            }
+            self.name(about, what, &key).await;
         }
         Ok(())
+    }
+
+    async fn name(&self, about: &mut About, what: &str, key: &Key) {
+        self.listener.found(what, key.as_str(), "while the snapshot was made".to_owned()).await;
+        about.changed_files += 1;
+        if about.changed.len() < NAMED_MAX {
+            about.changed.push(key.to_string());
+        }
     }
 }

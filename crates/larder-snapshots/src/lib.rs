@@ -8,10 +8,12 @@
 mod compare;
 mod create;
 mod manifest;
+mod met;
 mod order;
 mod remove;
 mod room;
 mod shelf;
+mod turn;
 mod view;
 
 pub use order::{About, Finding, Order, Told};

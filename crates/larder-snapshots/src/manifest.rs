@@ -78,7 +78,7 @@ pub(crate) fn key_of(name: &str) -> Result<Key> {
     Key::new(&format!("{SNAPSHOTS}manifests/{name}.jsonl.gz"))
 }
 
-fn sha256(bytes: &[u8]) -> String {
+pub(crate) fn sha256(bytes: &[u8]) -> String {
     digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -182,7 +182,7 @@ impl Manifest {
         Ok(Self { index, blocks: Cache::new(BLOCKS_KEPT) })
     }
 
-    async fn block(&self, store: &dyn UnderStorage, at: usize) -> Result<Arc<[Entry]>> {
+    pub(crate) async fn block(&self, store: &dyn UnderStorage, at: usize) -> Result<Arc<[Entry]>> {
         let lines = async {
             self.index.blocks[at].1.lines(store, &self.index.about.name).await.map(Arc::from)
         };

@@ -69,6 +69,14 @@ pub struct About {
     pub own: String,
 }
 
+impl About {
+    /// Where its file system shows all snapshots of its own, if that is within its directory.
+    #[must_use]
+    pub fn place_of_own(&self) -> Option<&str> {
+        self.own.split_inclusive('/').next().filter(|_| self.path.is_empty())
+    }
+}
+
 /// Something about a file or a table.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Finding {

@@ -1,13 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Removing a snapshot. Its manifest is emptied last, so a removal that broke off can be repeated.
+//!
+//! The other manifests are opened one after the other, however many there are. What they leave
+//! unneeded takes a byte for each file.
 
-use futures::{FutureExt, TryStreamExt};
-use larder_core::{ErrorKind, Result};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use larder_core::{ErrorKind, Key, Result};
+use larder_ufs::UnderStorage;
 
 use crate::{
     manifest::{Manifest, key_of},
     shelf::{AT_ONCE, Shelf},
 };
+
+/// Blocks by their number, and which of their entries have a copy that nobody else needs.
+type Unneeded = Vec<(usize, Vec<bool>)>;
 
 pub(crate) async fn remove(shelf: &Shelf, name: &str) -> Result<()> {
     match Manifest::open(&*shelf.store, name).await {
@@ -19,33 +26,53 @@ pub(crate) async fn remove(shelf: &Shelf, name: &str) -> Result<()> {
 }
 
 async fn remove_copies(shelf: &Shelf, manifest: &Manifest) -> Result<()> {
-    let (store, name, mut others) = (&*shelf.store, &manifest.index.about.name, Vec::new());
-    for other in shelf.names().await? {
-        if other != *name {
-            others.push(shelf.view(&other));
+    let (store, name) = (&*shelf.store, &manifest.index.about.name);
+    let mut unneeded = Unneeded::new();
+    for at in 0..manifest.index.blocks.len() {
+        match manifest.block(store, at).await {
+            // Nor those of this block.
+            Err(error) if error.kind() == ErrorKind::Corrupt => {}
+            block => unneeded.push((at, block?.iter().map(|it| it.kept.is_some()).collect())),
         }
     }
-    let others = &others;
-    manifest
-        .from(store, "")
-        .try_for_each_concurrent(AT_ONCE, |entry| async move {
-            if entry.kept.is_none() {
-                return Ok(());
-            }
-            for other in others {
-                let same = other.manifest().await?.get(store, &entry.key).await?;
-                if same.is_some_and(|it| {
-                    it.kept.is_some() && it.status.version == entry.status.version
-                }) {
-                    return Ok(());
-                }
-            }
-            store.delete(&entry.copy()?).await
-        })
-        .boxed()
-        .await?;
+    unneeded.retain(|(_, copies)| copies.contains(&true));
+    for other in shelf.names().await? {
+        if other != *name && !unneeded.is_empty() {
+            spare(store, manifest, &Manifest::open(store, &other).await?, &mut unneeded).await?;
+        }
+    }
+    for (at, copies) in unneeded {
+        let block = manifest.block(store, at).await?;
+        let gone = block.iter().zip(copies).filter(|(_, is_unneeded)| *is_unneeded);
+        let keys: Vec<_> = gone.map(|(entry, _)| entry.copy()).collect();
+        let delete = |key: Key| async move { store.delete(&key).await };
+        stream::iter(keys).boxed().try_for_each_concurrent(AT_ONCE, delete).boxed().await?;
+    }
     if manifest.index.made_own && !shelf.mounted.own_snapshot(name, false).await {
         tracing::warn!(name, "the store keeps its own snapshot");
     }
+    Ok(())
+}
+
+/// Takes the copies that `other` needs out of `unneeded`.
+async fn spare(
+    store: &dyn UnderStorage,
+    manifest: &Manifest,
+    other: &Manifest,
+    unneeded: &mut Unneeded,
+) -> Result<()> {
+    let (one, two) = (&manifest.index.about.path, &other.index.about.path);
+    if !one.starts_with(two) && !two.starts_with(one) {
+        return Ok(());
+    }
+    for (at, copies) in unneeded.iter_mut() {
+        let block = manifest.block(store, *at).await?;
+        for (entry, is_unneeded) in block.iter().zip(copies) {
+            if *is_unneeded && let Some(same) = other.get(store, &entry.key).await? {
+                *is_unneeded = same.kept.is_none() || same.status.version != entry.status.version;
+            }
+        }
+    }
+    unneeded.retain(|(_, copies)| copies.contains(&true));
     Ok(())
 }

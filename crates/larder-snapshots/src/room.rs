@@ -3,6 +3,7 @@
 //! cached of them can be read after a start while the store is away.
 
 use std::{
+    collections::BTreeSet,
     fmt::Debug,
     fs,
     path::PathBuf,
@@ -11,19 +12,25 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, Stream, future::BoxFuture, stream};
+use futures::{
+    FutureExt, Stream, StreamExt, TryStreamExt,
+    future::{BoxFuture, ready},
+    stream,
+};
 use larder_client::{Discoverer, Filesystem, MountRecord};
 use larder_core::{Error, Freshness, Key, MountName, Path, Result, Status, StoreKind};
-use larder_ufs::mount::MountedStore;
+use larder_ufs::{left_out::Reason, mount::MountedStore};
 use tokio::sync::mpsc;
 
 use crate::{
     compare::{diff, verify},
-    create::{Making, local},
+    create::{Making, local, taken},
     manifest::key_of,
+    met::Met,
     order::{About, Listener, Order, Told},
     remove::remove,
     shelf::{Shelf, optional},
+    turn::Turns,
     view::View,
 };
 
@@ -34,6 +41,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(300);
 
 /// Who has the stores of mounts.
 pub trait Host: Debug + Send + Sync {
+    /// What tells its node from all others, also after a start.
+    fn node(&self) -> u64;
+
     /// That of a mount.
     ///
     /// # Errors
@@ -54,6 +64,7 @@ pub struct Snapshots {
     host: Box<dyn Host>,
     state: PathBuf,
     mounting: Mutex<()>,
+    turns: Turns,
 }
 
 impl Snapshots {
@@ -62,6 +73,7 @@ impl Snapshots {
         let noted = fs::read_to_string(state.join(NOTE)).unwrap_or_default();
         let room = Arc::new(Self {
             filesystem: Arc::clone(filesystem),
+            turns: Turns::new(format!("{:016x}", host.node()), filesystem.clock().clone()),
             host,
             state,
             mounting: Mutex::default(),
@@ -138,18 +150,17 @@ impl Snapshots {
                     .await;
                 }
                 let now = Shelf::of(self.host.storage(&new)?);
-                diff(
-                    &old,
-                    &now.store,
-                    now.files("", &old.manifest().await?.index.about.path),
-                    listener,
-                )
-                .await
+                let about = &old.manifest().await?.index.about;
+                let own = about.place_of_own();
+                let files = now.files("", &about.path).try_filter(move |it| {
+                    ready(own.is_none_or(|own| !it.key.as_str().starts_with(own)))
+                });
+                diff(&old, &now.store, files.boxed(), listener).await
             }
             Order::Remove(name) => {
                 let (record, shelf, view) = self.find(&name)?;
                 self.filesystem.check_writable(&record.name)?;
-                shelf.alone(&view.name, remove(&shelf, &view.name).boxed()).await?;
+                self.turns.alone(&shelf, &view.name, remove(&shelf, &view.name).boxed()).await?;
                 self.set(&name, record, None);
                 Ok(())
             }
@@ -165,6 +176,10 @@ impl Snapshots {
     ) -> Result<()> {
         let (record, shelf, View { name, .. }) = self.find(snapshot)?;
         self.filesystem.check_writable(&record.name)?;
+        if Met::of(&self.state, &record, &name).id().await.is_some() {
+            return Err(taken(&name));
+        }
+        let left_out = shelf.mounted.left_out().report();
         let about = About {
             name: name.clone(),
             path: path.clone(),
@@ -178,16 +193,12 @@ impl Snapshots {
             .run(about, file)
             .boxed();
         if keep {
-            shelf.alone(&name, work).await?
+            self.turns.alone(&shelf, &name, work).await?
         } else {
             work.await?
         }
         for reason in shelf.mounted.left_out().report() {
-            for name in reason.latest {
-                if name.starts_with(&path) {
-                    listener.found("unreadable", &name, reason.why.as_str().to_owned()).await;
-                }
-            }
+            name_left_out(&reason, &left_out, &path, listener).await;
         }
         Ok(())
     }
@@ -215,7 +226,7 @@ impl Snapshots {
             .filter(|it| is_plain(&it.name))
             .ok_or_else(wrong)?;
         let shelf = Shelf::of(self.host.storage(&record.name)?);
-        let view = shelf.view(name);
+        let view = View { met: Some(Met::of(&self.state, &record, name)), ..shelf.view(name) };
         Ok((record, shelf, view))
     }
 
@@ -262,6 +273,22 @@ impl Snapshots {
             self.state.join(NOTE),
             self.mounted().iter().map(|it| format!("{it}\n")).collect::<String>(),
         );
+    }
+}
+
+/// Names what listings have left out of `path` since `before`.
+async fn name_left_out(reason: &Reason, before: &[Reason], path: &str, listener: &Listener) {
+    let former = before.iter().find(|it| it.why == reason.why).map_or(0, |it| it.met);
+    let met = usize::try_from(reason.met.saturating_sub(former)).unwrap_or(usize::MAX);
+    // A store may have a prefix before the key.
+    let names: BTreeSet<_> =
+        reason.latest.iter().take(met).filter(|it| it.contains(path)).collect();
+    let why = format!("names that {} are left out", reason.why.as_str());
+    for name in names {
+        listener.found("unreadable", name, why.clone()).await;
+    }
+    if met > reason.latest.len() {
+        listener.found("unreadable", path, format!("more {why} than can be told")).await;
     }
 }
 

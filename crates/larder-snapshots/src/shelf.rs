@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What one mount has at its store: files, manifests, and the marks of who works on copies.
+//! What one mount has at its store: files and manifests.
 
 use std::sync::Arc;
 
@@ -41,6 +41,8 @@ impl Shelf {
             store: Arc::clone(&self.store),
             name: name.to_owned(),
             speaks_s3: self.mounted.speaks_s3(),
+            is_directory: self.mounted.is_directory(),
+            met: None,
             manifest: Arc::default(),
         }
     }
@@ -89,28 +91,5 @@ impl Shelf {
             .write(key, NewFile::new(0, stream::empty().boxed(), &Attributes::default()))
             .await
             .map(drop)
-    }
-
-    /// Does work on copies while nobody does for another snapshot, in any cluster. Each leaves his
-    /// mark before he looks for others, so of two at least one gives way.
-    pub(crate) async fn alone(
-        &self,
-        name: &str,
-        work: impl Future<Output = Result<()>>,
-    ) -> Result<()> {
-        let marks = format!("{SNAPSHOTS}busy/");
-        let mark = Key::new(&format!("{marks}{name}"))?;
-        self.write_empty(&mark).await?;
-        let done = async {
-            let all: Vec<_> = self.files(&marks, "").try_collect().await?;
-            let Some(other) = all.iter().find(|it| it.key.as_str() != name) else {
-                return work.await;
-            };
-            Err(Error::unavailable(format!(
-                "the snapshot {} is being made or removed; wait, or if that broke off, repeat it",
-                other.key
-            )))
-        };
-        done.await.and(self.store.delete(&mark).await)
     }
 }

@@ -6,14 +6,22 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
-use larder_core::{Attributes, Error, ErrorKind, Key, Result, Span, Status, Version};
+use larder_core::{
+    Attributes, ByteRange, Error, ErrorKind, Key, Posix, Result, Span, Status, Version,
+};
 use larder_ufs::{
     Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, Over, PartInfo,
     ReadOutcome, UnderStorage,
 };
 use tokio::sync::OnceCell;
 
-use crate::manifest::{Entry, Manifest};
+use crate::{
+    manifest::{Entry, Manifest},
+    met::Met,
+};
+
+/// Classes of objects that have a status and can't be read.
+const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 #[derive(Debug, Clone)]
 pub(crate) struct View {
@@ -21,12 +29,21 @@ pub(crate) struct View {
     pub(crate) name: String,
     /// What was there before versions were switched on is the version `null`.
     pub(crate) speaks_s3: bool,
+    pub(crate) is_directory: bool,
+    pub(crate) met: Option<Met>,
     pub(crate) manifest: Arc<OnceCell<Manifest>>,
 }
 
 impl View {
     pub(crate) async fn manifest(&self) -> Result<&Manifest> {
-        self.manifest.get_or_try_init(|| Manifest::open(&*self.store, &self.name)).await
+        let open = || async {
+            let manifest = Manifest::open(&*self.store, &self.name).await?;
+            if let Some(met) = &self.met {
+                met.agree(&self.name, &manifest.index.about.id).await?;
+            }
+            Ok(manifest)
+        };
+        self.manifest.get_or_try_init(open).await
     }
 
     async fn entry(&self, key: &Key) -> Result<Entry> {
@@ -37,8 +54,48 @@ impl View {
         Ok(entry)
     }
 
+    /// Whether an entry could be read; `Denied` where not.
+    pub(crate) async fn confirm(&self, entry: &Entry) -> Result<()> {
+        let ask = |key: Key, version: Version| async move {
+            if !self.is_directory {
+                let there = self.store.stat(&key).await?;
+                let class = there.attributes.and_then(|it| it.storage_class).unwrap_or_default();
+                if there.version != version {
+                    return Err(Error::stale("it is another one"));
+                } else if !ARCHIVES.contains(&class.as_str()) {
+                    return Ok(());
+                }
+            }
+            self.read_at(entry, key, version, Span::Range(ByteRange::new(0, 1))).await.map(drop)
+        };
+        self.find(entry, ask).await
+    }
+
+    /// Bytes of an entry from one of its places.
+    async fn read_at(
+        &self,
+        entry: &Entry,
+        key: Key,
+        version: Version,
+        span: Span,
+    ) -> Result<Content> {
+        // A directory matches by date and length, which a file may get back when it is rewritten.
+        // Nobody rewrites copies, so those stay good after a `chown`.
+        let is_exact = self.is_directory && key == entry.key;
+        let condition = if is_exact { Condition::None } else { Condition::Match(version.clone()) };
+        match self.store.read(&key, span, &condition).await? {
+            ReadOutcome::Content(content)
+                if content.status.length == entry.status.length
+                    && (!is_exact || content.status.version == version) =>
+            {
+                Ok(content)
+            }
+            _ => Err(Error::stale("it is another one")),
+        }
+    }
+
     /// What `ask` gives at the first place that has the version of an entry.
-    pub(crate) async fn find<T, F: Future<Output = Result<T>>>(
+    async fn find<T, F: Future<Output = Result<T>>>(
         &self,
         entry: &Entry,
         ask: impl Fn(Key, Version) -> F,
@@ -51,14 +108,20 @@ impl View {
             entry.copy().ok().zip(entry.kept.clone()),
             id.and_then(|id| key.of_version(id).ok()).zip(Some(version.clone())),
         ];
+        let mut refusal = None;
         for (place, version) in places.into_iter().flatten() {
             let is_former = place.version_id().is_some();
             match ask(place, version).await {
-                Err(error) if error.kind() == ErrorKind::Denied && is_former => {
-                    return Err(Error::denied(format!(
-                        "{key} has changed since the snapshot {name}; let the mount's \
-                         credentials read former versions (s3:GetObjectVersion)"
-                    )));
+                // What lies there now may be locked or archived while another place is not.
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    refusal.get_or_insert(match is_former {
+                        true => format!(
+                            "{key} has changed since the snapshot {name}; let the mount's \
+                             credentials read former versions (s3:GetObjectVersion); the store \
+                             says: {error}"
+                        ),
+                        false => format!("the store refuses {key} of the snapshot {name}: {error}"),
+                    });
                 }
                 Err(error)
                     if matches!(
@@ -72,9 +135,23 @@ impl View {
             }
         }
         // As for an archived object: it has a name, and asking again does not help.
-        Err(Error::denied(format!(
-            "the store no longer has {key} as it was in the snapshot {name}"
-        )))
+        Err(Error::denied(refusal.unwrap_or_else(|| {
+            format!("the store no longer has {key} as it was in the snapshot {name}")
+        })))
+    }
+}
+
+/// A directory's listing tells only who may run a file, and a restore needs its mode. The file or
+/// its copy, `found`, tells that where it is not the usual one.
+fn give_mode(status: &mut Status, found: &Status) {
+    let runs: u16 =
+        (0..3).map(|who| u16::from((status.execute_bits >> who) & 1) << (3 * who)).sum();
+    let attributes = status.attributes.get_or_insert_default();
+    if **attributes == Attributes::default() {
+        *attributes = found.attributes.clone().unwrap_or_default();
+    }
+    if runs > 0 && Posix::of(attributes).permissions.is_none() {
+        Posix { permissions: Some(0o644 | runs), modified: None }.put_into(attributes);
     }
 }
 
@@ -90,7 +167,7 @@ impl UnderStorage for View {
 
     async fn read(&self, key: &Key, span: Span, condition: &Condition) -> Result<ReadOutcome> {
         let entry = self.entry(key).await?;
-        let status = entry.status.clone();
+        let mut status = entry.status.clone();
         match condition {
             Condition::Match(it) if *it != status.version => {
                 return Err(Error::stale(format!("{key} is another version")));
@@ -111,15 +188,11 @@ impl UnderStorage for View {
             }
             _ => {}
         }
-        let ask = |key, version| async move {
-            match self.store.read(&key, span, &Condition::Match(version)).await? {
-                ReadOutcome::Content(content) if content.status.length == status.length => {
-                    Ok(content)
-                }
-                _ => Err(Error::stale("it has another length")),
-            }
-        };
+        let ask = |key, version| self.read_at(&entry, key, version, span);
         let content = self.find(&entry, ask).await?;
+        if self.is_directory {
+            give_mode(&mut status, &content.status);
+        }
         Ok(ReadOutcome::Content(Content { status, ..content }))
     }
 

@@ -92,9 +92,9 @@ fn share(text: &str) -> Result<u32, &'static str> {
 }
 
 impl Choose {
-    /// All files, compared by their content.
-    pub(crate) fn by_checksum(dry_run: bool) -> Self {
-        Self { checksum: true, dry_run, ..Self::default() }
+    /// All files but those that match, compared by their content.
+    pub(crate) fn by_checksum(exclude: Vec<String>, dry_run: bool) -> Self {
+        Self { checksum: true, exclude, dry_run, ..Self::default() }
     }
 
     /// Nothing but a report.

@@ -7,7 +7,7 @@ use larder_control::{
     Control,
     job::{Copy, Work},
 };
-use larder_core::{ByteSize, Error, MountName};
+use larder_core::{ByteSize, Error, MountName, path::SNAPSHOTS};
 use larder_snapshots::{About, Finding, Order, Told};
 
 use super::{follow::Begin, shown::instant};
@@ -125,8 +125,10 @@ async fn restore(
     yes: bool,
     format: Format,
 ) -> Result<(), Failure> {
-    let mut path = String::new();
+    // Mounts of directories within this one keep their snapshots there.
+    let (mut path, mut spared) = (String::new(), vec![SNAPSHOTS.to_owned()]);
     ask(state, &Order::Show(snapshot.clone()), format, |about| {
+        spared.extend(about.place_of_own().map(|it| format!("/{it}")));
         path = about.path;
         Ok(())
     })
@@ -135,7 +137,7 @@ async fn restore(
     let (from, to) = (format!("/{snapshot}/{path}"), format!("/{mount}/{path}"));
     let work =
         Work::Copy(Copy { from, to, removes_extra: delete.then_some(100), ..Copy::default() });
-    let choose = &Choose::by_checksum(!yes);
+    let choose = &Choose::by_checksum(spared, !yes);
     Begin { state, work, seen: None, choose, missing: "it has no files", detach: false, format }
         .run()
         .await?;

@@ -54,8 +54,8 @@ impl Faces {
         served: Served,
     ) -> Result<Self, Failure> {
         let Served { filesystem, jobs, register, held, worker, observer, .. } = &served;
-        let snapshots =
-            Snapshots::open(filesystem, Box::new(Hosting(Arc::clone(worker))), state.path(""));
+        let host = Box::new(Hosting(Arc::clone(worker), state.worker_id()?.0));
+        let snapshots = Snapshots::open(filesystem, host, state.path(""));
         register.catch_up().await?;
         let control = ControlFace::bind(&state.socket()).await?;
         let tls = Tls::of(config, filesystem.clock())?;

@@ -9,10 +9,15 @@ use larder_snapshots::Host;
 use larder_ufs::mount::MountedStore;
 use larder_worker::{Store, Worker};
 
+/// With its id.
 #[derive(Debug)]
-pub(super) struct Hosting(pub(super) Arc<Worker>);
+pub(super) struct Hosting(pub(super) Arc<Worker>, pub(super) u64);
 
 impl Host for Hosting {
+    fn node(&self) -> u64 {
+        self.1
+    }
+
     fn storage(&self, mount: &MountName) -> Result<MountedStore> {
         self.0.storage(mount)
     }
