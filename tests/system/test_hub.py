@@ -13,7 +13,7 @@ import types
 import huggingface_hub
 import pytest
 from conftest import FULL, call, clean_environment, free_port, is_free, until
-from named_keys import allow, code, get, give
+from named_keys import allow, code, deny, get, give
 from stores import mount, refusal, serving
 
 
@@ -87,6 +87,11 @@ def test_a_private_model_is_for_keys(make_larder, hub, tmp_path):
     assert "set HF_TOKEN" in download(larder, "org/model", HF_TOKEN=token[:-1])
     give(larder, "ana", [allow("s3:ListBucket")], verb="set")
     assert "403" in download(larder, "org/model", HF_TOKEN=token)
+    hidden = deny("s3:ListBucket", Condition={"StringLike": {"s3:prefix": "in/*"}})
+    give(larder, "ana", [allow("s3:ListBucket"), hidden], verb="set")
+    api = huggingface_hub.HfApi(endpoint=larder.http, token=token)
+    assert [it.path for it in api.list_repo_tree("org/model", recursive=True)] == ["config.json", "empty"]
+    assert [it.rfilename for it in api.model_info("org/model").siblings] == ["config.json", "empty"]
 
 
 def test_a_gated_model_whose_names_are_public_wants_a_token(make_larder):

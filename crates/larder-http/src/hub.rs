@@ -119,7 +119,10 @@ impl Hub {
             "resolve" => (action::GET, Scope::File(&asked.path)),
             _ => (action::LIST, Scope::Names(None, None)),
         };
-        filesystem.permit(&caller, &Wish { action, mount: mount.as_str(), scope })?;
+        let wish = Wish { action, mount: mount.as_str(), scope };
+        filesystem.permit(&caller, &wish)?;
+        let commit =
+            if action == action::LIST { shown(filesystem, &caller, &wish, commit) } else { commit };
         let reply = match &*asked.verb {
             "resolve" => {
                 let path = Path::new(mount, Key::new(&asked.path)?.of_version(&commit.sha)?);
@@ -197,6 +200,29 @@ impl Hub {
             })
             .await
     }
+}
+
+/// A commit without the names that are hidden from the caller.
+fn shown(
+    filesystem: &Filesystem,
+    caller: &Caller,
+    listing: &Wish<'_>,
+    commit: Arc<Commit>,
+) -> Arc<Commit> {
+    let holder = filesystem.holder(caller).filter(|it| it.hides_some(listing));
+    let Some(holder) = holder else { return commit };
+    let tree = commit.tree.iter().filter(|it| {
+        let name = [it.path.as_str(), if it.is_file() { "" } else { "/" }].concat();
+        !holder.hides(listing, &name, caller.address)
+    });
+    Arc::new(Commit {
+        sha: commit.sha.clone(),
+        repository: commit.repository.clone(),
+        revision: commit.revision.clone(),
+        is_public: commit.is_public,
+        date: commit.date.clone(),
+        tree: tree.cloned().collect(),
+    })
 }
 
 fn names(commit: &Commit, asked: &Asked, query: &str) -> Option<Response> {
