@@ -3,7 +3,7 @@
 //!
 //! They lie in `kept/NUMBER/NAME`, under the name that people know them by, until somebody removes
 //! them. Beside that folder `NUMBER.kept` says where each belongs and why it was not uploaded.
-//! Files that were put aside before there were such notes have none.
+//! Files that were put aside before there were such notes have none, nor those of unknown origin.
 
 use std::{
     fs::{self, DirBuilder},
@@ -74,6 +74,21 @@ impl Staged {
                 tracing::error!(%path, %error, "a written file was not uploaded: {why}");
                 None
             }
+        }
+    }
+
+    /// Puts aside bytes whose record can't be read, as after a crash of the machine.
+    pub(crate) fn keep_unknown(&self) {
+        let number = self.path.with_file_name(KEPT).join(self.path.file_name().unwrap_or_default());
+        let place = number.join("unknown");
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&number);
+        let why = "a written file was not uploaded: the note of its path can't be read";
+        match made.and_then(|()| fs::rename(&self.path, &place)) {
+            Ok(()) => {
+                self.remove_record();
+                tracing::error!(kept = %place.display(), "{why}");
+            }
+            Err(error) => tracing::error!(place = %self.path.display(), %error, "{why}"),
         }
     }
 

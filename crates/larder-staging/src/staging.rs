@@ -174,6 +174,9 @@ impl Staging {
                     left.push((Staged { file, path, is_purged: false.into() }, record))
                 }
                 (Err(error), _) => return Err(failed(&path, error)),
+                (Ok(file), None) if record_of(&path).exists() => {
+                    Staged { file, path, is_purged: false.into() }.keep_unknown();
+                }
                 (Ok(_), None) => remove(&path),
             }
         }

@@ -245,7 +245,9 @@ impl NewPart<'_> {
     ///
     /// # Errors
     /// When the disk does not take it.
-    pub async fn keep(self, tag: &str) -> Result<()> {
+    pub async fn keep(mut self, tag: &str) -> Result<()> {
+        // Only this tells that the last write failed.
+        self.file.flush().await.map_err(unkept)?;
         self.file.sync_all().await.map_err(unkept)?;
         let name = format!("{}-{tag}", self.number);
         let kept = self.upload.directory.join(&name);
