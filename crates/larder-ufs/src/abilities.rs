@@ -27,6 +27,8 @@ pub enum Lack {
     Trailers,
     /// It refuses to judge what is at the place of a new object (`If-None-Match: *`).
     WriteConditions,
+    /// The same for copies, where it may well judge uploads.
+    CopyConditions,
     /// It refuses to judge which version is replaced (`If-Match`), or finds fault with the right
     /// one, as radosgw 16 does.
     VersionConditions,
@@ -45,6 +47,7 @@ impl Lack {
             Self::UploadChecksums => "takes no checksum with an upload but Content-MD5",
             Self::Trailers => "takes no checksums behind the bytes of an upload",
             Self::WriteConditions => "does not judge whether an object is there when it makes one",
+            Self::CopyConditions => "does not judge whether an object is there when it copies one",
             Self::VersionConditions => "does not judge which version of an object it replaces",
             Self::RemovalConditions => "does not judge which version of an object it removes",
             Self::ConfirmedDates => "confirms a version without its date, so each costs a HEAD",

@@ -10,6 +10,7 @@ use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, UnixMillis,
 
 use crate::{
     Over,
+    abilities::Lack,
     http::{ANSWER_WAIT_MAX, headers},
 };
 
@@ -142,7 +143,7 @@ impl S3Store {
             call.headers.extend(condition);
             self.copied(call, "CopyObjectResult", &what)
         };
-        let copy = self.over(target, copy).await?;
+        let copy = self.over_unless(Lack::CopyConditions, target, copy).await?;
         let version = copy.text("ETag").and_then(headers::version);
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }

@@ -29,9 +29,19 @@ impl S3Store {
         target: &Target<'_>,
         request: impl Fn(HeaderMap) -> F,
     ) -> Result<T> {
+        self.over_unless(Lack::WriteConditions, target, request).await
+    }
+
+    /// The same, where a store that can't judge whether something is there has this `lack`.
+    pub(super) async fn over_unless<T, F: Future<Output = Result<T>>>(
+        &self,
+        lack: Lack,
+        target: &Target<'_>,
+        request: impl Fn(HeaderMap) -> F,
+    ) -> Result<T> {
         let (lack, name, condition) = match target.over {
             Over::Anything => return request(HeaderMap::new()).await,
-            Over::Nothing => (Lack::WriteConditions, IF_NONE_MATCH, HeaderValue::from_static("*")),
+            Over::Nothing => (lack, IF_NONE_MATCH, HeaderValue::from_static("*")),
             Over::Version(it) => (Lack::VersionConditions, IF_MATCH, value(&it.to_etag())?),
         };
         if self.abilities.lacks(lack) {
@@ -50,8 +60,12 @@ impl S3Store {
                 request(HeaderMap::new()).await.inspect(|_| self.abilities.learn(lack))
             }
             _ if is_about(&error, &name) => {
-                self.abilities.learn(lack);
-                request(HeaderMap::new()).await
+                let again = request(HeaderMap::new()).await;
+                // Else it is another header that the store does not know.
+                if !again.as_ref().is_err_and(|error| is_about(error, &name)) {
+                    self.abilities.learn(lack);
+                }
+                again
             }
             _ => Err(error),
         }

@@ -27,7 +27,7 @@ impl WriteHeaders {
         let header = |(text, value): (&String, &String)| {
             // A customer's key is a secret, and each read would need it.
             let is_known =
-                |it: &HeaderName| group(it).is_some() && !it.as_str().contains("customer");
+                |it: &HeaderName| group(it.as_str()).is_some() && !it.as_str().contains("customer");
             let name = HeaderName::try_from(text).ok().filter(is_known).ok_or_else(|| {
                 let known = GROUPS.concat().join(", ");
                 Error::invalid(format!(
@@ -42,22 +42,26 @@ impl WriteHeaders {
 
     /// Adds them to a call that makes an object or begins an upload.
     pub(super) fn add_to(&self, call: &mut Call<'_>) {
-        // A presigned request has headers among its parameters.
-        let mut parameters = call.query.iter().filter(|(name, _)| !name.starts_with("x-amz-"));
-        let makes = match call.method {
-            Method::PUT => parameters.next().is_none(),
-            Method::POST => parameters.any(|(name, _)| *name == "uploads"),
-            _ => false,
-        };
-        if self.0.is_empty() || !makes || call.name.is_none() {
+        if self.0.is_empty() || call.name.is_none() {
             return;
         }
-        let said: Vec<_> = call.headers.keys().map(group).collect();
-        let unsaid = self.0.iter().filter(|(name, _)| !said.contains(&group(name)));
+        // A presigned request has headers among its parameters.
+        let parameters: Vec<_> = call.query.iter().map(|(it, _)| it.to_ascii_lowercase()).collect();
+        let makes = match call.method {
+            Method::PUT => parameters.iter().all(|name| name.starts_with("x-amz-")),
+            Method::POST => parameters.iter().any(|name| name == "uploads"),
+            _ => false,
+        };
+        if !makes {
+            return;
+        }
+        let said = call.headers.keys().map(HeaderName::as_str);
+        let said: Vec<_> = said.chain(parameters.iter().map(String::as_str)).map(group).collect();
+        let unsaid = self.0.iter().filter(|(name, _)| !said.contains(&group(name.as_str())));
         call.headers.extend(unsaid.map(|(name, value)| (name.clone(), value.clone())));
     }
 }
 
-fn group(name: &HeaderName) -> Option<usize> {
-    GROUPS.iter().position(|group| group.iter().any(|it| name.as_str().starts_with(it)))
+fn group(name: &str) -> Option<usize> {
+    GROUPS.iter().position(|group| group.iter().any(|it| name.starts_with(it)))
 }

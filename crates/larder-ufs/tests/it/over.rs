@@ -57,3 +57,23 @@ async fn a_store_that_refuses_the_condition_is_asked_without_it() {
     let asked = server.heads().iter().filter(|head| head.contains(CONDITION)).count();
     assert_eq!(asked, 1, "it is remembered");
 }
+
+#[tokio::test]
+async fn other_refusals_do_not_take_the_condition_from_uploads() {
+    let server = Server::answering(|head| {
+        let is_copy = head.contains("x-amz-copy-source");
+        match head.contains("/odd") || (is_copy && head.contains(CONDITION)) {
+            true => {
+                Reply::new("501 Not Implemented", "", "<Error><Code>NotImplemented</Code></Error>")
+            }
+            false if is_copy => Reply::new("200 OK", "", "<CopyObjectResult></CopyObjectResult>"),
+            false => Reply::new("200 OK", TAGGED, ""),
+        }
+    })
+    .await;
+    let store = store(&server);
+    write(&*store, "odd", b"bytes").await.expect_err("it is refused either way");
+    store.copy(&key("from"), &key("to"), None, Over::Nothing).await.expect("it is sent again");
+    write(&*store, "lock", b"mine").await.expect("it is taken");
+    assert!(server.heads().last().is_some_and(|head| head.contains(CONDITION)));
+}
