@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Copies that no store can make by itself: the bytes are read here, through the cache.
 
-use http::{HeaderMap, HeaderName, header};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use larder_client::{
     Caller, ReadOptions,
     write::{ByteStream, CopyRequest, WriteRequest},
@@ -11,7 +13,7 @@ use s3s::dto::CopySource;
 
 use super::{
     direct::{self, attributes_of, refuse, xml},
-    upload::Fault,
+    upload::{Fault, sum_document},
 };
 use crate::{
     condition::{self, Judgement, modified},
@@ -26,6 +28,12 @@ use crate::{
 /// How headers about the source begin.
 const SOURCE: &str = "x-amz-copy-source";
 const RANGE: &str = "x-amz-copy-source-range";
+const META: &str = "x-amz-meta-";
+/// How headers begin that say who may read or remove a copy.
+const FOR_STORE: [&str; 4] =
+    ["x-amz-acl", "x-amz-grant-", "x-amz-object-lock-", "x-amz-server-side-encryption"];
+/// So many bytes are held to tell their checksum first; clients copy in parts of half of it.
+const SUMMED_MAX: u64 = 16 << 20;
 
 /// What a request wants copied.
 pub(super) struct Source {
@@ -58,6 +66,47 @@ impl Source {
         }
         let length = reading.head.range.map_or(0, ByteRange::length);
         Ok(Self { status, length, body: reading.into_stream() })
+    }
+
+    /// The headers of a PUT that makes what a CopyObject with these headers would.
+    pub(super) fn headers(&self, told: &HeaderMap) -> HeaderMap {
+        let mut headers = without_source(told);
+        let mut replaces = |name| headers.remove(name).is_some_and(|value| value == "REPLACE");
+        let (has_own, has_tags) =
+            (replaces("x-amz-metadata-directive"), replaces("x-amz-tagging-directive"));
+        if !has_tags {
+            headers.remove("x-amz-tagging");
+        }
+        if has_own {
+            return headers;
+        }
+        for name in told.keys().filter(|name| name.as_str().starts_with(META)) {
+            headers.remove(name);
+        }
+        let mut attributes = self.status.attributes.as_deref().cloned().unwrap_or_default();
+        let user = std::mem::take(&mut attributes.user).into_iter();
+        let named = attributes.headers_mut().map(|(name, value)| (name.to_owned(), value.take()));
+        for (name, value) in user.map(|(name, it)| (format!("{META}{name}"), Some(it))).chain(named)
+        {
+            let Ok(name) = HeaderName::try_from(name) else { continue };
+            match value.and_then(|value| HeaderValue::try_from(value).ok()) {
+                Some(value) => headers.insert(name, value),
+                None => headers.remove(name),
+            };
+        }
+        headers
+    }
+
+    /// The bytes, whose checksum goes into `headers` unless they are many: a bucket with Object
+    /// Lock takes no upload without one.
+    pub(super) async fn summed(self, headers: &mut HeaderMap) -> Result<ByteStream, Refusal> {
+        if self.length > SUMMED_MAX {
+            return Ok(self.body);
+        }
+        let chunks: Vec<_> = self.body.try_collect().await.map_err(|error| Refusal::of(&error))?;
+        let bytes = Bytes::from(chunks.concat());
+        sum_document(&bytes, headers);
+        Ok(stream::iter([Ok(bytes)]).boxed())
     }
 }
 
@@ -92,18 +141,30 @@ pub(super) async fn object(
     Ok(xml(document.finish("CopyObjectResult")))
 }
 
-/// The answer to UploadPart as that to UploadPartCopy.
-pub(super) fn as_part(face: &Face, reply: Reply) -> Reply {
+/// Whether a copy asks for something that only the store of its target can give it.
+pub(super) fn is_for_store(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| FOR_STORE.iter().any(|start| name.as_str().starts_with(start)))
+}
+
+/// The answer to an upload as that to a copy, whose document is `result`.
+pub(super) fn as_copied(face: &Face, result: &'static str, reply: Reply) -> Reply {
     let etag = reply.headers().get(header::ETAG).and_then(|etag| etag.to_str().ok());
     let Some(etag) = etag.filter(|_| reply.status().is_success()) else { return reply };
-    part_copied(face, etag)
+    let mut answer = copied(face, result, etag);
+    let told = reply.headers().iter().filter(|(name, _)| name.as_str().starts_with("x-amz-"));
+    answer.headers_mut().extend(told.map(|(name, value)| (name.clone(), value.clone())));
+    answer
 }
 
 pub(super) fn part_copied(face: &Face, etag: &str) -> Reply {
-    let mut document = Document::new("CopyPartResult");
+    copied(face, "CopyPartResult", etag)
+}
+
+fn copied(face: &Face, result: &'static str, etag: &str) -> Reply {
+    let mut document = Document::new(result);
     document.text("ETag", etag);
     document.text("LastModified", &instant(face.filesystem.clock().now().to_system_time()));
-    xml(document.finish("CopyPartResult"))
+    xml(document.finish(result))
 }
 
 /// The headers that are about the copy.

@@ -25,6 +25,15 @@ use crate::{
 
 /// Where rclone looks for the MD5 of an object whose entity tag is none.
 const MD5: &str = "md5chksum";
+/// How headers and parameters begin that only an S3 store can honour. To pass them over would
+/// replace or remove a file that is to stay, or leave one open that is to be locked or encrypted.
+const OF_S3: [&str; 5] = [
+    "append",
+    "x-amz-if-match-",
+    "x-amz-object-lock-",
+    "x-amz-server-side-encryption-customer-",
+    "x-amz-write-offset-bytes",
+];
 
 pub(super) async fn answer(
     face: &Face,
@@ -35,6 +44,13 @@ pub(super) async fn answer(
     let CheckedHead { caller, call, operation } = asked;
     let key = || Key::new(call.address.key()).map_err(|error| Refusal::of(&error));
     let path = || key().map(|key| Path::new(record.name.clone(), key));
+    let headers = request.headers.keys().map(|name| name.as_str().to_owned());
+    let mut names = headers.chain(call.query.iter().map(|(name, _)| name.to_ascii_lowercase()));
+    if let Some(name) = names.find(|name| OF_S3.iter().any(|start| name.starts_with(start))) {
+        let mount = &record.name;
+        let message = format!("The store of the mount '{mount}' can't honour {name}; leave it out");
+        return Err(Refusal::not_implemented(message));
+    }
     match operation {
         Operation::PutObject => put(face, caller, path()?, request).await,
         Operation::CopyObject => copy::object(face, caller, path()?, &request.headers).await,
@@ -56,7 +72,7 @@ pub(super) async fn answer(
         Operation::DeleteObjects => remove_all(face, caller, &record, request).await,
         operation if operation.is_of_upload() => parts::answer(face, asked, &record, request).await,
         operation => Err(Refusal::not_implemented(format!(
-            "The store of the mount '{}' is a directory, which has no {}",
+            "The store of the mount '{}' does not speak S3, and has no {}",
             record.name,
             operation.name()
         ))),
@@ -164,7 +180,12 @@ async fn remove_all(
     let Delete { objects, quiet } = removal(&sent, &request.headers)?;
     let mut document = Document::new("DeleteResult");
     for object in objects {
+        let has_condition =
+            object.e_tag.is_some() || object.size.is_some() || object.last_modified_time.is_some();
         let removed = match Key::new(&object.key) {
+            Ok(_) if has_condition => Err(Refusal::not_implemented(
+                "Larder can't judge a condition of a removal here; leave it out",
+            )),
             Ok(_) if present(object.version_id.as_deref()).is_err() => {
                 present(object.version_id.as_deref())
             }

@@ -95,15 +95,11 @@ pub(super) async fn answer(
     if headers.contains_key(&COPY_SOURCE) {
         match stored_source(face, &names, copy_source(&headers)?)? {
             Some(source) => drop(headers.insert(COPY_SOURCE, source)),
-            None if operation == Operation::CopyObject => {
+            None if operation == Operation::CopyObject && !copy::is_for_store(&headers) => {
                 return direct::answer(face, asked, record, request).await;
             }
-            None if operation == Operation::UploadPartCopy => {
-                let source = copy::Source::open(face, asked.caller, &request.headers).await?;
-                let (length, body) = (source.length, source.body);
-                let headers = copy::without_source(&headers);
-                let sent = ChangeBody { length, body, trailer: None, effect: part(call)? };
-                return Ok(copy::as_part(face, send(face, asked, names, headers, sent).await?));
+            None if matches!(operation, Operation::CopyObject | Operation::UploadPartCopy) => {
+                return Box::pin(upload_source(face, asked, names, &headers)).await;
             }
             None => return Err(no_source()),
         }
@@ -117,6 +113,25 @@ pub(super) async fn answer(
     };
     let reply = send(face, asked, names, headers, sent).await;
     reply.map_err(|refusal| fault.take().unwrap_or(refusal))
+}
+
+/// Answers a copy from another store by an upload of what is read here.
+async fn upload_source(
+    face: &Face,
+    asked: CheckedHead<'_>,
+    names: Names,
+    told: &HeaderMap,
+) -> Result<Reply, Refusal> {
+    let source = copy::Source::open(face, asked.caller, told).await?;
+    let (mut headers, effect, result) = match asked.operation {
+        Operation::CopyObject => {
+            (source.headers(told), Effect::Write(key(asked.call)?), "CopyObjectResult")
+        }
+        _ => (copy::without_source(told), part(asked.call)?, "CopyPartResult"),
+    };
+    let (length, body) = (source.length, source.summed(&mut headers).await?);
+    let sent = ChangeBody { length, body, trailer: None, effect };
+    Ok(copy::as_copied(face, result, send(face, asked, names, headers, sent).await?))
 }
 
 /// The same for a request without a body that this face mostly answers by itself.

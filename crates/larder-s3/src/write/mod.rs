@@ -35,6 +35,7 @@ use crate::{
     operation::Operation,
     refusal::Refusal,
     rights,
+    source::COPY_SOURCE,
 };
 
 /// Headers that tell how long a body is.
@@ -74,6 +75,11 @@ pub(crate) async fn answer(
         && call.address.key().is_empty()
     {
         check_may_set(&record, &request)?;
+    }
+    // The store would get a source that is not the mount's, and a directory an empty file.
+    if call.query.iter().any(|(name, _)| name.eq_ignore_ascii_case(COPY_SOURCE.as_str())) {
+        let message = "Send x-amz-copy-source as a signed header, not as a parameter";
+        return Err(Refusal::not_implemented(message));
     }
     let has_length = LENGTHS.iter().any(|name| request.headers.contains_key(*name));
     if matches!(operation, Operation::PutObject | Operation::UploadPart) && !has_length {

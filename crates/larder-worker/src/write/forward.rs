@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http::{
-    StatusCode,
+    HeaderMap, HeaderName, StatusCode,
     header::{CONTENT_LENGTH, ETAG},
 };
 use larder_core::{Error, Key, Path, Result, Version};
@@ -34,6 +34,9 @@ use crate::{Worker, mount::Mount};
 const DOCUMENT_MAX: usize = 8 << 20;
 /// Parts of an answer that wait for the client.
 const QUEUED_MAX: usize = 4;
+/// Headers with which a body is not kept.
+const NOT_PLAIN: [&str; 2] =
+    ["x-amz-server-side-encryption-customer-algorithm", "x-amz-write-offset-bytes"];
 
 impl Worker {
     pub(crate) async fn answer_forward(&self, request: ForwardRequest) -> Result<ForwardReply> {
@@ -62,7 +65,11 @@ impl Worker {
             effect,
             signer,
         } = request;
-        let (kept, body) = self.keep_forwarded(&mount, &effect, length, body).await;
+        let is_plain = is_plain(&headers, &query);
+        let (kept, body) = match is_plain {
+            true => self.keep_forwarded(&mount, &effect, length, body).await,
+            false => (BodyKeeper::Nothing, body),
+        };
         let trailer = trailer.map(|Behind { name, value }| Trailer { name, value });
         let request = Forward { name, method, query, headers, length, body, trailer, signer };
         let answer = match mount.note(mount.storage.forward(request).await) {
@@ -73,13 +80,14 @@ impl Worker {
             }
         };
         if answer.status.is_client_error() {
+            self.doubt_refused(&mount, &effect, answer.status);
             return Ok(self.answer_later(mount, answer, Effect::None));
         }
         let etag = answer.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.filter(|_| answer.status.is_success());
         match (effect, kept) {
             (Effect::Read(_), _) if answer.status.is_success() => Ok(reply(answer)),
-            (Effect::Write(key), kept) if answer.status.is_success() => {
+            (Effect::Write(key), kept) if is_plain && answer.status.is_success() => {
                 let version = etag.map(Version::from_etag).filter(|it| !it.as_str().is_empty());
                 if let (Some(version), BodyKeeper::File(keeper)) = (&version, kept) {
                     keeper.settle(version).await;
@@ -101,6 +109,20 @@ impl Worker {
                 Ok(reply(answer))
             }
             (effect, _) => Ok(self.answer_later(mount, answer, effect)),
+        }
+    }
+
+    /// A write that fails its condition shows that the file is not what its client believed, who
+    /// reads it next and tries again. Its pages stay if the store confirms them.
+    fn doubt_refused(&self, mount: &Mount, effect: &Effect, status: StatusCode) {
+        let has_lost = matches!(
+            status,
+            StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT | StatusCode::NOT_FOUND
+        );
+        if has_lost && !matches!(effect, Effect::Label(_)) {
+            for (key, _) in changed_by(effect) {
+                self.changed_here(mount, &key, Now::Labelled);
+            }
         }
     }
 
@@ -176,6 +198,17 @@ enum BodyKeeper {
     Nothing,
     File(Arc<Keeper>),
     Part(Part),
+}
+
+/// Whether a body is what later readers get. It is not where it is appended, or where a parameter
+/// that is unknown here may say so; and under a customer's key no byte may lie here.
+fn is_plain(headers: &HeaderMap, query: &[(String, String)]) -> bool {
+    let parameters: Vec<String> = query.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
+    let is_known = |name: &String| {
+        name.starts_with("x-amz-") || matches!(name.as_str(), "partnumber" | "uploadid")
+    };
+    let mut names = headers.keys().map(HeaderName::as_str).chain(parameters.iter().map(|it| &**it));
+    parameters.iter().all(is_known) && !names.any(|name| NOT_PLAIN.contains(&name))
 }
 
 /// The files that may be other ones afterwards.
