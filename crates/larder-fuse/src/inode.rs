@@ -122,6 +122,8 @@ pub(crate) struct Times {
     pub(crate) changed: Option<SystemTime>,
     /// Its store got its bytes.
     pub(crate) saved: Option<SystemTime>,
+    /// A copy has made another version of it, and nobody has opened it since.
+    pub(crate) is_copied: bool,
 }
 
 /// What the kernel is asked for next.

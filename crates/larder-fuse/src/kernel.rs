@@ -123,8 +123,8 @@ impl Filesystem for Kernel {
                         executor.behind(tree.count_passthrough(number.0));
                         reply.opened_passthrough(number, flags, &backing.id);
                     }
-                    // An inode is one version, so what the kernel holds of it is always right.
-                    None => reply.opened(number, flags | FopenFlags::FOPEN_KEEP_CACHE),
+                    // An inode is one version, so what the kernel holds of it is right.
+                    None => reply.opened(number, flags | tree.cache_flags(ino.0)),
                 }
             }
             Err(code) => reply.error(code.errno),

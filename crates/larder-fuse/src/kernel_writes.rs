@@ -85,7 +85,7 @@ impl Kernel {
         if let Ok(Some(number)) = opened {
             self.executor.count(OPEN, "ok");
             self.tree.going.is_in(program);
-            reply.opened(FileHandle(number), flags(access));
+            reply.opened(FileHandle(number), flags(access) | self.tree.cache_flags(ino.0));
             return None;
         }
         // What was being written may be a version by now.
@@ -94,10 +94,12 @@ impl Kernel {
             return Some(reply);
         }
         let tree = Arc::clone(&self.tree);
-        let work = async move { tree.open_to_write(ino.0, access, program).await };
+        let work = async move {
+            Ok((tree.open_to_write(ino.0, access, program).await?, tree.cache_flags(ino.0)))
+        };
         self.executor.answer(OPEN.by(program), Duration::MAX, work, move |result| match result {
             // The kernel sees each change, so what it holds is right.
-            Ok(number) => reply.opened(FileHandle(number), flags(access)),
+            Ok((number, cache)) => reply.opened(FileHandle(number), flags(access) | cache),
             Err(code) => reply.error(code.errno),
         });
         None
@@ -214,11 +216,12 @@ impl Kernel {
             let draft = tree.create(name(&own), permissions(mode), namesake).await?;
             let number = tree.open_draft(&draft, access, opener)?;
             tree.going.is_in(opener);
-            Ok((tree.enter(&Inode::Draft(draft)), number))
+            let cache = tree.cache_flags(draft.number);
+            Ok((tree.enter(&Inode::Draft(draft)), number, cache))
         };
         self.executor.answer(CREATE.by(opener), Duration::MAX, work, move |result| match result {
-            Ok((attributes, number)) => {
-                let (number, flags) = (FileHandle(number), flags(access));
+            Ok((attributes, number, cache)) => {
+                let (number, flags) = (FileHandle(number), flags(access) | cache);
                 // Who opens it next asks again, for it may be a version by then.
                 reply.created(&Duration::ZERO, &attributes, Generation(0), number, flags);
             }
@@ -401,8 +404,8 @@ impl Kernel {
 
 fn flags(access: OpenFor) -> FopenFlags {
     match access {
-        OpenFor::Read => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_NOFLUSH,
-        OpenFor::Write => FopenFlags::FOPEN_KEEP_CACHE,
+        OpenFor::Read => FopenFlags::FOPEN_NOFLUSH,
+        OpenFor::Write => FopenFlags::empty(),
     }
 }
 

@@ -4,7 +4,7 @@
 //! An object store can only copy file by file. Until all are copied the old directory counts, and
 //! from then on the new one: what is left of the other is removed, by the next process if need be.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::SystemTime};
 
 use larder_core::{Path, Result};
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,16 @@ impl Note {
         let text = serde_json::to_vec(moving).map_err(|error| failed(&self.0, error.into()))?;
         let put = fs::write(&new, text).and_then(|()| fs::rename(&new, &self.0));
         put.map_err(|error| failed(&self.0, error))
+    }
+
+    /// It is still under way. Where that can't be noted, copies stay after a crash.
+    pub(crate) fn touch(&self, now: SystemTime) {
+        let _ = fs::File::open(&self.0).and_then(|note| note.set_modified(now));
+    }
+
+    /// When it was last known to be under way.
+    pub(crate) fn touched(&self) -> Option<SystemTime> {
+        fs::metadata(&self.0).and_then(|note| note.modified()).ok()
     }
 
     /// It has ended.

@@ -2,7 +2,7 @@
 //! Renaming directories at a store that can only copy file by file: first all are copied, then the
 //! old ones are removed. By the note on local disk the next process ends what a crash cut short.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
@@ -24,6 +24,8 @@ const PAGE: u32 = 1_000;
 const DEPTH_MAX: usize = 512;
 /// How often a directory is looked at in which files are written all the time.
 const ROUNDS_MAX: usize = 4;
+/// A file that came so long after the last sign of a rename is none of its copies.
+const COPIED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A copy of a file, and of which version.
 #[derive(Debug)]
@@ -32,6 +34,8 @@ pub struct Copied {
     pub of: Version,
     /// What the copy is.
     pub status: Status,
+    /// The date of the original. Other permissions or times change only that.
+    modified: UnixMillis,
 }
 
 impl Moving {
@@ -52,12 +56,18 @@ impl Staging {
     ///
     /// # Errors
     /// Those of the store; some may have been copied by then.
-    pub async fn copy_all(&self, caller: &Caller, moving: &Moving) -> Result<HashMap<Key, Copied>> {
+    pub async fn copy_all(
+        &self,
+        caller: &Caller,
+        note: &Note,
+        moving: &Moving,
+    ) -> Result<HashMap<Key, Copied>> {
         let mut copied: HashMap<Key, Copied> = HashMap::new();
         for _ in 0..ROUNDS_MAX {
             let files = self.files_below(caller, &moving.from).await?.into_iter();
             let is_new = |file: &ListEntry| {
-                copied.get(&file.key).is_none_or(|copy| copy.of != file.status.version)
+                let Status { version, modified, .. } = &file.status;
+                copied.get(&file.key).is_none_or(|it| (&it.of, it.modified) != (version, *modified))
             };
             let new: Vec<ListEntry> = files.filter(is_new).collect();
             if new.is_empty() {
@@ -67,8 +77,10 @@ impl Staging {
             let copies = stream::iter(new).map(|ListEntry { key, status, .. }| async move {
                 let from = Path::new(moving.from.mount.clone(), key.clone());
                 let to = moving.moved(&from)?;
-                let of = status.version;
-                Ok((key, Copied { of, status: filesystem.copy_to(caller, from, to).await? }))
+                let (of, modified) = (status.version, status.modified);
+                let copied = filesystem.copy_to(caller, from, to).await;
+                note.touch(self.now());
+                Ok((key, Copied { of, status: copied?, modified }))
             });
             let copies: Vec<(Key, Copied)> =
                 copies.buffer_unordered(AT_ONCE).try_collect::<Vec<_>>().await?;
@@ -78,7 +90,8 @@ impl Staging {
     }
 
     /// Ends a rename: removes what is left of the old directory, or what was copied of it so far.
-    /// But no file that was written since: a copy is not older than what it was made of.
+    /// But no file that was written since: a copy is not older than what it was made of, is as
+    /// long, and came while the rename ran.
     ///
     /// # Errors
     /// Those of the store; the next start tries again.
@@ -87,12 +100,18 @@ impl Staging {
             if moving.is_copied { (&moving.to, &moving.from) } else { (&moving.from, &moving.to) };
         let same = |path: &Path, key: &Key| key.as_str()[path.key.as_str().len()..].to_owned();
         let there = self.files_below(caller, kept).await?;
-        let there: HashMap<String, UnixMillis> =
-            there.iter().map(|file| (same(kept, &file.key), file.status.modified)).collect();
+        let there: HashMap<String, &Status> =
+            there.iter().map(|file| (same(kept, &file.key), &file.status)).collect();
+        let last = note.touched().unwrap_or_else(|| self.now()) + COPIED_WITHIN;
         let has_copy = |file: &ListEntry| {
+            let Status { length, modified, .. } = file.status;
             there.get(&same(removed, &file.key)).is_some_and(|kept| match moving.is_copied {
-                true => file.status.modified <= *kept,
-                false => *kept <= file.status.modified,
+                true => modified <= kept.modified,
+                false => {
+                    length == kept.length
+                        && kept.modified <= modified
+                        && modified.to_system_time() <= last
+                }
             })
         };
         // A local directory shows once it is empty, so it may take a look for each level.

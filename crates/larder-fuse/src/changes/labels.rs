@@ -11,9 +11,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use fuser::FileAttr;
+use fuser::{FileAttr, FopenFlags};
 use larder_client::{Caller, write::CopyRequest};
-use larder_core::{Error, ErrorKind, Path, Posix, Result, Status, link::NameCall};
+use larder_core::{Error, ErrorKind, Path, Posix, Result, Status, Version, link::NameCall};
 use larder_staging::{Draft, Look, OpenFor, Stored, Whose};
 
 use crate::{attribute::Keeps, inode::Inode, program::asker, tree::Tree};
@@ -79,6 +79,23 @@ impl Tree {
         self.inodes.note_time(number, |times| times.changed = Some(self.now()));
     }
 
+    /// An inode stands for the copy of a version. Where that is another version, its bytes are
+    /// mostly the same; but some stores copy whatever they have, whichever version is named.
+    pub(super) fn note_copied(&self, number: u64, of: &Version, copy: &Version) {
+        if of != copy {
+            self.inodes.note_time(number, |times| times.is_copied = true);
+        }
+    }
+
+    /// Whether the kernel may go on with the bytes that it holds of an inode which is opened.
+    pub(crate) fn cache_flags(&self, number: u64) -> FopenFlags {
+        if self.drafts.is_none() || !self.inodes.times(number).is_copied {
+            return FopenFlags::FOPEN_KEEP_CACHE;
+        }
+        self.inodes.note_time(number, |times| times.is_copied = false);
+        FopenFlags::empty()
+    }
+
     /// Whether an object store got the bytes of an inode from here a moment ago.
     pub(super) fn is_just_saved(&self, number: u64, path: &Path) -> bool {
         let age = self.inodes.times(number).saved.and_then(|it| self.now().duration_since(it).ok());
@@ -110,20 +127,36 @@ impl Tree {
         true
     }
 
-    /// Has the store take what was gathered, if that is all that it lacks. What it refuses for good
-    /// is given up: the file may be another one by now.
+    /// Has the store take what was gathered, if that is all that it lacks.
     pub(super) async fn save_labels(&self, draft: &Arc<Draft>) {
         if draft.lacks_labels_only() && self.is_just_saved(draft.number, &draft.path()) {
             self.namespace.filesystem().clock().sleep(GATHERED_FOR).await;
         }
-        if draft.lacks_labels_only()
-            && draft.has_no_writer()
-            && let Err(error) = self.save(draft, Whose::Programs).await
-            && !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted)
-        {
-            let path = draft.path();
-            tracing::warn!(%path, %error, "the store got no permissions and times of a file");
-            draft.give_labels_up();
+        self.save_labels_now(draft).await;
+    }
+
+    /// The same without waiting for more.
+    pub(super) async fn save_labels_now(&self, draft: &Arc<Draft>) {
+        if draft.lacks_labels_only() && draft.has_no_writer() {
+            // Who settles it tries again.
+            let _ = self.save_closed(draft, Whose::Programs).await;
+        }
+    }
+
+    /// Saves a file that no program writes. Permissions and times that the store refuses for good
+    /// are given up: the file may be another one by now, which the draft would hide.
+    pub(super) async fn save_closed(&self, draft: &Arc<Draft>, whose: Whose) -> Result<()> {
+        match self.save(draft, whose).await {
+            Err(error)
+                if draft.lacks_labels_only()
+                    && !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted) =>
+            {
+                let path = draft.path();
+                tracing::warn!(%path, %error, "the store got no permissions and times of a file");
+                draft.give_labels_up();
+                Ok(())
+            }
+            saved => saved,
         }
     }
 

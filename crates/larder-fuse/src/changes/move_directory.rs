@@ -4,12 +4,16 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures::{StreamExt, stream};
 use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, Key, Path, Result};
 use larder_staging::{Copied, Moving, taken};
 
 use super::remove::first_two;
 use crate::{inode::Inode, program::asker, tree::Tree};
+
+/// Files that get their permissions and times at once.
+const AT_ONCE: usize = 16;
 
 impl Tree {
     pub(super) async fn move_directory(
@@ -30,6 +34,12 @@ impl Tree {
         for emptied in self.emptied.below(from) {
             self.keep_directory(&emptied).await?;
         }
+        // Later they would go to files that have been copied, which then look newer and stay.
+        stream::iter(drafts.below(from))
+            .for_each_concurrent(AT_ONCE, |(_, draft)| async move {
+                self.save_labels_now(&draft).await;
+            })
+            .await;
         let _leaving = self.keep_for_readers(vec![from.clone()]).await?;
         let mut moving = Moving { from: from.clone(), to: to.clone(), is_copied: false };
         if !self.is_object(from) {
@@ -42,7 +52,7 @@ impl Tree {
             };
         }
         let note = drafts.staging.note(&moving)?;
-        let copied = match drafts.staging.copy_all(&asker(), &moving).await {
+        let copied = match drafts.staging.copy_all(&asker(), &note, &moving).await {
             Ok(copied) => copied,
             Err(error) => {
                 drafts.staging.end_move(&asker(), &note, &moving).await?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Renaming files. A store has no such request: it copies the file and removes the old one.
+//! Renaming files. An object store has no such request: it copies the file and removes the old one.
 
 use std::sync::Arc;
 
@@ -8,7 +8,9 @@ use larder_client::{
     message::StatRequest,
     write::{CopyRequest, Precondition},
 };
-use larder_core::{Attributes, Error, Path, Result, Status, StoreKind, Version, link::NameCall};
+use larder_core::{
+    Attributes, Error, ErrorKind, Path, Result, Status, StoreKind, Version, link::NameCall,
+};
 use larder_staging::{Draft, To, taken};
 
 use super::names::Place;
@@ -66,8 +68,13 @@ impl Tree {
             Inode::Draft(draft) => {
                 self.make_way(&to, only_if.as_ref()).await?;
                 draft.keep().await?;
-                self.rename_draft(draft, &from, &to, only_if).await?;
+                let renamed = self.rename_draft(draft, &from, &to, only_if).await;
+                if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
+                    // The kernel comes once more, and must not find what was gathered again.
+                    self.save_labels_now(draft).await;
+                }
                 self.retire(draft);
+                renamed?;
             }
             Inode::File(_, status) => {
                 self.make_way(&to, only_if.as_ref()).await?;
@@ -100,6 +107,9 @@ impl Tree {
         let is_new = self.is_just_saved(number, &from.file);
         let status =
             if is_new { status.clone() } else { self.is_still(&from.file, status).await? };
+        if self.rename_in_place((number, &status), from, to).await? {
+            return Ok(());
+        }
         let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
         let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
         let copied = self.replacing(to, Box::pin(self.copy_file(request))).await?;
@@ -114,8 +124,51 @@ impl Tree {
             &status,
         )
         .await?;
+        self.note_copied(number, &status.version, &copied.version);
+        // With another length it is another file, which the kernel finds by its name.
+        let copied = if copied.length == status.length { copied } else { status };
         self.inodes.turn(number, Inode::File(to.file.clone(), copied));
         self.namespace.filesystem().remove(&asker(), from.file.clone()).await
+    }
+
+    /// Has a directory rename its file, which so keeps owner, access list, extended attributes and
+    /// hard links; whether that was done. A file that replaces another one is copied, to take all
+    /// that from the other.
+    async fn rename_in_place(
+        &self,
+        (number, status): (u64, &Status),
+        from: &Place<'_>,
+        to: &Place<'_>,
+    ) -> Result<bool> {
+        let filesystem = self.namespace.filesystem();
+        if filesystem.kind(&from.file.mount) != StoreKind::Directory
+            || to.drafts.get(&to.file).is_some()
+        {
+            return Ok(false);
+        }
+        if let Err(error) =
+            self.rename_there(&from.file, &to.file, Some(&Precondition::Absent)).await
+        {
+            let may_copy =
+                matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Unsupported);
+            return if may_copy { Ok(false) } else { Err(error) };
+        }
+        // Its change time has moved, and with that its version.
+        let found = filesystem.stat(&asker(), StatRequest::with_labels(to.file.clone())).await;
+        let is_same = |it: &Status| (it.length, it.modified) == (status.length, status.modified);
+        let moved =
+            found.ok().map(|it| it.status).filter(is_same).unwrap_or_else(|| status.clone());
+        // Somebody may have begun to write it meanwhile.
+        if let Some(draft) = from.drafts.get(&from.file) {
+            let _turn = draft.turn.lock().await;
+            from.drafts.remove(&draft);
+            draft.rename(to.file.clone(), Some(moved), None)?;
+            to.drafts.insert(&draft);
+            draft.reopen(&asker()).await?;
+        } else {
+            self.inodes.turn(number, Inode::File(to.file.clone(), moved));
+        }
+        Ok(true)
     }
 
     /// One that the store knows nothing of only changes its path.
@@ -144,6 +197,9 @@ impl Tree {
             }
         };
         let stored = self.replacing(to, copy).await?;
+        if let Some((of, copy)) = draft.stored().zip(stored.as_ref()) {
+            self.note_copied(draft.number, &of, &copy.version);
+        }
         let was_stored = draft.may_be_stored();
         let covered = if stored.is_none() { self.covered(&to.file).await } else { None };
         from.drafts.remove(draft);

@@ -196,10 +196,13 @@ impl Tree {
             true => Some(self.keep_for_readers(vec![path.clone()]).await?),
             false => None,
         };
-        let before = draft.stored();
+        let (before, is_copy) = (draft.stored(), draft.lacks_labels_only());
         let saved = draft.save(&asker(), whose).await;
         if saved.is_ok() && draft.stored() != before {
             self.inodes.note_time(draft.number, |times| times.saved = Some(self.now()));
+        }
+        if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
+            self.note_copied(draft.number, &of, &copy);
         }
         self.note_outcome(&path, &saved);
         match saved {
@@ -223,7 +226,7 @@ impl Tree {
     /// Sees to it that the store gets what is closed, however long that takes. Mostly it has it.
     pub(crate) async fn settle(self: Arc<Self>, draft: Arc<Draft>) {
         self.save_labels(&draft).await;
-        draft.settle(|| self.save(&draft, Whose::Nobodys)).await;
+        draft.settle(|| self.save_closed(&draft, Whose::Nobodys)).await;
         self.retire(&draft);
     }
 

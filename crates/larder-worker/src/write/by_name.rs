@@ -12,6 +12,8 @@ use crate::{Worker, mount::Mount};
 
 /// Keys that are listed, and told to others, at once.
 const PAGE: u32 = 500;
+/// Keys behind a link that are forgotten with it; others go by the freshness of their mount.
+const KNOWN_MAX: usize = 100_000;
 
 impl Worker {
     pub(crate) async fn answer_by_name(&self, path: Path, call: NameCall) -> Result<Vec<Link>> {
@@ -20,13 +22,22 @@ impl Worker {
         }
         let (mount, worker) = (self.writable(&path.mount)?, self.shared());
         to_its_end(async move {
+            let began = worker.clock.now();
             let done = mount.storage.by_name(path.key.clone(), call.clone()).await;
-            if has_changed(&done) {
+            if let NameCall::Rename { from, replaces: false } = &call
+                && done.as_ref().is_ok_and(Vec::is_empty)
+                && let Ok(status) = mount.storage.foreground().stat(&path.key).await
+            {
+                // It is a file, so the listings around it can go on.
+                worker.changed(&mount, &[(from.clone(), Now::Gone)]).await;
+                worker.changed_to(&mount, &path, Ok(status), began).await?;
+            } else if has_changed(&done) {
                 let mut names = vec![path.key];
                 if let NameCall::HardLink(from) | NameCall::Rename { from, .. } = &call {
                     names.push(from.clone());
                 }
                 worker.changed_behind(&mount, &names, &["", "/"]).await;
+                worker.changed_known_below(&mount, &names).await;
                 if matches!(call, NameCall::Rename { .. }) {
                     worker.changed_below(&mount, &names).await;
                 }
@@ -34,6 +45,20 @@ impl Worker {
             done
         })
         .await
+    }
+
+    /// What is known below these names was learnt through what had them before, such as a link to
+    /// another directory.
+    async fn changed_known_below(&self, mount: &Mount, names: &[Key]) {
+        for name in names {
+            let known =
+                self.meta.statuses(&mount.record.name, &format!("{name}/"), None, KNOWN_MAX);
+            for page in known.unwrap_or_default().chunks(PAGE as usize) {
+                let files: Vec<_> =
+                    page.iter().map(|(key, _)| (key.clone(), Now::Unknown)).collect();
+                self.changed(mount, &files).await;
+            }
+        }
     }
 
     /// All files below the first name have come from the second.

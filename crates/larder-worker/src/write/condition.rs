@@ -13,11 +13,11 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use larder_core::{Error, ErrorKind, Freshness, Path, Result};
+use larder_core::{Error, ErrorKind, Freshness, Path, Result, Status};
 use larder_meta::{Fact, Verdict, judge};
 use larder_protocol::wire::write::{ByteStream, Precondition};
 use larder_ufs::{
-    Over,
+    Over, Print,
     priority::{Priority, Urgency},
 };
 use tokio::sync::OwnedMutexGuard;
@@ -96,6 +96,31 @@ impl Worker {
             }
             (Precondition::Is(_), None) => Err(Error::not_found(format!("there is no {path}"))),
         }
+    }
+
+    /// Looks at the source of a copy, for stores take whichever version they have. S3 judges that
+    /// by itself and Ceph does not, so they are asked unless that version is the one known here.
+    /// In a directory a file with other rights or one more name is still the same.
+    ///
+    /// # Errors
+    /// `Stale` when it has other bytes than `meant`; else those of the store.
+    pub(super) async fn judge_source(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        meant: &Status,
+    ) -> Result<()> {
+        let is_meant =
+            |fact: Fact| matches!(fact, Fact::Present(it) if it.version == meant.version);
+        if mount.storage.speaks_s3() && self.known(path).is_some_and(|it| is_meant(it.fact)) {
+            return Ok(());
+        }
+        let found = mount.storage.foreground().stat(&path.key).await?.version;
+        let prints = Print::parse(&found).zip(Print::parse(&meant.version));
+        if found == meant.version || prints.is_some_and(|(found, meant)| found.may_equal(&meant)) {
+            return Ok(());
+        }
+        Err(Error::stale(format!("{path} is another version")))
     }
 
     fn was_just_absent(&self, path: &Path) -> bool {

@@ -97,6 +97,11 @@ impl Worker {
                 worker.judge(&mount, &to, only_if, Urgency::Foreground).await?;
             }
             let over = condition::over(only_if.as_ref(), Urgency::Foreground);
+            if let Some(status) = &source
+                && let Err(error) = worker.judge_source(&mount, &from, status).await
+            {
+                return worker.changed_to(&mount, &from, Err(error), began).await;
+            }
             if let Some(status) = source.as_ref().filter(|_| mount.storage.speaks_s3())
                 && let Some(attributes) = attributes.as_ref().or(status.attributes.as_deref())
             {

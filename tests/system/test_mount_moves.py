@@ -1,0 +1,133 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Renames, links and gathered attributes on the mount, while others change the same files."""
+
+import os
+import subprocess
+import time
+
+import pytest
+from conftest import FULL, WAIT_S, until
+
+BUSY = {"status": {"code": 503, "body": ""}}
+
+
+@pytest.fixture
+def directory(make_larder, tmp_path):
+    """A Larder whose `lake` is the directory `files`."""
+    (tmp_path / "files").mkdir()
+    larder = make_larder({"lake": f"file://{tmp_path}/files"}, writable=["lake"], fuse=tmp_path / "mnt")
+    larder.start()
+    return larder
+
+
+def test_a_directory_renamed_after_a_chmod_leaves_nothing_behind(origin, bucket, lake, proxy, stored):
+    (lake / "old").mkdir()
+    (lake / "old/z").write_text("z")
+    # So the second in which attributes are gathered ends between the copies and the removals.
+    proxy.faults({"match": {"method": "PUT", "path_contains": "new/z"}, "action": {"delay": {"ms": 2_500}}})
+    (lake / "old/a").write_text("a")
+    (lake / "old/a").chmod(0o700)
+    (lake / "old").rename(lake / "new")
+    assert stored() == {"new/": b"", "new/a": b"a", "new/z": b"z"}
+    assert origin.s3.head_object(Bucket=bucket, Key="new/a")["Metadata"]["mode"] == "0100700"
+
+
+@FULL
+@pytest.mark.timeout(180)
+def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket, mounted, lake, proxy):
+    (lake / "a").write_text("ours")
+    proxy.faults({"match": {"method": "PUT"}, "action": BUSY})
+    (lake / "a").chmod(0o600)
+    while "waits on local disk" not in mounted.log.read_text():
+        time.sleep(0.5)
+    origin.s3.put_object(Bucket=bucket, Key="a", Body=b"theirs")
+    proxy.faults()
+    until(lambda: "got no permissions" in mounted.log.read_text())
+    until(lambda: (lake / "a").read_text() == "theirs")
+    assert origin.s3.head_object(Bucket=bucket, Key="a")["Metadata"] == {}
+
+
+@pytest.mark.parametrize("name", ["a", "renamed"])
+@pytest.mark.parametrize("through", ["larder", "store"])
+def test_a_file_replaced_right_after_a_chmod_is_the_new_one(origin, bucket, mounted, lake, stored, through, name):
+    (lake / "a").write_bytes(b"o" * 8192)
+    (lake / "a").chmod(0o600)
+    s3, there = (mounted.s3, "lake") if through == "larder" else (origin.s3, bucket)
+    s3.put_object(Bucket=there, Key="a", Body=b"t" * 8192, ContentType="their/type")
+    (lake / "a").rename(lake / name)
+    until(lambda: (lake / name).read_bytes() == b"t" * 8192)
+    assert stored() == {name: b"t" * 8192}
+    # radosgw copies whichever version it has, so only a writer that Larder knows of keeps this.
+    if through == "larder":
+        assert origin.s3.head_object(Bucket=bucket, Key=name)["ContentType"] == "their/type"
+
+
+def test_attributes_of_an_open_file_do_not_go_to_its_successor(directory, tmp_path):
+    there, here = tmp_path / "files/a", directory.fuse / "lake/a"
+    there.write_text("former")
+    file = os.open(here, os.O_RDWR)
+    assert os.read(file, 99) == b"former"
+    there.unlink()
+    there.write_text("latter")
+    os.fchmod(file, 0o600)
+    with pytest.raises(OSError, match="Stale"):
+        os.close(file)
+    until(lambda: here.read_text() == "latter")
+    assert there.stat().st_mode & 0o777 != 0o600
+
+
+def test_a_rename_cut_short_removes_only_its_own_copies(origin, bucket, mounted, lake, proxy, stored):
+    before = {f"old/{name}": b"before" for name in ["copied", "edited", "stuck"]}
+    for key, body in before.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    proxy.faults({"match": {"method": "PUT", "path_contains": "new/stuck"}, "action": {"delay": {"ms": 600_000}}})
+    moving = subprocess.Popen(["mv", lake / "old", lake / "new"], stderr=subprocess.DEVNULL)
+    until(lambda: len(stored("new/")) == 2)
+    mounted.kill()
+    moving.wait(WAIT_S)
+    proxy.faults()
+    origin.s3.put_object(Bucket=bucket, Key="new/edited", Body=b"after the crash")
+    mounted.start()
+    until(lambda: "ended the rename" in mounted.log.read_text())
+    assert stored() == {**before, "new/edited": b"after the crash"}
+
+
+def test_bytes_whose_record_never_came_to_disk_are_kept(mounted):
+    mounted.stop()
+    staging = mounted.state / "staging"
+    (staging / "00000000000000aa").write_text("written")
+    (staging / "00000000000000aa.json").write_text("")
+    mounted.start()
+    assert [it.read_text() for it in staging.glob("kept/*/*")] == ["written"]
+    assert "00000000000000aa" in mounted.cli("status", check=False).stdout
+
+
+def test_a_file_of_a_directory_is_renamed_and_not_copied(directory, tmp_path):
+    files, lake = tmp_path / "files", directory.fuse / "lake"
+    (files / "a").write_text("a")
+    os.setxattr(files / "a", "user.by", b"me")
+    os.link(files / "a", files / "twin")
+    with open(lake / "a") as reader:
+        number = os.fstat(reader.fileno()).st_ino
+        (lake / "a").rename(lake / "b")
+        assert (reader.read(), (lake / "b").read_text(), (lake / "b").stat().st_ino) == ("a", "a", number)
+    assert sorted(os.listdir(lake)) == ["b", "twin"]
+    assert (files / "b").samefile(files / "twin") and os.getxattr(files / "b", "user.by") == b"me"
+
+
+def test_s3_follows_a_link_to_a_directory_at_once(directory, tmp_path):
+    lake = directory.fuse / "lake"
+    for name in ["1/both", "1/only", "2/both"]:
+        (tmp_path / "files" / name).parent.mkdir(exist_ok=True)
+        (tmp_path / "files" / name).write_text(name)
+
+    def read(name):
+        try:
+            return directory.s3.get_object(Bucket="lake", Key=f"now/{name}")["Body"].read().decode()
+        except directory.s3.exceptions.NoSuchKey:
+            return None
+
+    for script, seen in [("true", [None, None]), ("ln -s 1 now", ["1/both", "1/only"]),
+                         ("ln -s 2 next; mv -T next now", ["2/both", None]), ("rm now", [None, None])]:
+        subprocess.run(["sh", "-ec", script], cwd=lake, check=True, timeout=WAIT_S)
+        assert [read("both"), read("only")] == seen, script
