@@ -122,10 +122,13 @@ def test_keys_are_rotated_kept_in_files_and_outlive_a_kill(larder, tmp_path):
     for wrong, place in [({"NotAction": "*"}, "[1].NotAction"), ({"Effect": "allow"}, "[1].Effect"),
                          ({"Condition": {"Bool": {"aws:SecureTransport": True}}}, "[1].Condition.Bool")]:
         (policies / "bob.json").write_text(json.dumps({"Statement": [allow("*"), allow("*", **wrong)]}))
-        done = larder.cli("keys", "apply", policies, "--prune", check=False)
-        assert done.returncode == 2 and f"bob: policy.Statement{place}" in done.stderr
+        for flag in ("--prune", "--dry-run"):
+            done = larder.cli("keys", "apply", policies, flag, check=False)
+            assert done.returncode == 2 and f"bob: policy.Statement{place}" in done.stderr
         assert json.loads(larder.cli("--json", "keys", "list").stdout)["name"] == "gone"
     (policies / "bob.json").unlink()
+    assert larder.cli("keys", "apply", policies, "--prune", "-n").stdout == "would add ana\nwould remove gone\n"
+    assert json.loads(larder.cli("--json", "keys", "list").stdout)["name"] == "gone"
     changes = [("apply", policies, "--prune"), ("rotate", "ana"), ("rotate", "ana", "--keep", "1h")]
     pairs = [gone] + [pair_of(larder.cli("--json", "keys", *change)) for change in changes]
     larder.kill()

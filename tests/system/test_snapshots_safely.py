@@ -3,6 +3,7 @@
 
 import datetime
 import decimal
+import json
 import os
 import shutil
 import subprocess
@@ -97,7 +98,10 @@ def test_a_removal_spares_what_any_other_needs_and_passes_a_changed_block(local,
         put(files, {"e/c": name})
     sound = (manifest := files / PLACE / "manifests/changed.jsonl.gz").read_bytes()
     manifest.write_bytes(sound[:20] + b"xx" + sound[22:])
-    for name in ["changed", "all"]:
+    for name, copies in {"changed": 0, "all": 1}.items():
+        before = tree(files / PLACE)
+        told = json.loads(local.cli("--json", "snapshot", "remove", "--dry-run", f"lake@{name}").stdout)
+        assert told == {"copies": copies, "bytes": copies, "with_own": False} and tree(files / PLACE) == before
         local.cli("snapshot", "remove", f"lake@{name}")
     assert sorted(tree(files / PLACE / "kept").values()) == [b"1", b"1", b"d"]
 

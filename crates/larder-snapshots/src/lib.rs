@@ -16,5 +16,5 @@ mod shelf;
 mod turn;
 mod view;
 
-pub use order::{About, Finding, Order, Told};
+pub use order::{About, Finding, Order, Removal, Told};
 pub use room::{Host, Snapshots};

@@ -27,6 +27,8 @@ pub enum Order {
     Verify(MountName),
     /// Removes one, with the copies that no other needs.
     Remove(MountName),
+    /// What that would take from the store.
+    Removal(MountName),
 }
 
 /// A line of the answer.
@@ -39,6 +41,8 @@ pub enum Told {
     Snapshot(About),
     /// Something about a file.
     Finding(Finding),
+    /// What a removal would take.
+    Removal(Removal),
     /// The last line: why it failed, if it did.
     End(Option<(ErrorKind, String)>),
 }
@@ -75,6 +79,17 @@ impl About {
     pub fn place_of_own(&self) -> Option<&str> {
         self.own.split_inclusive('/').next().filter(|_| self.path.is_empty())
     }
+}
+
+/// The copies of a snapshot that no other needs.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Removal {
+    /// How many they are.
+    pub copies: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Whether a snapshot of the store's own goes too.
+    pub with_own: bool,
 }
 
 /// Something about a file or a table.

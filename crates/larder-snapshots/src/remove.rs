@@ -10,6 +10,7 @@ use larder_ufs::UnderStorage;
 
 use crate::{
     manifest::{Manifest, key_of},
+    order::Removal,
     shelf::{AT_ONCE, Shelf},
 };
 
@@ -25,7 +26,39 @@ pub(crate) async fn remove(shelf: &Shelf, name: &str) -> Result<()> {
     shelf.write_empty(&key_of(name)?).await
 }
 
+/// What [`remove`] would take from the store now.
+pub(crate) async fn removal(shelf: &Shelf, name: &str) -> Result<Removal> {
+    let manifest = match Manifest::open(&*shelf.store, name).await {
+        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(Removal::default()),
+        manifest => manifest?,
+    };
+    let mut removal = Removal { with_own: manifest.index.made_own, ..Removal::default() };
+    for (at, copies) in unneeded(shelf, &manifest).await? {
+        let block = manifest.block(&*shelf.store, at).await?;
+        for (entry, _) in block.iter().zip(copies).filter(|(_, is_unneeded)| *is_unneeded) {
+            removal.copies += 1;
+            removal.bytes += entry.status.length;
+        }
+    }
+    Ok(removal)
+}
+
 async fn remove_copies(shelf: &Shelf, manifest: &Manifest) -> Result<()> {
+    let (store, name) = (&*shelf.store, &manifest.index.about.name);
+    for (at, copies) in unneeded(shelf, manifest).await? {
+        let block = manifest.block(store, at).await?;
+        let gone = block.iter().zip(copies).filter(|(_, is_unneeded)| *is_unneeded);
+        let keys: Vec<_> = gone.map(|(entry, _)| entry.copy()).collect();
+        let delete = |key: Key| async move { store.delete(&key).await };
+        stream::iter(keys).boxed().try_for_each_concurrent(AT_ONCE, delete).boxed().await?;
+    }
+    if manifest.index.made_own && !shelf.mounted.own_snapshot(name, false).await {
+        tracing::warn!(name, "the store keeps its own snapshot");
+    }
+    Ok(())
+}
+
+async fn unneeded(shelf: &Shelf, manifest: &Manifest) -> Result<Unneeded> {
     let (store, name) = (&*shelf.store, &manifest.index.about.name);
     let mut unneeded = Unneeded::new();
     for at in 0..manifest.index.blocks.len() {
@@ -41,17 +74,7 @@ async fn remove_copies(shelf: &Shelf, manifest: &Manifest) -> Result<()> {
             spare(store, manifest, &Manifest::open(store, &other).await?, &mut unneeded).await?;
         }
     }
-    for (at, copies) in unneeded {
-        let block = manifest.block(store, at).await?;
-        let gone = block.iter().zip(copies).filter(|(_, is_unneeded)| *is_unneeded);
-        let keys: Vec<_> = gone.map(|(entry, _)| entry.copy()).collect();
-        let delete = |key: Key| async move { store.delete(&key).await };
-        stream::iter(keys).boxed().try_for_each_concurrent(AT_ONCE, delete).boxed().await?;
-    }
-    if manifest.index.made_own && !shelf.mounted.own_snapshot(name, false).await {
-        tracing::warn!(name, "the store keeps its own snapshot");
-    }
-    Ok(())
+    Ok(unneeded)
 }
 
 /// Takes the copies that `other` needs out of `unneeded`.

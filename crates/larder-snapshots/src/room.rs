@@ -28,7 +28,7 @@ use crate::{
     manifest::key_of,
     met::Met,
     order::{About, Listener, Order, Told},
-    remove::remove,
+    remove::{removal, remove},
     shelf::{Shelf, optional},
     turn::Turns,
     view::View,
@@ -162,6 +162,12 @@ impl Snapshots {
                 self.filesystem.check_writable(&record.name)?;
                 self.turns.alone(&shelf, &view.name, remove(&shelf, &view.name).boxed()).await?;
                 self.set(&name, record, None);
+                Ok(())
+            }
+            Order::Removal(name) => {
+                let (record, shelf, view) = self.find(&name)?;
+                self.filesystem.check_writable(&record.name)?;
+                listener.tell(Told::Removal(removal(&shelf, &view.name).await?)).await;
                 Ok(())
             }
         }

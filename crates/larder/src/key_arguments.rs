@@ -51,6 +51,9 @@ pub(crate) enum KeysCommand {
         /// Remove the keys that have no file.
         #[arg(long)]
         prune: bool,
+        /// Only say which keys would be added, set and removed.
+        #[arg(long, short = 'n')]
+        dry_run: bool,
     },
 }
 

@@ -56,5 +56,8 @@ pub(crate) enum SnapshotCommand {
     Remove {
         /// MOUNT@NAME.
         snapshot: String,
+        /// Only say how many copies would go.
+        #[arg(long, short = 'n')]
+        dry_run: bool,
     },
 }

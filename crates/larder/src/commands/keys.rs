@@ -7,7 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use larder_client::rights::register::{Changed, KeyChange, KeyReport, Verb};
+use larder_client::rights::{
+    Policy,
+    register::{Changed, KeyChange, KeyReport, Verb},
+};
 use larder_control::Control;
 use larder_core::{ByteSize, Error, Result};
 
@@ -38,7 +41,13 @@ pub(super) async fn run(state: &Path, asked: KeysCommand, format: Format) -> Res
             let keep_s = u32::try_from(keep.0.as_secs()).unwrap_or(u32::MAX);
             vec![KeyChange { keep_s, pair: pair(credentials)?, ..change(name, Verb::Rotate) }]
         }
-        KeysCommand::Apply { directory, prune } => applied(&directory, &known().await?, prune)?,
+        KeysCommand::Apply { directory, prune, dry_run } => {
+            let changes = applied(&directory, &known().await?, prune)?;
+            if dry_run {
+                return foresee(&changes, format);
+            }
+            changes
+        }
     };
     let Changed { keys, untold, overtaken } =
         Control::connect(state).await?.post(ROUTE, &changes).await?;
@@ -109,6 +118,27 @@ fn applied(directory: &Path, known: &[KeyReport], prune: bool) -> Result<Vec<Key
     changes.extend(gone.into_iter().map(|key| change(key.name.clone(), Verb::Remove)));
     changes.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(changes)
+}
+
+/// Says what the changes would be, if their policies can be read.
+fn foresee(changes: &[KeyChange], format: Format) -> Result<(), Failure> {
+    for KeyChange { name, policy, .. } in changes {
+        if let Some(text) = policy {
+            Policy::parse(text, name, name).map_err(|error| error.context(name))?;
+        }
+    }
+    changes.iter().try_for_each(|KeyChange { name, verb, .. }| {
+        let word = match verb {
+            Verb::Add => "add",
+            Verb::Set => "set",
+            Verb::Rotate => "rotate",
+            Verb::Remove => "remove",
+        };
+        match format {
+            Format::Json => output::json(&serde_json::json!({ "name": name, "verb": verb })),
+            Format::Text => output::line(&format!("would {word} {name}")),
+        }
+    })
 }
 
 fn show(known: &[KeyReport], name: &str, format: Format) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use larder_control::{
     job::{Copy, Work},
 };
 use larder_core::{ByteSize, Error, MountName, path::SNAPSHOTS};
-use larder_snapshots::{About, Finding, Order, Told};
+use larder_snapshots::{About, Finding, Order, Removal, Told};
 
 use super::{follow::Begin, shown::instant};
 use crate::{
@@ -50,7 +50,8 @@ pub(super) async fn run(
         SnapshotCommand::Show { snapshot } => Order::Show(named(&snapshot)?),
         SnapshotCommand::Diff { old, new } => Order::Diff(named(&old)?, named(&new)?),
         SnapshotCommand::Verify { snapshot } => Order::Verify(named(&snapshot)?),
-        SnapshotCommand::Remove { snapshot } => Order::Remove(named(&snapshot)?),
+        SnapshotCommand::Remove { snapshot, dry_run: false } => Order::Remove(named(&snapshot)?),
+        SnapshotCommand::Remove { snapshot, dry_run: true } => Order::Removal(named(&snapshot)?),
         SnapshotCommand::Restore { snapshot, delete, yes } => {
             return restore(state, named(&snapshot)?, delete, yes, format).await;
         }
@@ -76,6 +77,7 @@ async fn ask(
         match line {
             Told::Working => {}
             Told::Snapshot(about) => each(about)?,
+            Told::Removal(removal) => tell_removal(&removal, format)?,
             Told::Finding(finding) => {
                 outcome = Err(Failure::silent(Exit::Failed));
                 let Finding { what, path, why } = &finding;
@@ -116,6 +118,15 @@ fn tell(about: &About, is_short: bool) -> Result<(), Failure> {
             .then(|| format!("{changed} files changed while it was made; --json names them")),
     );
     output::line(&lines[..if is_short { 1 } else { lines.len() }].join("\n"))
+}
+
+fn tell_removal(removal: &Removal, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(removal);
+    }
+    let (copies, bytes) = (removal.copies, ByteSize(removal.bytes));
+    let own = if removal.with_own { ", and the store's own snapshot" } else { "" };
+    output::line(&format!("would remove the manifest and {copies} copies of {bytes}{own}"))
 }
 
 async fn restore(
