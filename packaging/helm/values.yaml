@@ -10,6 +10,8 @@ existingSecret: ""
 
 # larder.toml, without addresses, [[cache]] and [fuse].
 config: ""
+# HTTPS where [http] has a certificate. Probes and the ServiceMonitor ask by it.
+httpScheme: HTTP
 
 # For every container: keys of stores, certificates, directories.
 env: []
@@ -73,3 +75,5 @@ fluid:
 serviceMonitor:
   enabled: false
   labels: {}
+  # Any fields of its endpoint: interval, tlsConfig …
+  endpoint: {}

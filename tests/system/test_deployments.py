@@ -27,7 +27,8 @@ def test_the_chart_is_valid_and_its_commands_make_a_cluster(make_larder, origin,
 
     assert "replica" in render(server={"replica": 2}).stderr and "existingSecret" in render(existingSecret="").stderr
     on, pod = {"enabled": True}, {"tolerations": [{"operator": "Exists"}]}
-    full = render(server={"hostPath": "/a"}, mount={**on, "pod": pod}, fluid=on, serviceMonitor=on, env=[{"name": "A"}])
+    full = render(server={"hostPath": "/a"}, mount={**on, "pod": pod}, fluid=on, env=[{"name": "A"}],
+                  serviceMonitor={**on, "endpoint": {"interval": "5s"}}, httpScheme="HTTPS")
     schemas = max(pathlib.Path(kubernetes_validate.__path__[0]).glob("*/*-local-strict"))
     for name in ["configmap", "service", "statefulset-apps", "daemonset-apps", "poddisruptionbudget-policy"]:
         # Each with its definitions, which would else be asked for on the web.
@@ -39,6 +40,8 @@ def test_the_chart_is_valid_and_its_commands_make_a_cluster(make_larder, origin,
                         str(tmp_path) + "/{{.ResourceKind}}{{.KindSuffix}}.json"], input=rendered.stdout, text=True, check=True)
     made = {it["kind"]: it for it in yaml.safe_load_all(full.stdout)}
     assert made["DaemonSet"]["spec"]["template"]["spec"]["tolerations"] == pod["tolerations"]
+    assert made["ServiceMonitor"]["spec"]["endpoints"] == [{"port": "metrics", "scheme": "https", "interval": "5s"}]
+    assert full.stdout.count("scheme: HTTPS") == full.stdout.count("httpGet") == 7
     (disk.path / "cluster-key").write_text("a secret of the cluster that is long enough")
     (disk.path / "larder.toml").write_text(made["ConfigMap"]["data"]["larder.toml"])
     nodes, seed = [make_larder({}), make_larder({})], free_port()

@@ -34,5 +34,5 @@ spec:
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: {{- include "larder.labels" . | nindent 6 }}
-  endpoints: [{port: metrics}]
+  endpoints: [{{ merge (dict "port" "metrics" "scheme" (lower .Values.httpScheme)) .Values.serviceMonitor.endpoint | toJson }}]
 {{- end }}
