@@ -60,12 +60,12 @@ async fn a_store_that_refuses_the_condition_is_asked_without_it() {
 
 #[tokio::test]
 async fn other_refusals_do_not_take_the_condition_from_uploads() {
-    let server = Server::answering(|head| {
+    let document = "<Error><Code>NotImplemented</Code><Message>A header you provided implies \
+                    functionality that is not implemented</Message></Error>";
+    let server = Server::answering(move |head| {
         let is_copy = head.contains("x-amz-copy-source");
         match head.contains("/odd") || (is_copy && head.contains(CONDITION)) {
-            true => {
-                Reply::new("501 Not Implemented", "", "<Error><Code>NotImplemented</Code></Error>")
-            }
+            true => Reply::new("501 Not Implemented", "", document),
             false if is_copy => Reply::new("200 OK", "", "<CopyObjectResult></CopyObjectResult>"),
             false => Reply::new("200 OK", TAGGED, ""),
         }
@@ -75,5 +75,7 @@ async fn other_refusals_do_not_take_the_condition_from_uploads() {
     write(&*store, "odd", b"bytes").await.expect_err("it is refused either way");
     store.copy(&key("from"), &key("to"), None, Over::Nothing).await.expect("it is sent again");
     write(&*store, "lock", b"mine").await.expect("it is taken");
-    assert!(server.heads().last().is_some_and(|head| head.contains(CONDITION)));
+    let heads = server.heads();
+    let is_judged = |head: &String| head.contains("/lock ") && head.contains(CONDITION);
+    assert!(heads.iter().any(is_judged), "{heads:#?}");
 }
