@@ -70,6 +70,8 @@ def test_nothing_is_removed_behind_a_link_in_a_mount(plain, tmp_path):
         assert told.returncode == 1 and "behind the link" in told.stderr, command
         assert names(lake / "precious") == ["a"]
     (lake / "venv" / "lib64").symlink_to("lib")
+    told = plain.cli("rm", "-r", "--include", "lib64/", "/lake/venv", check=False)
+    assert told.returncode == 1 and "behind the link" in told.stderr
     plain.cli("rm", "-r", "/lake/venv")
     assert not (lake / "venv" / "lib" / "e").exists()
 
@@ -182,6 +184,15 @@ def test_what_is_excluded_is_not_missed(plain, tmp_path):
     told = plain.cli("sync", "--exclude", "run/", *places, check=False)
     assert told.returncode == 1 and "x.lock" in told.stderr and "pipe" not in told.stderr
     plain.cli("sync", "--exclude", "run/", "--exclude", "*.lock", *places)
+
+
+def test_copies_of_what_a_source_can_not_list_stay(plain, tmp_path):
+    home, copy = plain.directory, tmp_path / "lake" / "d"
+    fill(home, "a", "cache/mine/b")
+    (home / ".data").symlink_to(tmp_path / "unmounted")
+    fill(copy, ".data/c", "cache/mine/b", "gone")
+    plain.cli("sync", "--delete", "--max-delete", "100%", "--exclude", ".*", "--exclude", "*.log", f"file://{home}", "/lake/d")
+    assert names(copy) == [".data/c", "a", "cache/mine/b"]
 
 
 def test_a_directory_with_a_marker_goes_to_the_top_of_a_mount(one, old, new):

@@ -2,10 +2,13 @@
 //! In a directory of this machine one file may have several names: by a link, or by Larder's own
 //! mount point. Who removes one of them must not take the file from the others.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind::{InvalidFilename, NotADirectory, NotFound},
+    path::{Path, PathBuf},
+};
 
 use larder_core::{Error, Result};
-use tokio::fs::{canonicalize, read_link};
+use tokio::fs::{canonicalize, read_link, symlink_metadata};
 
 use crate::{
     place::{FILE, Place},
@@ -88,6 +91,21 @@ impl Place {
             }
         }
         None
+    }
+
+    /// Whether a file that was not listed here may be there all the same: among Larder's own, in a
+    /// directory that can't be read, or behind a link that leads nowhere for now.
+    pub(crate) async fn may_hide(&self, key: &str) -> bool {
+        let is_path = key.split('/').all(|name| !matches!(name, "" | "." | ".."));
+        let Some(top) = self.directory().filter(|_| is_path) else { return false };
+        match symlink_metadata(top.join(key)).await {
+            Ok(found) => !found.is_dir(),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | InvalidFilename) => {
+                let Some(link) = self.link_above(key).await else { return false };
+                canonicalize(link).await.is_err()
+            }
+            Err(_) => true,
+        }
     }
 
     /// Whether a file lies behind a link that leads to another directory below this place, or

@@ -15,8 +15,10 @@ use crate::{
 impl Errand {
     pub(crate) async fn remove(&self, listed: &Entry) -> Result<Tally> {
         let (key, done) = (&listed.key, dealt_with(listed.status.length));
-        // It goes under its first name.
-        if self.from.is_second_name(key).await {
+        // It goes under its first name, unless a choice of names leaves that out.
+        let Choice { include, exclude, .. } = &self.choice;
+        let takes_all_names = include.is_empty() && exclude.is_empty() && self.named.is_none();
+        if takes_all_names && self.from.is_second_name(key).await {
             return Ok(done);
         }
         let (mut status, mut version) = (listed.status.clone(), None);

@@ -328,6 +328,9 @@ impl Errand {
             let line = Line { mark: Mark::Extra, path, length, why: None };
             return Done { tally, line: Some(line), known: None };
         }
+        if self.from.may_hide(&extra.key).await {
+            return Done::default();
+        }
         let mut tally = Tally { removed_files: 1, removed_bytes: length, ..dealt_with(length) };
         let above = extra.key.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
         let removed = if self.is_recent(&extra.status) {
