@@ -99,7 +99,7 @@ def test_no_name_reaches_the_blob_of_another(make_larder):
         assert [put("d/", b""), put("d/a", b"kept")] == ["ok", "ok"]
         for key in ["d/a.", "d./a", "d\\a", "d//a"]:
             assert put(key, b"other") != "ok" and get(larder.s3, key) == "NoSuchKey"
-            larder.s3.delete_object(Bucket="lake", Key=key)
+            assert code(larder.s3.delete_object, Bucket="lake", Key=key) == "InvalidArgument"
         assert put("b", b"", ContentDisposition="attachment; filename=ü") not in ("ok", "InternalError")
         assert blobs == {"d": None, "d/a": b"kept"}
         assert larder.s3.list_objects_v2(Bucket="lake", Prefix="d/a/b/")["KeyCount"] == 0

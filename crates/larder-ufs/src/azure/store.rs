@@ -183,7 +183,7 @@ impl Adapter for Azure {
     }
 
     async fn delete(&self, name: &str, version: Option<&Version>) -> Result<()> {
-        self.holds(name, ErrorKind::NotFound).await?;
+        self.holds(name, ErrorKind::Invalid).await?;
         // There a file and a directory have the same kind of name.
         if self.has_directories().await? {
             self.stat(name).await?;
