@@ -73,9 +73,9 @@ template:
           - {name: s3, containerPort: 9710}
           - {name: http, containerPort: 9711}
           - {name: peers, containerPort: 9712}
-        startupProbe: {httpGet: {path: /readyz, port: http, scheme: {{ $root.Values.httpScheme }} }, periodSeconds: 2, failureThreshold: 300}
-        readinessProbe: {httpGet: {path: /readyz, port: http, scheme: {{ $root.Values.httpScheme }} }, timeoutSeconds: 5}
-        livenessProbe: {httpGet: {path: /healthz, port: http, scheme: {{ $root.Values.httpScheme }} }, timeoutSeconds: 5, failureThreshold: 6}
+        startupProbe: {httpGet: {path: /readyz, port: http, scheme: {{ $root.Values.httpScheme | default "HTTP" }} }, periodSeconds: 2, failureThreshold: 300}
+        readinessProbe: {httpGet: {path: /readyz, port: http, scheme: {{ $root.Values.httpScheme | default "HTTP" }} }, timeoutSeconds: 5}
+        livenessProbe: {httpGet: {path: /healthz, port: http, scheme: {{ $root.Values.httpScheme | default "HTTP" }} }, timeoutSeconds: 5, failureThreshold: 6}
         {{- if $own.leave }}
         lifecycle: {preStop: {exec: {command: [/usr/bin/larder, leave]}}}
         {{- end }}

@@ -20,6 +20,6 @@ spec:
       - --mark-mountpoint
     env: {{- include "larder.env" . | nindent 6 }}
     resources: {{ toJson .Values.mount.resources }}
-    readinessProbe: {httpGet: {path: /readyz, port: 9711, scheme: {{ .Values.httpScheme }} }}
+    readinessProbe: {httpGet: {path: /readyz, port: 9711, scheme: {{ .Values.httpScheme | default "HTTP" }} }}
     volumeMounts: {{- include "larder.volumeMounts" . | nindent 6 }}
 {{- end }}

@@ -34,5 +34,5 @@ spec:
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels: {{- include "larder.labels" . | nindent 6 }}
-  endpoints: [{{ merge (dict "port" "metrics" "scheme" (lower .Values.httpScheme)) .Values.serviceMonitor.endpoint | toJson }}]
+  endpoints: [{{ merge (dict "port" "metrics" "scheme" (.Values.httpScheme | default "HTTP" | lower)) (.Values.serviceMonitor.endpoint | default dict) | toJson }}]
 {{- end }}
