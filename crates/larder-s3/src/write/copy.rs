@@ -8,7 +8,7 @@ use larder_client::{
     Caller, ReadOptions,
     write::{ByteStream, CopyRequest, WriteRequest},
 };
-use larder_core::{Attributes, ByteRange, Key, Path, Span, Status};
+use larder_core::{Attributes, ByteRange, Key, Lease, MemoryBudget, Path, Span, Status};
 use s3s::dto::CopySource;
 
 use super::{
@@ -25,6 +25,8 @@ use crate::{
     xml::Document,
 };
 
+/// A source is held while it and all else take at most one part in so many of the memory.
+const HELD_PART: u64 = 2;
 /// How headers about the source begin.
 const SOURCE: &str = "x-amz-copy-source";
 const RANGE: &str = "x-amz-copy-source-range";
@@ -97,16 +99,26 @@ impl Source {
         headers
     }
 
-    /// The bytes, whose checksum goes into `headers` unless they are many: a bucket with Object
-    /// Lock takes no upload without one.
-    pub(super) async fn summed(self, headers: &mut HeaderMap) -> Result<ByteStream, Refusal> {
-        if self.length > SUMMED_MAX {
-            return Ok(self.body);
+    /// The bytes, whose checksum goes into `headers` unless they are many or memory is short: a
+    /// bucket with Object Lock takes no upload without one. Who gets a lease keeps it until they
+    /// are sent.
+    pub(super) async fn summed(
+        mut self,
+        memory: &MemoryBudget,
+        headers: &mut HeaderMap,
+    ) -> Result<(ByteStream, Option<Lease>), Refusal> {
+        let is_held = self.length <= SUMMED_MAX
+            && memory.used().saturating_add(self.length) <= memory.total() / HELD_PART;
+        let Some(lease) = is_held.then(|| memory.try_acquire(self.length)).flatten() else {
+            return Ok((self.body, None));
+        };
+        let mut bytes = Vec::with_capacity(usize::try_from(self.length).unwrap_or_default());
+        // Each chunk has a lease of its own, which the next one may be waiting for.
+        while let Some(chunk) = self.body.try_next().await.map_err(|error| Refusal::of(&error))? {
+            bytes.extend_from_slice(&chunk);
         }
-        let chunks: Vec<_> = self.body.try_collect().await.map_err(|error| Refusal::of(&error))?;
-        let bytes = Bytes::from(chunks.concat());
         sum_document(&bytes, headers);
-        Ok(stream::iter([Ok(bytes)]).boxed())
+        Ok((stream::iter([Ok(Bytes::from(bytes))]).boxed(), Some(lease)))
     }
 }
 

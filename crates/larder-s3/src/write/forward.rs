@@ -129,7 +129,8 @@ async fn upload_source(
         }
         _ => (copy::without_source(told), part(asked.call)?, "CopyPartResult"),
     };
-    let (length, body) = (source.length, source.summed(&mut headers).await?);
+    let length = source.length;
+    let (body, _lease) = source.summed(face.filesystem.budget(), &mut headers).await?;
     let sent = ChangeBody { length, body, trailer: None, effect };
     Ok(copy::as_copied(face, result, send(face, asked, names, headers, sent).await?))
 }
