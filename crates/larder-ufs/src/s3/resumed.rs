@@ -144,7 +144,11 @@ impl S3Store {
         loop {
             let sent = async {
                 let source = Source::new(read(range).await?, range.length());
-                let held = self.hold(&source, range.length()).await?;
+                // It can be read again, so it is held only to have its checksum before it.
+                let held = match self.takes_trailers() {
+                    true => None,
+                    false => self.hold(&source, range.length()).await?,
+                };
                 let passing = Payload::Passing(&source, range.length());
                 let part = self.put_part(to, number, held.as_ref().map_or(passing, Payload::Held));
                 self.at_a_place(to, part).await.0
