@@ -35,7 +35,7 @@ const BUCKET: &str = "bench";
 const SMALL: Set = Set { size: 100 << 10, count: 10_000 };
 /// Requests of a node at once: as usual, and few enough that two cores serve two nodes.
 const USUAL: u32 = 128;
-const FEW: u32 = 16;
+const FEW: u32 = 6;
 
 /// Who copies.
 #[derive(Clone, Copy)]
@@ -59,10 +59,10 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         Set { size: if plan.effort == Effort::Full { 1 << 30 } else { 128 << 20 }, count: 8 };
     let mut rows = Vec::new();
     let node = scene.nodes(plan, 1, USUAL)?;
-    for (set, rounds) in [(SMALL, 3), (large, 1)] {
+    for set in [SMALL, large] {
         scene.fill(set)?;
         let movers = [Mover::Larder(&node), Mover::Rclone, Mover::S5cmd];
-        let figures = scene.rounds(set, &movers, rounds)?;
+        let figures = scene.rounds(set, &movers, 3)?;
         for (name, theirs) in ["rclone", "s5cmd"].into_iter().zip(&figures[1..]) {
             let case = format!("{} of {}, beside {name}", set.count, set.name());
             rows.push(row(&case, "files / s", [&figures[0].0, &theirs.0], Bound::AtLeast(1.0)));
