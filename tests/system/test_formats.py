@@ -24,6 +24,8 @@ def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, or
     until(lambda: any(it["figures"]["store_requests"] for it in api(larder, "overview")["steps"][:-2]))
     assert [get(client(larder, told["pair"]), it) for it in ("d/a", "d/b")] == [b"newer", "AccessDenied"]
     assert larder.cli("cat", "/lake@v/d/a").stdout == "a"
+    noted = [it.read_text() for it in (larder.state / "snapshot-ids").iterdir()]
+    assert noted == ["a83bcadbaaab61da1dbdafbe8a53b2d03c49ad6530e80b45779663ff92e2c320\n"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": told["etag"]}]}
     larder.s3.complete_multipart_upload(Bucket="files", Key="parted", UploadId=told["upload"], MultipartUpload=parts)
     assert {larder.s3.head_object(Bucket="files", Key=it)["ContentType"] for it in ("typed", "parted")} == {"text/x-own"}
