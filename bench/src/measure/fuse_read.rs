@@ -66,6 +66,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     })?;
     let mounted = mount.join(MOUNT);
     let original = open(&files.join("file"))?;
+    // A reader does not wait for the disk, so after reads alone some pages may be missing.
+    larder.load(&format!("/{MOUNT}/file"))?;
     warm(&open(&mounted.join("file"))?, &original, size)?;
     let ours = Ours {
         whole: open_whole(&larder, &mounted.join("file"), open)?,

@@ -43,8 +43,11 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     cases
         .into_iter()
         .map(|(what, count, name, work)| {
-            let (larder, reference) =
-                (vec![each(plan, 10 * count, name, work)?], vec![each(plan, count, name, work)?]);
+            let (mut larder, mut reference) = (Vec::new(), Vec::new());
+            for _ in 0..plan.rounds() {
+                larder.push(each(plan, 10 * count, name, work)?);
+                reference.push(each(plan, count, name, work)?);
+            }
             let (case, bound) = (format!("{} {what}", 10 * count), Some(Bound::AtMost(2.0)));
             Ok(Row {
                 bench: "growth",
