@@ -66,6 +66,8 @@ def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket
     for verb, answer in [("Free", "freed"), ("Load", "loads it"), ("Explain", "of 5 B")]:
         page.get_by_role("button", name=verb).click()
         has("#explained", answer)
+        if verb == "Load":
+            larder.cli("jobs", page.locator("#explained").inner_text().split()[1], "--follow")
     assert page.locator("b").count() == 0
     assert get(larder.s3, odd) == b"12345"
     page.get_by_label("Path").fill(f"/lake/{odd[:-2]}")

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, StoreKind};
 use tokio::fs::{canonicalize, read_link, symlink_metadata};
 
 use crate::{
@@ -74,6 +74,12 @@ impl Place {
     fn directory(&self) -> Option<PathBuf> {
         match self {
             Self::Local { prefix, .. } => Some(Path::new("/").join(prefix)),
+            // It has the URI of its mount, and other files.
+            Self::Mount { filesystem, directory, .. }
+                if filesystem.kind(&directory.mount) == StoreKind::Snapshot =>
+            {
+                None
+            }
             Self::Mount { filesystem, directory, .. } => {
                 let uri = filesystem.mount(&directory.mount).ok()?.file_uri(&directory.key);
                 uri.strip_prefix(FILE).map(PathBuf::from)
