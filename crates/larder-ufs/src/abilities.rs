@@ -36,6 +36,14 @@ pub enum Lack {
     RemovalConditions,
     /// It confirms a version without telling its date, as radosgw does.
     ConfirmedDates,
+    /// It refuses a bucket in the path of a request, as Alibaba's OSS and Tencent's COS do.
+    BucketInPath,
+    /// It lists keys in another order than that of their bytes.
+    KeyOrder,
+    /// It knows no versions of objects.
+    Versions,
+    /// It copies no object by itself.
+    Copies,
 }
 
 impl Lack {
@@ -51,6 +59,10 @@ impl Lack {
             Self::VersionConditions => "does not judge which version of an object it replaces",
             Self::RemovalConditions => "does not judge which version of an object it removes",
             Self::ConfirmedDates => "confirms a version without its date, so each costs a HEAD",
+            Self::BucketInPath => "takes a bucket only before its host name",
+            Self::KeyOrder => "lists keys out of order, so jobs may need --files-from",
+            Self::Versions => "keeps no versions, so snapshots need --keep",
+            Self::Copies => "copies no object by itself, so jobs send the bytes and renames fail",
         }
     }
 }

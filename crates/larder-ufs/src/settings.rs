@@ -39,7 +39,8 @@ pub struct StoreConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Addressing {
-    /// `path` where an endpoint is set or the bucket's name holds a dot, else `virtual`.
+    /// `path` where an endpoint is set or the bucket's name holds a dot, else `virtual`; that too
+    /// once the store has asked for it.
     #[default]
     Auto,
     /// `https://endpoint/bucket/key`.

@@ -4,7 +4,7 @@
 use http::{Method, StatusCode};
 use larder_core::{Clock, Error, Result};
 
-use crate::{environment::Environment, settings::S3Config};
+use crate::{abilities::Abilities, environment::Environment, settings::S3Config};
 
 use super::{
     client::{Call, Client},
@@ -51,7 +51,9 @@ pub async fn buckets(
     let settings = settings.completed_from(environment);
     let place = Root { bucket: String::new(), prefix: String::new() };
     let endpoint = Endpoint::new(place, &settings)?;
-    let client = Client::new(endpoint, &settings, environment, clock)?;
+    // This request names no bucket, so nothing that is learnt of stores changes it.
+    let abilities = Abilities::default().of(endpoint.authority());
+    let client = Client::new((endpoint, abilities), &settings, environment, clock)?;
     let what = format!("the list of buckets at {}", client.endpoint.authority());
     let (mut buckets, mut token) = (Vec::new(), String::new());
     for _ in 0..PAGES_MAX {

@@ -10,13 +10,14 @@ use std::{
 };
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode,
     header::{ACCEPT_ENCODING, CONTENT_LENGTH},
 };
 use hyper::body::Incoming;
 use larder_core::{Clock, Error, ErrorKind, KeyPair, Result};
 
 use crate::{
+    abilities::{Lack, StoreAbilities},
     environment::Environment,
     http::{Client as HttpClient, Outgoing, Proxies, Settings},
     settings::S3Config,
@@ -73,6 +74,7 @@ impl<'a> Call<'a> {
 pub(super) struct Client {
     pub(super) endpoint: Endpoint,
     pub(super) http: HttpClient,
+    abilities: StoreAbilities,
     signer: Signer,
     requester_pays: bool,
     write_headers: WriteHeaders,
@@ -84,7 +86,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(
-        endpoint: Endpoint,
+        (endpoint, abilities): (Endpoint, StoreAbilities),
         settings: &S3Config,
         environment: &Environment,
         clock: Clock,
@@ -100,14 +102,25 @@ impl Client {
         let via = settings.via.as_deref().and_then(|via| via.parse().ok());
         let (requester_pays, served_at) = (settings.requester_pays, AtomicU64::new(0));
         let write_headers = WriteHeaders::new(&settings.write_headers)?;
-        Ok(Self { endpoint, http, signer, requester_pays, write_headers, via, served_at })
+        Ok(Self {
+            endpoint,
+            http,
+            abilities,
+            signer,
+            requester_pays,
+            write_headers,
+            via,
+            served_at,
+        })
     }
 
     /// Signs and sends, and waits for the head of the reply, whatever its code.
     pub(super) async fn send(&self, mut call: Call<'_>) -> Result<Response<Incoming>> {
         self.write_headers.add_to(&mut call);
         let Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
-        let uri = self.endpoint.request_uri(name, query)?;
+        let by_host = self.endpoint.by_host.as_deref();
+        let by_host = by_host.filter(|_| self.abilities.lacks(Lack::BucketInPath));
+        let uri = by_host.unwrap_or(&self.endpoint).request_uri(name, query)?;
         let puts = method == Method::PUT || method == Method::POST;
         let (mut parts, body) = Request::new(body).into_parts();
         (parts.method, parts.uri, parts.headers) = (method, uri, headers);
@@ -130,6 +143,10 @@ impl Client {
         let reply = self.http.send(Request::from_parts(parts, body), wait).await?;
         if reply.status().is_success() {
             self.served_at.store(self.now(), Ordering::Relaxed);
+        } else if reply.status() == StatusCode::NOT_IMPLEMENTED
+            && query.iter().any(|(name, _)| matches!(*name, "versions" | "versioning"))
+        {
+            self.abilities.learn(Lack::Versions);
         }
         Ok(reply)
     }
@@ -140,7 +157,11 @@ impl Client {
     }
 
     pub(super) async fn refusal(&self, reply: Response<Incoming>) -> Refusal {
-        Refusal::receive(reply, &self.http).await
+        let refusal = Refusal::receive(reply, &self.http).await;
+        if refusal.wants_bucket_in_host() {
+            self.abilities.learn(Lack::BucketInPath);
+        }
+        refusal
     }
 
     /// Whether the bucket has shown lately that it is there.

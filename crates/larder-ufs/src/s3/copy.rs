@@ -187,9 +187,17 @@ impl S3Store {
     }
 
     async fn copied(&self, call: Call<'_>, expected: &str, what: &str) -> Result<xml::Element> {
+        // Else a refusal may be about a part, or about the condition.
+        let has_condition =
+            ["if-match", "if-none-match"].iter().any(|it| call.headers.contains_key(*it));
+        let is_plain = call.query.is_empty() && !has_condition;
         let reply = self.client.send(Call { wait: Some(ANSWER_WAIT_MAX), ..call }).await?;
         if reply.status() != StatusCode::OK {
-            return Err(self.client.refused(reply, what).await);
+            let refusal = self.client.refusal(reply).await;
+            if is_plain && refusal.is_about_copies() {
+                self.abilities.learn(Lack::Copies);
+            }
+            return Err(refusal.into_error(what, &self.client.endpoint));
         }
         self.done_inside(reply, expected, what).await
     }

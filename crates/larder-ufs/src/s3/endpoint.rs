@@ -36,6 +36,8 @@ pub(super) struct Endpoint {
     base: String,
     /// Length of scheme and authority in `base`.
     authority_end: usize,
+    /// The same with the bucket before the host, where the settings leave the choice to the store.
+    pub(super) by_host: Option<Box<Self>>,
     canonical: String,
     pub(super) bucket: String,
     pub(super) region: String,
@@ -72,6 +74,12 @@ impl Endpoint {
             Addressing::Virtual => false,
             Addressing::Auto => settings.endpoint.is_some() || bucket.contains('.'),
         };
+        let is_open = settings.addressing == Addressing::Auto && in_path && !bucket.is_empty();
+        let by_host = is_open.then(|| {
+            let place = Root { bucket: bucket.clone(), prefix: prefix.clone() };
+            Self::new(place, &S3Config { addressing: Addressing::Virtual, ..settings.clone() })
+        });
+        let by_host = by_host.and_then(Result::ok).map(Box::new);
         let (authority, path) = if in_path {
             let slash = if bucket.is_empty() { "" } else { "/" };
             (authority, format!("{path}/{bucket}{slash}"))
@@ -83,7 +91,7 @@ impl Endpoint {
         base.parse::<Uri>().map_err(|error| {
             Error::invalid(format!("'{base}' is not a usable address")).with_source(error)
         })?;
-        Ok(Self { base, authority_end, canonical, bucket, region, prefix })
+        Ok(Self { base, authority_end, by_host, canonical, bucket, region, prefix })
     }
 
     /// The name at the store, for a call that looks for an object. Names no object can have are

@@ -91,6 +91,17 @@ impl Refusal {
             || ["trailer", "aws-chunked", "x-amz-content-sha256"].iter().any(|it| self.names(it))
     }
 
+    /// Whether the store says so by the codes of Alibaba's OSS or Tencent's COS.
+    pub(super) fn wants_bucket_in_host(&self) -> bool {
+        matches!(self.code.as_str(), "SecondLevelDomainForbidden" | "PathStyleDomainForbidden")
+    }
+
+    /// Whether the store says that it makes no copies at all.
+    pub(super) fn is_about_copies(&self) -> bool {
+        self.status == StatusCode::NOT_IMPLEMENTED
+            && (self.header.eq_ignore_ascii_case("x-amz-copy-source") || self.names("copyobject"))
+    }
+
     /// Whether the store names this header as what it refuses.
     pub(super) fn names(&self, header: &str) -> bool {
         self.message.to_ascii_lowercase().contains(header)
@@ -155,6 +166,14 @@ impl Refusal {
             | "ConditionalRequestConflict" => {
                 Error::unavailable(format!("the store can't serve {what} now ({said})"))
             }
+            // The next try does so.
+            _ if self.wants_bucket_in_host() && endpoint.by_host.is_some() => Error::unavailable(
+                format!("the store wants the bucket before its host name ({said}); try again"),
+            ),
+            _ if self.wants_bucket_in_host() => Error::invalid(format!(
+                "the store wants the bucket before its host name ({said}); \
+                 set addressing = \"virtual\" in its [[mount]]"
+            )),
             "BadDigest" => Error::unavailable(format!("{what} was damaged on its way ({said})")),
             "InvalidObjectState" => Error::denied(format!(
                 "{what} is archived ({said}); restore it at the store before reading"

@@ -14,6 +14,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
     ListEntry, ListPage, ListRequest, ListStart,
+    abilities::Lack,
     http::headers::{self, clean},
     left_out::{LeftOut, Why},
 };
@@ -76,6 +77,9 @@ impl S3Store {
         let (mount_prefix, left_out) = (endpoint.prefix(), &self.left_out);
         let page = parse_page(&document, &Asked { mount_prefix, prefix: &prefix, left_out })
             .map_err(|error| error.context(format!("listing {what}")))?;
+        if !page.entries.is_sorted_by_key(|entry| entry.key.as_str()) {
+            self.abilities.learn(Lack::KeyOrder);
+        }
         if page.next.is_some() && same_token(&request.start, page.next.as_deref()) {
             return Err(Error::unavailable(format!(
                 "the store's listing of {what} does not move on: it gave the same token twice"

@@ -71,7 +71,8 @@ impl S3Store {
         let endpoint = Endpoint::new(place, settings)?;
         let Tools { clock, meter, left_out, memory, abilities } = tools;
         let abilities = abilities.of(endpoint.authority());
-        let client = Arc::new(Client::new(endpoint, settings, environment, clock)?);
+        let client =
+            Arc::new(Client::new((endpoint, abilities.clone()), settings, environment, clock)?);
         let packed = Packed::default();
         let is_executable = settings.executable;
         Ok(Self {
