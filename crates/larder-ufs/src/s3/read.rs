@@ -90,7 +90,7 @@ impl S3Store {
             if status.version == *version {
                 return Ok(ReadOutcome::Unchanged { modified: Some(status.modified) });
             }
-            return self.meter.count("read", self.get_once(key, span, condition)).await;
+            return self.meter.count("read", Box::pin(self.get_once(key, span, condition))).await;
         }
         let outcome = self.get_once(key, span, condition).await?;
         if matches!(outcome, ReadOutcome::Unchanged { modified: None }) {
