@@ -121,6 +121,7 @@ impl Client {
         let by_host = self.endpoint.by_host.as_deref();
         let by_host = by_host.filter(|_| self.abilities.lacks(Lack::BucketInPath));
         let uri = by_host.unwrap_or(&self.endpoint).request_uri(name, query)?;
+        let asks_of_versions = query.iter().any(|(it, _)| matches!(*it, "versions" | "versioning"));
         let puts = method == Method::PUT || method == Method::POST;
         let (mut parts, body) = Request::new(body).into_parts();
         (parts.method, parts.uri, parts.headers) = (method, uri, headers);
@@ -143,9 +144,7 @@ impl Client {
         let reply = self.http.send(Request::from_parts(parts, body), wait).await?;
         if reply.status().is_success() {
             self.served_at.store(self.now(), Ordering::Relaxed);
-        } else if reply.status() == StatusCode::NOT_IMPLEMENTED
-            && query.iter().any(|(name, _)| matches!(*name, "versions" | "versioning"))
-        {
+        } else if asks_of_versions && reply.status() == StatusCode::NOT_IMPLEMENTED {
             self.abilities.learn(Lack::Versions);
         }
         Ok(reply)

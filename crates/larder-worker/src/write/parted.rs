@@ -28,7 +28,8 @@ impl Worker {
             }
             let began = worker.clock.now();
             let over = condition::over(only_if.as_ref(), Urgency::Bulk);
-            let written = mount.note(mount.storage.complete(&path.key, whole, over).await);
+            let written =
+                mount.note(Box::pin(mount.storage.complete(&path.key, whole, over)).await);
             Box::pin(worker.changed_to(&mount, &path, written, began)).await
         }))
         .await
