@@ -79,3 +79,35 @@ have_kubernetes_tools() {
             || echo "$name could not be built (it takes Go); the chart is not tested"
     done
 }
+
+# have_server PROGRAM PACKAGE=VERSION [GO_MODULE@VERSION]: an S3 server for the system tests, as
+# .tools/bin/PROGRAM. It comes from conda-forge. Without a conda client it is taken from PATH or
+# built with Go, and its version may differ from the one that docs/stores.md describes.
+have_server() {
+    local program=$1 package=$2 module=${3:-} conda
+    local prefix=$PWD/.tools/servers/${package/=/-} link=.tools/bin/$program
+    mkdir -p .tools/bin
+    if [ ! -x "$prefix/bin/$program" ] && conda=$(type -P micromamba mamba conda | head -n 1; true) && [ -n "$conda" ]; then
+        echo "installing $package from conda-forge (once)"
+        rm -rf "$prefix"
+        timeout 600 "$conda" create -q -y -p "$prefix" --override-channels -c conda-forge "$package" >/dev/null \
+            || { rm -rf "$prefix"; echo "$package could not be installed with $conda" >&2; }
+    fi
+    if [ -x "$prefix/bin/$program" ]; then
+        ln -sfn "../servers/${package/=/-}/bin/$program" "$link"
+        return
+    fi
+    if [ -x "$link" ] || command -v "$program" >/dev/null; then return 0; fi
+    if [ -n "$module" ] && command -v go >/dev/null; then
+        echo "building $module (once)"
+        rm -f "$link"
+        CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1500 go install "$module" && return 0
+    fi
+    complain "the tests need the S3 server '$program'; install micromamba, mamba or conda, which fetch $package from conda-forge, or put '$program' on PATH"
+}
+
+have_minio() {
+    have_server minio minio-server=2025.01.20.14.49.07 github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c
+}
+
+have_other_servers() { have_server weed seaweedfs=4.18 && have_server garage garage=2.2.0; }

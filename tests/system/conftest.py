@@ -81,6 +81,7 @@ def call(url, method="GET", body=None):
 class Origin:
     """radosgw: keeps every key apart and checks signatures."""
 
+    name = "radosgw"
     access, secret = "larder", "larder-secret"
     script, note = "radosgw.sh", ORIGIN_NOTE and f"{ORIGIN_NOTE}.{WORKER}"
 
@@ -153,7 +154,7 @@ class Origin:
 class Gateway(Origin):
     """versitygw: objects are files, and it judges all conditions and checksums."""
 
-    script, note = "versitygw.sh", None
+    name, script, note = "versitygw", "versitygw.sh", None
 
 
 class Proxy:
@@ -355,6 +356,58 @@ def gateway(tmp_path_factory):
     server.stop()
 
 
+def running_server(name, tmp_path_factory):
+    import servers  # which needs what stands above
+
+    server = getattr(servers, name)(tmp_path_factory.mktemp(name.lower()))
+    yield server
+    server.stop()
+
+
+@pytest.fixture(scope="session")
+def minio(tmp_path_factory):
+    yield from running_server("Minio", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def seaweedfs(tmp_path_factory):
+    """Only `./check --full` installs it: mark its tests `FULL`."""
+    yield from running_server("SeaweedFS", tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def garage(tmp_path_factory):
+    """Only `./check --full` installs it: mark its tests `FULL`."""
+    yield from running_server("Garage", tmp_path_factory)
+
+
+@pytest.fixture(
+    scope="session",
+    params=["minio", *(pytest.param(it, marks=FULL) for it in ("seaweedfs", "garage", "radosgw"))],
+)
+def server(request):
+    """Each S3 server in turn: MinIO, and with `./check --full` the other three."""
+    return request.getfixturevalue("origin" if request.param == "radosgw" else request.param)
+
+
+@pytest.fixture
+def larder_on(tmp_path):
+    """Like `make_larder`, for any server and without starting radosgw:
+    `larder_on(minio, {"lake": "s3://bucket"}, writable=["lake"])`."""
+    made = []
+
+    def make(server, mounts, **options):
+        directory = tmp_path / f"larder-on-{len(made)}"
+        directory.mkdir()
+        environment = {"AWS_ENDPOINT_URL": server.url, **server.environment()}
+        environment.update(options.pop("environment", {}))
+        made.append(Larder(directory, mounts, environment, **options))
+        return made[-1]
+
+    yield make
+    stop_all(made)
+
+
 @pytest.fixture
 def bucket(origin):
     name = origin.bucket()
@@ -384,7 +437,11 @@ def make_larder(origin, proxy, tmp_path):
         return larder
 
     yield make
-    for larder in made:
+    stop_all(made)
+
+
+def stop_all(larders):
+    for larder in larders:
         larder.stop()
         if larder.fuse is not None and is_mounted(larder.fuse):
             # Killed by its test: a dead mount would hang whoever looks below the scratch folder.
