@@ -2,9 +2,11 @@
 """`larder check` on the less usual files that real writers make, and on those that mislead."""
 
 import base64
+import bz2
 import gzip
 import io
 import json
+import lzma
 import pickle
 import random
 import struct
@@ -189,3 +191,19 @@ def test_a_cut_zip_and_a_stopped_check_are_not_read_on(writable, origin, bucket,
     stopped = proxy.requests()
     time.sleep(2)
     assert proxy.requests() <= stopped + 2
+
+
+def test_what_can_not_be_judged_is_unchecked(check, tmp_path):
+    files = {
+        "a.xz": lzma.compress(NOISE)[:-9], "a.bz2": bz2.compress(NOISE), "a.jpg": NOISE, "a.gz": gzip.compress(NOISE),
+        "sealed.parquet": encrypted(), "rare.zip": zipped({"a": NOISE}, zipfile.ZIP_LZMA),
+    }
+    assert check(files) == {}
+    done = check.larder.cli("check", "/lake/0", "--report", tmp_path / "report")
+    assert done.stderr.startswith("1 files") and "5 others are unchecked" in done.stderr
+    assert sorted((tmp_path / "report").read_text().splitlines()) == sorted(
+        f"{'=' if name == 'a.gz' else '?'} /lake/0/{name}" for name in files)
+    named = [json.loads(it) for it in check.larder.cli("--json", "check", "/lake/0").stdout.splitlines()]
+    assert {(it["mark"], it["path"]) for it in named} == {
+        ("?", f"/lake/0/{name}") for name in ["a.xz", "a.bz2", "sealed.parquet", "rare.zip"]}
+    assert '"same_files":1,' in (jobs := check.larder.cli("--json", "jobs").stdout) and '"unchecked_files":5' in jobs

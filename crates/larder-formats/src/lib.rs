@@ -17,15 +17,32 @@ use larder_core::{Error, Result};
 pub use ranges::Fetch;
 use ranges::{Ranges, Verdict};
 
+/// Endings of compressed files and archives for which there is no decoder here.
+const UNSUPPORTED: [&str; 15] = [
+    "xz", "txz", "lzma", "lz", "bz2", "tbz", "tbz2", "lz4", "lzo", "br", "sz", "snappy", "z", "7z",
+    "rar",
+];
+
+/// The result of a check that found no damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The file passed every test that its format allows.
+    Intact,
+    /// Its format is recognised, but the file could not be judged, for this reason.
+    Unchecked(&'static str),
+    /// Its name tells no format that is known here. Nothing was read.
+    UnknownFormat,
+}
+
 /// Checks a file, if its format is known.
 ///
 /// # Errors
 /// `Corrupt` with what is wrong; else why its bytes could not be had.
-pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<()> {
+pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<Outcome> {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     // What macOS notes about a file lies under its name with this before it.
     if name.starts_with("._") {
-        return Ok(());
+        return Ok(Outcome::UnknownFormat);
     }
     let (stem, end) = name.rsplit_once('.').unwrap_or_default();
     let (format, check): (_, fn(&mut Ranges) -> Verdict) =
@@ -41,9 +58,13 @@ pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<()> {
             (_, "tar") => ("tar", tar::by_name),
             (_, "safetensors") => ("safetensors", tensors::safetensors),
             (_, "npy") => ("NumPy", tensors::numpy),
-            _ => return Ok(()),
+            _ if UNSUPPORTED.contains(&end) => return Ok(Outcome::Unchecked(packed::NO_DECODER)),
+            _ => return Ok(Outcome::UnknownFormat),
         };
-    Ranges::read(length, fetch, check)
+    let judge = move |file: &mut Ranges| {
+        check(file).map(|()| file.unchecked.map_or(Outcome::Intact, Outcome::Unchecked))
+    };
+    Ranges::read(length, fetch, judge)
         .await?
         .map_err(|why| Error::corrupt(format!("it is no whole {format} file: {why}")))
 }

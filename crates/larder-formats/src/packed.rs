@@ -9,28 +9,45 @@ use crate::ranges::{MEMORY_MAX, Ranges, Verdict, holds, little};
 
 pub(crate) const GZIP: &[u8] = b"\x1f\x8b";
 pub(crate) const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
+pub(crate) const NO_DECODER: &str = "Larder can't decompress its format";
+/// The skippable frame in which pzstd announces the length of the next frame.
+pub(crate) const PZSTD: &[u8] = b"\x50\x2a\x4d\x18\x04\0\0\0";
+/// The length of the shortest gzip member.
+const MEMBER_MIN: u64 = 20;
+/// Writers of tapes and pipes pad to whole blocks, up to a record of this length.
+const RECORD: u64 = 10_240;
 
 pub(crate) fn gzip(file: &mut Ranges) -> Verdict {
-    gunzip(file, &mut sink())
+    let zeros = gunzip(file, &mut sink())?;
+    let is_padding = zeros < RECORD && file.length.is_multiple_of(512);
+    if zeros >= MEMBER_MIN && !is_padding {
+        file.leave_unchecked("it ends with zeros, which may be padding or lost members");
+    }
+    Ok(())
 }
 
 pub(crate) fn zstd(file: &mut Ranges) -> Verdict {
     unzstd(file, &mut sink()).map(drop)
 }
 
-pub(crate) fn gunzip(file: &mut Ranges, into: &mut impl Write) -> Verdict {
+/// Returns the number of zero bytes that follow the last member.
+pub(crate) fn gunzip(file: &mut Ranges, into: &mut impl Write) -> Verdict<u64> {
     loop {
         let mut member = GzDecoder::new(&mut *file);
         let length = copy(&mut member, into)?;
         // bgzip writes member by member, and an empty one to say that it is done.
         let is_block = member.header().and_then(|it| it.extra()).is_some_and(is_of_bgzip);
+        let end = file.at;
         // Who writes in blocks fills the last one with zeros.
         while let zeros @ 1.. = file.fill_buf()?.iter().take_while(|it| **it == 0).count() {
             file.consume(zeros);
         }
         if file.left() == 0 {
-            return holds(!is_block || length == 0, "the block with which bgzip ends is missing");
+            holds(!is_block || length == 0, "the block with which bgzip ends is missing")?;
+            return Ok(file.at - end);
         }
+        // `gzip -d` stops here, and drops the rest.
+        holds(file.at == end, "zeros lie between its members")?;
     }
 }
 
@@ -41,19 +58,26 @@ fn is_of_bgzip(extra: &[u8]) -> bool {
 /// Answers whether all was unpacked. Of a frame that needs a dictionary, or more memory than there
 /// is for checks, only the blocks are counted off.
 pub(crate) fn unzstd(file: &mut Ranges, into: &mut impl Write) -> Verdict<bool> {
-    let mut is_all = true;
+    let (mut is_all, mut has_content, is_pzstd) = (true, false, file.has(0, PZSTD));
     while file.left() > 0 {
+        let announces = is_pzstd && file.has(file.at, PZSTD);
         let (start, magic) = (file.at, file.next(4)?);
         if little(&magic) >> 4 == 0x0184_d2a5 {
             // One that is to be skipped.
             let length = file.number(4)?;
             file.skip(length)?;
+            holds(!announces || file.left() > 0, "a frame that pzstd announces is missing")?;
             continue;
         }
         holds(magic == ZSTD, "a frame does not begin as one")?;
         let frame = Frame::read(file)?;
+        has_content = true;
         is_all &= !frame.has_dictionary && frame.memory <= MEMORY_MAX;
         if !is_all {
+            file.leave_unchecked(match frame.has_dictionary {
+                true => "a frame needs a dictionary",
+                false => "a frame needs a window above 256 MiB",
+            });
             frame.skip_blocks(file)?;
             continue;
         }
@@ -63,6 +87,9 @@ pub(crate) fn unzstd(file: &mut Ranges, into: &mut impl Write) -> Verdict<bool> 
         // A short content needs little of a long window.
         bytes.window_log_max(31)?;
         copy(&mut bytes, into)?;
+    }
+    if !has_content {
+        file.leave_unchecked("it has only skippable frames");
     }
     Ok(is_all)
 }

@@ -14,6 +14,8 @@ const TEXT_MAX: u64 = 4 << 10;
 const SCHEMA_MAX: usize = 8 << 20;
 const DAMAGED: &str = "its footer is damaged";
 const STRUCT: u64 = 12;
+/// The nonce and tag that follow the plaintext footer of a file with encrypted columns.
+const SIGNATURE: u64 = 28;
 
 const PHYSICAL: &str = "BOOLEAN INT32 INT64 INT96 FLOAT DOUBLE BYTE_ARRAY FIXED_LEN_BYTE_ARRAY";
 const LOGICAL: &str = "? String Map List Enum Decimal Date Time Timestamp ? Integer Unknown Json \
@@ -32,8 +34,11 @@ enum Value<'a> {
 }
 
 pub(crate) fn check(file: &mut Ranges) -> Verdict {
-    let Some(room) = go_to_footer(file)? else { return Ok(()) };
-    let (mut has_schema, mut has_rows) = (false, false);
+    let Some(room) = go_to_footer(file)? else {
+        file.leave_unchecked("its footer is encrypted");
+        return Ok(());
+    };
+    let (mut has_schema, mut has_rows, mut is_signed) = (false, false, false);
     let (mut bytes, mut is_elsewhere) = (0_u64, false);
     walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| {
         match (path, value) {
@@ -45,11 +50,17 @@ pub(crate) fn check(file: &mut Ranges) -> Verdict {
                 bytes = bytes.saturating_add(length.cast_unsigned());
             }
             ([4, 1], Value::EndOfStruct) => is_elsewhere = false,
+            ([8], Value::EndOfStruct) => is_signed = true,
             _ => {}
         }
         Ok(())
     })?;
     holds(has_schema && has_rows && file.left() >= 8, DAMAGED)?;
+    if file.left() != 8 + if is_signed { SIGNATURE } else { 0 } {
+        // A zero ends a struct, so a run of them ends the footer early.
+        holds(!file.has(file.at, &[0]), DAMAGED)?;
+        file.leave_unchecked("its footer is shorter than the file says");
+    }
     holds(bytes <= room, "its footer tells of more bytes than there are")
 }
 

@@ -57,6 +57,8 @@ pub(crate) fn varint(bytes: &mut impl Read) -> Verdict<u64> {
 pub(crate) struct Ranges {
     pub(crate) length: u64,
     pub(crate) at: u64,
+    /// Why the file can't be called intact, even if no damage is found.
+    pub(crate) unchecked: Option<&'static str>,
     fetch: Fetch,
     held: ByteRange,
     bytes: Vec<u8>,
@@ -81,11 +83,11 @@ impl Ranges {
     pub(crate) async fn read<T: Send + 'static>(
         length: u64,
         fetch: Fetch,
-        look: fn(&mut Self) -> Verdict<T>,
+        look: impl FnOnce(&mut Self) -> Verdict<T> + Send + 'static,
     ) -> Result<Verdict<T>> {
         let ((wanted, _waiting), held) = (oneshot::channel(), ByteRange::new(0, 0));
-        let mut file =
-            Self { length, at: 0, fetch, held, bytes: Vec::new(), failure: None, wanted };
+        let (bytes, unchecked) = (Vec::new(), None);
+        let mut file = Self { length, at: 0, unchecked, fetch, held, bytes, failure: None, wanted };
         let thread = THREADS.acquire().await;
         let looked = tokio::task::spawn_blocking(move || {
             let (_thread, verdict) = (thread, look(&mut file));
@@ -98,6 +100,11 @@ impl Ranges {
     pub(crate) fn lease(&mut self, bytes: u64) -> Verdict<SemaphorePermit<'static>> {
         let lease = MEBIBYTES.acquire_many((bytes.min(MEMORY_MAX) >> 20) as u32);
         Ok(wait(&mut self.wanted, async { Ok(lease.await) })??)
+    }
+
+    /// Records that some of the file can't be judged. Damage that is found later still counts.
+    pub(crate) fn leave_unchecked(&mut self, why: &'static str) {
+        self.unchecked.get_or_insert(why);
     }
 
     /// Bytes from here to the end.

@@ -18,14 +18,19 @@ pub(crate) fn orc(file: &mut Ranges) -> Verdict {
 /// A map of metadata, then blocks that each end with the mark behind that map.
 pub(crate) fn avro(file: &mut Ranges) -> Verdict {
     holds(file.next(4)? == b"Obj\x01", "it does not begin with Obj")?;
-    let skip =
-        |file: &mut Ranges| varint(file).map(|length| file.at = file.at.saturating_add(length / 2));
+    let skip = |file: &mut Ranges| {
+        let length = varint(file)?;
+        holds(length % 2 == 0, "a length is negative")?;
+        file.skip(length / 2)
+    };
     while let count @ 1.. = varint(file)? {
         // The lowest bit is the sign, and a negative count has the bytes of all its pairs behind
         // it.
         (0..if count % 2 == 1 { 1 } else { count }).try_for_each(|_| skip(file))?;
     }
     let mark = file.next(16)?;
+    // Else a file of zeros would consist of empty blocks.
+    holds(mark != [0; 16], "its header ends in zeros")?;
     while file.at < file.length {
         varint(file)?;
         skip(file)?;

@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! tar, as V7, POSIX and GNU write it: blocks of 512 bytes, of which two of zeros end it.
+//!
+//! So any run of zeros looks like the end, and `tar` stops there with exit code 0: in a download
+//! that was preallocated and broke off, or at a hole. What follows the end is examined for that.
 
 use std::io::{self, Write, copy};
 
 use crate::{
-    packed::{GZIP, ZSTD, gunzip, unzstd},
+    packed::{GZIP, NO_DECODER, PZSTD, ZSTD, gunzip, unzstd},
     ranges::{Ranges, Verdict, holds},
     zip,
 };
@@ -12,35 +15,53 @@ use crate::{
 const BLOCK: usize = 512;
 /// Bytes of an extended header in which the length of its file is looked for.
 const RECORDS_MAX: usize = 1 << 20;
-/// How pickles, bzip2 and xz begin.
-const UNKNOWN: [&[u8]; 3] = [b"\x80", b"BZh", b"\xfd7zXZ"];
+/// Blocks of a record by default. An archive is padded to whole records.
+const RECORD_BLOCKS: u64 = 20;
+/// Other record lengths that are in use, for tapes.
+const LARGE_RECORD_BLOCKS: [u64; 9] = [32, 64, 126, 128, 256, 512, 1_024, 2_048, 4_096];
+/// How bzip2, xz, LZ4, lzip and compress begin.
+const UNSUPPORTED: [&[u8]; 5] = [b"BZh", b"\xfd7zXZ", b"\x04\x22\x4d\x18", b"LZIP", b"\x1f\x9d"];
+const PICKLE: &[u8] = b"\x80";
+const HOLE: &str = "zeros lie where a header should be, and more of the archive follows";
 
 /// A file that is called `.tar`. So are packed ones, and many checkpoints of PyTorch.
 pub(crate) fn by_name(file: &mut Ranges) -> Verdict {
-    let is_tar = file.next(BLOCK as u64).is_ok_and(|it| is_header(&it));
-    file.at = 0;
+    let is_tar = begins_with_header(file);
     if !is_tar && file.has(0, b"PK\x03\x04") {
         return zip::check(file);
     }
-    if !is_tar && UNKNOWN.iter().any(|it| file.has(0, it)) {
+    if !is_tar && file.has(0, PICKLE) {
+        file.leave_unchecked("it is a pickle");
         return Ok(());
     }
     packed(file)
 }
 
+fn begins_with_header(file: &mut Ranges) -> bool {
+    let is_tar = file.next(BLOCK as u64).is_ok_and(|it| is_header(&it));
+    file.at = 0;
+    is_tar
+}
+
 /// One that is packed as its first bytes say: so `tar` reads it.
 pub(crate) fn packed(file: &mut Ranges) -> Verdict {
     let mut tar = Tar::default();
-    if file.has(0, GZIP) {
+    if begins_with_header(file) {
+        copy(file, &mut tar)?;
+    } else if UNSUPPORTED.iter().any(|it| file.has(0, it)) {
+        file.leave_unchecked(NO_DECODER);
+        return Ok(());
+    } else if file.has(0, GZIP) {
         gunzip(file, &mut tar)?;
-    } else if file.has(0, ZSTD) || file.has(0, b"\x50\x2a\x4d\x18") {
+    } else if file.has(0, ZSTD) || file.has(0, &PZSTD[..4]) {
         if !unzstd(file, &mut tar)? {
             return Ok(());
         }
     } else {
         copy(file, &mut tar)?;
     }
-    holds(tar.zero_blocks >= 2, "the blocks that end it are missing")
+    tar.finish()?.into_iter().for_each(|why| file.leave_unchecked(why));
+    Ok(())
 }
 
 /// Takes the bytes of an archive.
@@ -54,8 +75,18 @@ struct Tar {
     has_more_map: bool,
     /// The last member, if it says something about the next one.
     records: Option<Vec<u8>>,
-    /// Since the last header.
+    /// The last header describes the next one, which has to follow.
+    expects_header: bool,
+    /// Since the last block that was something else.
     zero_blocks: u64,
+    /// Bytes so far.
+    length: u64,
+    /// Zero bytes with which the data of the last member ends, its padding included.
+    data_zeros: u64,
+    /// Something that is no header has followed the end.
+    has_trailing_data: bool,
+    /// A header has followed zeros at a place where archives are not usually joined.
+    has_odd_joint: bool,
 }
 
 impl Write for Tar {
@@ -65,11 +96,15 @@ impl Write for Tar {
             if let Some(records) = self.records.as_mut().filter(|it| it.len() < RECORDS_MAX) {
                 records.extend(&bytes[..count]);
             }
+            let zeros = bytes[..count].iter().rev().take_while(|it| **it == 0).count();
+            self.data_zeros = zeros as u64 + if zeros == count { self.data_zeros } else { 0 };
             self.left -= count as u64;
+            self.length += count as u64;
             return Ok(count);
         }
         let count = bytes.len().min(BLOCK - self.header.len());
         self.header.extend(&bytes[..count]);
+        self.length += count as u64;
         if self.header.len() == BLOCK {
             let header = std::mem::take(&mut self.header);
             self.take(&header).map_err(io::Error::other)?;
@@ -90,12 +125,17 @@ impl Tar {
         }
         if block.iter().all(|it| *it == 0) {
             self.zero_blocks += 1;
-            return Ok(());
+            return holds(!self.expects_header, "an extended header has no member");
         }
+        let zero_blocks = std::mem::take(&mut self.zero_blocks);
         if !is_header(block) {
-            // Behind the end anything may lie; another archive too.
-            return holds(self.zero_blocks >= 2, "a header does not fit its checksum");
+            self.has_trailing_data |= zero_blocks >= 2;
+            return holds(self.has_trailing_data, "a header does not fit its checksum");
         }
+        holds(zero_blocks != 1 && !self.has_trailing_data, HOLE)?;
+        let start = self.length / BLOCK as u64 - 1;
+        let is_padded = zero_blocks <= RECORD_BLOCKS + 1 && start.is_multiple_of(RECORD_BLOCKS);
+        self.has_odd_joint |= zero_blocks > 2 && !is_padded;
         let own = number(&block[124..136]).ok_or("a header has no length")?;
         let told = self.records.take().and_then(|it| length_in(&it));
         let length = match block[156] {
@@ -105,10 +145,37 @@ impl Tar {
             _ => told.unwrap_or(own),
         };
         self.records = matches!(block[156], b'x' | b'X').then(Vec::new);
+        self.expects_header = matches!(block[156], b'x' | b'X' | b'K' | b'L');
         self.has_more_map = block[156] == b'S' && block[482] != 0;
         self.left = length.checked_next_multiple_of(BLOCK as u64).ok_or("a member has no end")?;
-        self.zero_blocks = 0;
+        self.data_zeros = 0;
         Ok(())
+    }
+
+    /// Judges the end. Returns why it leaves doubt, if it does.
+    fn finish(&self) -> Verdict<Option<&'static str>> {
+        if self.has_trailing_data {
+            // That is the true end, so the zeros before it were none.
+            holds(self.zero_blocks < 2, HOLE)?;
+        } else {
+            holds(self.zero_blocks >= 2, "the blocks that end it are missing")?;
+        }
+        if self.has_trailing_data || self.header.iter().any(|it| *it != 0) {
+            return Ok(Some("other data follows the blocks that end it"));
+        }
+        if self.has_odd_joint {
+            return Ok(Some("zeros lie between its members, which may be padding or a hole"));
+        }
+        if self.zero_blocks <= RECORD_BLOCKS + 1 {
+            return Ok(None);
+        }
+        let blocks = self.length / BLOCK as u64;
+        let pads = |record: &u64| blocks.is_multiple_of(*record) && self.zero_blocks <= record + 1;
+        match (LARGE_RECORD_BLOCKS.iter().any(pads), self.data_zeros >= BLOCK as u64) {
+            (true, false) => Ok(None),
+            (false, true) => Err("it has only zeros from within a member to its end".into()),
+            _ => Ok(Some("it ends with zeros, which may be padding or lost members")),
+        }
     }
 }
 

@@ -25,12 +25,13 @@ pub(crate) fn safetensors(file: &mut Ranges) -> Verdict {
     // It may be one name.
     let _lease = file.lease(2 * length)?;
     let mut header = serde_json::Deserializer::from_reader(file.by_ref().take(length));
-    let end = header.deserialize_map(End)?;
+    let (end, bytes) = header.deserialize_map(End)?;
     header.end()?;
+    holds(bytes == end, "its tensors overlap or leave gaps")?;
     holds(end == file.left(), OTHER_LENGTH)
 }
 
-/// Finds where the last tensor ends.
+/// Finds where the last tensor ends, and how many bytes all tensors have.
 struct End;
 
 #[derive(Deserialize)]
@@ -39,22 +40,24 @@ struct Tensor {
 }
 
 impl<'de> Visitor<'de> for End {
-    type Value = u64;
+    type Value = (u64, u64);
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("tensors by their names")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut tensors: A) -> Result<u64, A::Error> {
-        let mut end = 0;
+    fn visit_map<A: MapAccess<'de>>(self, mut tensors: A) -> Result<Self::Value, A::Error> {
+        let (mut end, mut bytes) = (0, 0_u64);
         while let Some(name) = tensors.next_key::<String>()? {
             if name == "__metadata__" {
                 tensors.next_value::<IgnoredAny>()?;
             } else {
-                end = end.max(tensors.next_value::<Tensor>()?.data_offsets.1);
+                let (first, last) = tensors.next_value::<Tensor>()?.data_offsets;
+                end = end.max(last);
+                bytes = bytes.saturating_add(last.wrapping_sub(first));
             }
         }
-        Ok(end)
+        Ok((end, bytes))
     }
 }
 
@@ -64,19 +67,30 @@ pub(crate) fn numpy(file: &mut Ranges) -> Verdict {
         holds(start.starts_with(NUMPY), "it does not begin with NUMPY")?;
         let length = file.number(if start[6] == 1 { 2 } else { 4 })?;
         if length > ARRAY_HEADER_MAX {
+            file.leave_unchecked("its header is longer than 1 MiB");
             return file.skip(length);
         }
         let header = file.next(length)?;
+        let text = header.trim_ascii();
+        holds(text.starts_with(b"{") && text.ends_with(b"}"), "its header is damaged")?;
         match array_bytes(&String::from_utf8_lossy(&header)) {
             Some(Bytes::Counted(bytes)) => file.skip(bytes).map_err(|_| OTHER_LENGTH)?,
             Some(Bytes::Pickled) => {
+                file.leave_unchecked("its objects are pickled");
                 let is_ended = file.last(3)?.trim_ascii_end().ends_with(b".");
                 return holds(is_ended, "its pickle has no end");
             }
-            None => return Ok(()),
+            None => {
+                file.leave_unchecked("its data type is unknown");
+                return Ok(());
+            }
         }
-        // More arrays may follow.
-        if !file.has(file.at, NUMPY) {
+        if file.left() == 0 {
+            return Ok(());
+        }
+        // More arrays may follow, of which the last may be cut within its first bytes.
+        if !file.has(file.at, &NUMPY[..file.left().min(NUMPY.len() as u64) as usize]) {
+            file.leave_unchecked("other data follows its last array");
             return Ok(());
         }
     }

@@ -3,7 +3,7 @@
 
 use std::io::{Read, copy, sink};
 
-use flate2::{CrcReader, bufread::DeflateDecoder};
+use flate2::{Crc, CrcReader, bufread::DeflateDecoder};
 
 use crate::ranges::{Ranges, Verdict, holds, little};
 
@@ -22,6 +22,8 @@ struct Directory {
     end: u64,
     /// Bytes before the archive, such as a script that runs it.
     before: u64,
+    /// The number of its members, which some writers let wrap at 16 bits.
+    count: u64,
 }
 
 struct Member {
@@ -29,12 +31,17 @@ struct Member {
     packed_length: u64,
     length: u64,
     crc: u64,
+    name_crc: u32,
     /// `None`: it is encrypted.
     method: Option<u64>,
 }
 
 pub(crate) fn check(file: &mut Ranges) -> Verdict {
-    let Some(Directory { start, end, before }) = directory(file)? else { return Ok(()) };
+    let Some(Directory { start, end, before, count }) = directory(file)? else {
+        file.leave_unchecked("it is split into several files, or its offsets wrap at 4 GiB");
+        return Ok(());
+    };
+    let mut found = 0_u64;
     // Members that overlap would be read without end.
     let (mut next, mut room) = (start, start);
     while next < end {
@@ -44,6 +51,7 @@ pub(crate) fn check(file: &mut Ranges) -> Verdict {
             members.push(Member::read(file)?);
         }
         next = file.at;
+        found += members.len() as u64;
         members.sort_unstable_by_key(|it| it.start);
         for member in members {
             room = room.checked_sub(member.packed_length).ok_or("its members overlap")?;
@@ -51,7 +59,8 @@ pub(crate) fn check(file: &mut Ranges) -> Verdict {
             member.check(file)?;
         }
     }
-    Ok(())
+    let is_counted = count == 0xffff || count as u16 == found as u16;
+    holds(next == end && is_counted, "its directory is damaged")
 }
 
 /// `None` where the places that it names are not in this file, or not known.
@@ -65,14 +74,16 @@ fn directory(file: &mut Ranges) -> Verdict<Option<Directory>> {
         })
         .ok_or(MISSING)?;
     let mut end = file.length - (tail.len() - at) as u64;
-    let [mut disk, mut length, mut offset] = [4..6, 12..16, 16..20].map(|it| little(&record[it]));
+    let [mut disk, mut count, mut length, mut offset] =
+        [4..6, 10..12, 12..16, 16..20].map(|it| little(&record[it]));
     if end >= 76 && file.has(end - 20, b"PK\x06\x07") {
         file.at = end - 12;
         let places = [end - 76, file.number(8)?];
         end = places.into_iter().find(|it| file.has(*it, b"PK\x06\x06")).ok_or(MISSING)?;
         file.at = end;
         let record = file.next(56)?;
-        [disk, length, offset] = [16..20, 40..48, 48..56].map(|it| little(&record[it]));
+        [disk, count, length, offset] =
+            [16..20, 32..40, 40..48, 48..56].map(|it| little(&record[it]));
     }
     // The last one of several files.
     if disk > 0 {
@@ -87,7 +98,7 @@ fn directory(file: &mut Ranges) -> Verdict<Option<Directory>> {
     // The end of a member that is an archive itself.
     let is_inner = before > 0 && (file.has(0, MEMBER) || behind.iter().any(|it| *it != 0));
     holds(!is_inner, MISSING)?;
-    Ok(Some(Directory { start, end, before }))
+    Ok(Some(Directory { start, end, before, count }))
 }
 
 impl Member {
@@ -96,7 +107,7 @@ impl Member {
         holds(record.starts_with(b"PK\x01\x02"), "its directory is damaged")?;
         let [flags, method, crc, name, extra, comment] =
             [8..10, 10..12, 16..20, 28..30, 30..32, 32..34].map(|it| little(&record[it]));
-        file.skip(name)?;
+        let name_crc = crc_of(&file.next(name)?);
         let extra = file.next(extra)?;
         file.skip(comment)?;
         let mut large = large_numbers(&extra).unwrap_or_default().chunks(8).map(little);
@@ -105,23 +116,37 @@ impl Member {
                 LARGE => large.next().unwrap_or(LARGE),
                 number => number,
             });
-        Ok(Self { start, packed_length, length, crc, method: (flags & 1 == 0).then_some(method) })
+        let method = (flags & 1 == 0).then_some(method);
+        Ok(Self { start, packed_length, length, crc, name_crc, method })
     }
 
     fn check(&self, file: &mut Ranges) -> Verdict {
         let header = file.next(30)?;
         holds(header.starts_with(MEMBER), "a member is not where its directory says")?;
-        file.skip(little(&header[26..28]) + little(&header[28..]))?;
+        let name = file.next(little(&header[26..28]))?;
+        holds(crc_of(&name) == self.name_crc, "a member has another name than in its directory")?;
+        file.skip(little(&header[28..]))?;
+        if !matches!(self.method, Some(0 | 8)) {
+            file.leave_unchecked(match self.method {
+                None => "a member is encrypted",
+                Some(_) => "a member is neither stored nor deflated",
+            });
+            return file.skip(self.packed_length);
+        }
         let packed = file.take(self.packed_length);
         let mut bytes = CrcReader::<Box<dyn Read>>::new(match self.method {
             Some(8) if self.packed_length > 0 => Box::new(DeflateDecoder::new(packed)),
-            Some(0 | 8) => Box::new(packed),
-            // Encrypted, or packed in a rare way.
-            _ => return Ok(()),
+            _ => Box::new(packed),
         });
         let found = (copy(&mut bytes, &mut sink())?, u64::from(bytes.crc().sum()));
         holds(found == (self.length, self.crc), "a member does not fit its checksum")
     }
+}
+
+fn crc_of(bytes: &[u8]) -> u32 {
+    let mut crc = Crc::new();
+    crc.update(bytes);
+    crc.sum()
 }
 
 /// The extra field of zip64.

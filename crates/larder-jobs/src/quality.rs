@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder check`. A file that is broken or empty fails. One that is a duplicate, or stands out in
-//! its directory, gets a remark.
+//! its directory, gets a remark. One that can't be judged counts as unchecked, never as right.
 
 use std::{
     collections::HashMap,
@@ -10,13 +10,14 @@ use std::{
 use futures::{FutureExt, TryStreamExt};
 use larder_client::message::ListStart;
 use larder_core::{ByteSize, Error, ErrorKind, Result};
-use larder_protocol::wire::job::{Fault, Line, Mark};
+use larder_formats::Outcome;
+use larder_protocol::wire::job::{Fault, Line, Mark, Tally};
 use quick_cache::sync::Cache;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     place::Entry,
-    step::{Done, Errand, right},
+    step::{Done, Errand, dealt_with, right},
     sums::have_one_tag,
 };
 
@@ -61,14 +62,20 @@ impl Errand {
             (self.from.name(&file.key), file.status.length, self.turn().await);
         match self.remarks(&path, file, neighbours).await {
             Err(error) => Done::failed(Fault::of(path, &error)),
-            Ok(remarks) => {
-                let why = (!remarks.is_empty()).then(|| remarks.join("; "));
-                let mark = if why.is_some() { Mark::Changed } else { Mark::Same };
-                Done {
-                    tally: right(length),
-                    line: Some(Line { mark, path, length, why }),
-                    known: None,
+            Ok((outcome, mut remarks)) => {
+                let (mark, tally) = match outcome {
+                    Outcome::Intact => (Mark::Same, right(length)),
+                    Outcome::Unchecked(_) | Outcome::UnknownFormat => {
+                        (Mark::Unchecked, Tally { unchecked_files: 1, ..dealt_with(length) })
+                    }
+                };
+                let mark = if remarks.is_empty() { mark } else { Mark::Changed };
+                // Files of unknown formats may be millions, so they are counted without a remark.
+                if let Outcome::Unchecked(why) = outcome {
+                    remarks.push(format!("it is unchecked: {why}"));
                 }
+                let why = (!remarks.is_empty()).then(|| remarks.join("; "));
+                Done { tally, line: Some(Line { mark, path, length, why }), known: None }
             }
         }
     }
@@ -78,13 +85,14 @@ impl Errand {
         path: &str,
         file: &Entry,
         neighbours: Option<&Neighbours>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<(Outcome, Vec<String>)> {
         // Such as `_SUCCESS`, `__init__.py` and `.keep`, and what Hadoop writes for a directory.
         let is_sign = file.is_marker()
             || path.ends_with("_$folder$")
             || path.rsplit('/').next().is_some_and(|it| it.starts_with(['_', '.']));
         if file.status.length == 0 {
-            return if is_sign { Ok(Vec::new()) } else { Err(Error::corrupt("it is empty")) };
+            let intact = is_sign.then_some((Outcome::Intact, Vec::new()));
+            return intact.ok_or_else(|| Error::corrupt("it is empty"));
         }
         let both = Arc::new((self.clone(), file.clone()));
         let fetch = move |range| {
@@ -95,14 +103,18 @@ impl Errand {
             }
             .boxed()
         };
-        if let Err(error) = larder_formats::check(path, file.status.length, Box::new(fetch)).await {
-            // A link has the name of a table, say, and holds a path.
-            let may_be_link = error.kind() == ErrorKind::Corrupt && file.status.length <= LINK_MAX;
-            let is_link = may_be_link && Box::pin(self.from.described(file)).await?.is_link();
-            return if is_link { Ok(Vec::new()) } else { Err(error) };
-        }
+        let outcome = match larder_formats::check(path, file.status.length, Box::new(fetch)).await {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                // A link has the name of a table, say, and holds a path.
+                let may_be_link =
+                    error.kind() == ErrorKind::Corrupt && file.status.length <= LINK_MAX;
+                let is_link = may_be_link && Box::pin(self.from.described(file)).await?.is_link();
+                return if is_link { Ok((Outcome::UnknownFormat, Vec::new())) } else { Err(error) };
+            }
+        };
         let Some(neighbours) = neighbours.filter(|_| !is_sign && !file.key.is_empty()) else {
-            return Ok(Vec::new());
+            return Ok((outcome, Vec::new()));
         };
         let mut remarks = self.oddities(file, neighbours).await?;
         remarks.extend(
@@ -110,7 +122,7 @@ impl Errand {
                 .await?
                 .map(|it| format!("it has the bytes of {}", self.from.name(&it))),
         );
-        Ok(remarks)
+        Ok((outcome, remarks))
     }
 
     async fn oddities(&self, file: &Entry, neighbours: &Neighbours) -> Result<Vec<String>> {

@@ -81,6 +81,9 @@ pub enum Mark {
     /// It failed; the job says why.
     #[serde(rename = "!")]
     Failed,
+    /// A check could not judge it.
+    #[serde(rename = "?")]
+    Unchecked,
 }
 
 /// What is to be done.
@@ -248,6 +251,8 @@ pub struct Tally {
     pub same_files: u64,
     /// Bytes of those files.
     pub same_bytes: u64,
+    /// Files that a check could not judge. They are among `files`, not among `same_files`.
+    pub unchecked_files: u64,
     /// Files that only the other directory has.
     pub extra_files: u64,
     /// All files that the other directory has.
@@ -368,6 +373,7 @@ impl Tally {
         self.moving_bytes += other.moving_bytes;
         self.same_files += other.same_files;
         self.same_bytes += other.same_bytes;
+        self.unchecked_files += other.unchecked_files;
         self.extra_files += other.extra_files;
         self.there_files += other.there_files;
         self.fetched_bytes += other.fetched_bytes;

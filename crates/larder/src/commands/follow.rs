@@ -282,6 +282,9 @@ fn summary(last: &JobReport) -> String {
         let (files, bytes) = (tally.same_files, HumanBytes(tally.same_bytes));
         let unsure = match tally.files {
             0 => String::new(),
+            count if matches!(last.job.work, Work::Check { .. }) => {
+                format!(" ({count} others are unchecked: Larder can't judge them)")
+            }
             count => format!(" ({count} others were read, but have no checksum)"),
         };
         return format!("{files} files, {bytes} found right{unsure} in {took}");
