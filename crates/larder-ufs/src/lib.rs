@@ -23,6 +23,7 @@ pub mod left_out;
 mod local;
 pub mod location;
 pub mod memory;
+pub mod metadata;
 pub mod mount;
 pub mod priority;
 mod profile;

@@ -140,6 +140,12 @@ impl Print {
         (self.modified_ns, self.length) == (other.modified_ns, other.length)
     }
 
+    /// Whether both have the same inode number, on a file system that keeps them.
+    #[must_use]
+    pub fn has_inode_of(&self, other: &Self) -> bool {
+        self.inode != 0 && self.inode == other.inode
+    }
+
     /// Since when the file has surely been as it is, where `before` is a version of it without a
     /// change time: nothing was written to it after that time. `None`: nobody can tell.
     #[must_use]

@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Compares what two statuses say beside the bytes: headers, user metadata, mode and mtime.
+//!
+//! A file in a directory has a mode and an mtime of its own. An object has them only as user
+//! metadata, and its `Last-Modified` can't be set, so that is never compared.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use larder_core::{Attributes, Posix, Status};
+
+use crate::Print;
+
+/// The types that stores give an object whose writer names none.
+const GENERIC_TYPES: [&str; 2] = ["application/octet-stream", "binary/octet-stream"];
+/// The coarsest dates that archives and file systems keep.
+const DATE_RESOLUTION: Duration = Duration::from_secs(2);
+
+/// Whether the status is that of a file in a directory.
+#[must_use]
+pub fn is_file(status: &Status) -> bool {
+    Print::parse(&status.version).is_some()
+}
+
+/// The permissions of a file, or those that an object's metadata names. A file's status names its
+/// mode only where that is unusual.
+#[must_use]
+pub fn permissions(status: &Status) -> Option<u16> {
+    let bit = |who: u8| u16::from((status.execute_bits >> who) & 1) << (3 * who);
+    let usual = is_file(status).then(|| 0o644 | (0..3).map(bit).sum::<u16>());
+    posix(status).permissions.or(usual)
+}
+
+/// The names of all that differs between two statuses of `key`, both with their attributes.
+#[must_use]
+pub fn differences(key: &str, old: &Status, new: &Status) -> Vec<String> {
+    let are_objects = !is_file(old) && !is_file(new);
+    let mut names = Vec::new();
+    if !are_objects {
+        if permissions(old).zip(permissions(new)).is_some_and(|(old, new)| old != new) {
+            names.push("mode".to_owned());
+        }
+        // A directory has no headers, and its mtime moves with each file that comes or goes.
+        if key.ends_with('/') {
+            return names;
+        }
+        if mtime(old).zip(mtime(new)).is_some_and(|(old, new)| !is_same_date(old, new)) {
+            names.push("mtime".to_owned());
+        }
+    }
+    let [mut old, mut new] =
+        [old, new].map(|it| it.attributes.as_deref().cloned().unwrap_or_default());
+    if is_same_type(key, old.content_type.as_deref(), new.content_type.as_deref()) {
+        new.content_type.clone_from(&old.content_type);
+    }
+    let headers = old.headers_mut().into_iter().zip(new.headers_mut());
+    names.extend(headers.filter(|(old, new)| old != new).map(|((name, _), _)| name.to_owned()));
+    let class = |it: &Attributes| it.storage_class.clone().filter(|class| class != "STANDARD");
+    if are_objects && class(&old) != class(&new) {
+        names.push("storage-class".to_owned());
+    }
+    if are_objects && old.website_redirect != new.website_redirect {
+        names.push("website-redirect-location".to_owned());
+    }
+    let [old, new] = [old, new].map(|it| {
+        let user = it.user.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
+        user.filter(|(name, _)| are_objects || (name != "mode" && name != "mtime"))
+            .collect::<BTreeSet<_>>()
+    });
+    let user: BTreeSet<_> = old.symmetric_difference(&new).map(|(name, _)| name).collect();
+    names.extend(user.into_iter().map(|name| format!("metadata {name}")));
+    names
+}
+
+/// The mtime of a file, or the one that an object's metadata names.
+#[must_use]
+pub fn mtime(status: &Status) -> Option<SystemTime> {
+    match Print::parse(&status.version) {
+        Some(print) => print.modified().or(Some(status.modified.to_system_time())),
+        None => posix(status).modified,
+    }
+}
+
+/// Whether two dates are equal, or one is the other as tar, zip or FAT round it.
+#[must_use]
+pub fn is_same_date(one: SystemTime, other: SystemTime) -> bool {
+    let is_whole = |date: SystemTime| {
+        date.duration_since(UNIX_EPOCH).unwrap_or_else(|it| it.duration()).subsec_nanos() == 0
+    };
+    let apart = one.duration_since(other).unwrap_or_else(|it| it.duration());
+    one == other || (is_whole(one) != is_whole(other) && apart < DATE_RESOLUTION)
+}
+
+fn posix(status: &Status) -> Posix {
+    status.attributes.as_deref().map(Posix::of).unwrap_or_default()
+}
+
+/// What is written without a type gets that of its name, or a generic one.
+fn is_same_type(key: &str, old: Option<&str>, new: Option<&str>) -> bool {
+    match (old, new) {
+        (Some(named), None) | (None, Some(named)) => {
+            GENERIC_TYPES.contains(&named) || mime_guess::from_path(key).first_raw() == Some(named)
+        }
+        _ => old == new,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_core::{UnixMillis, Version};
+
+    use super::*;
+
+    /// Files that are dated 1 s, 1.5 s and 2 s after 1970.
+    const WHOLE: &str = "3b9aca00-1-1";
+    const HALF: &str = "59682f00-1-2";
+    const LATER: &str = "77359400-1-3";
+
+    fn status(version: &str, content_type: Option<&str>, user: &[(&str, &str)]) -> Status {
+        let user = user.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        let content_type = content_type.map(str::to_owned);
+        let attributes = Some(Box::new(Attributes { content_type, user, ..Attributes::default() }));
+        let (version, modified) = (Version::new(version), UnixMillis(0));
+        Status { length: 1, version, modified, attributes, execute_bits: 0 }
+    }
+
+    #[test]
+    fn only_what_a_writer_has_set_is_a_difference() {
+        let (html, generic) = (Some("text/html"), Some("binary/octet-stream"));
+        let (secret, dated) = ([("mode", "0100600")], [("mtime", "1")]);
+        for (old, new, expected) in [
+            (status("a", html, &[]), status("b", generic, &[]), "content-type"),
+            (status("a", None, &[]), status("a", html, &[]), ""),
+            (status("a", None, &[("A", "1")]), status("a", None, &[("a", "1")]), ""),
+            (status("a", None, &[]), status("a", None, &dated), "metadata mtime"),
+            (status(WHOLE, None, &[]), status("a", generic, &dated), ""),
+            (status(LATER, None, &[]), status("a", None, &dated), "mtime"),
+            (status(WHOLE, None, &secret), status("a", None, &[]), ""),
+            (status(WHOLE, None, &secret), status(HALF, None, &[]), "mode"),
+            (status(WHOLE, None, &[]), status(LATER, None, &[]), "mtime"),
+        ] {
+            assert_eq!(differences("a.html", &old, &new).join(", "), expected, "{old:?} {new:?}");
+        }
+        assert!(differences("d/", &status(WHOLE, None, &[]), &status(LATER, None, &[])).is_empty());
+    }
+}
