@@ -9,10 +9,11 @@ use futures::{
     stream::{self, BoxStream},
 };
 use larder_core::{Error, ErrorKind, Result, Span, Status};
-use larder_ufs::{Condition, ReadOutcome, UnderStorage};
+use larder_ufs::{Condition, ReadOutcome, UnderStorage, metadata::is_file};
 use quick_cache::sync::Cache;
 
 use crate::{
+    change::{Change, change},
     manifest::{Entries, Entry},
     order::Listener,
     shelf::AT_ONCE,
@@ -22,11 +23,15 @@ use crate::{
 /// Tables of which a diff remembers a file that they had.
 const TABLES_KEPT: usize = 1_024;
 
-/// The files that came, went or changed, each as it was last.
-pub(crate) fn differences<'a>(
-    old: Entries<'a>,
-    new: Entries<'a>,
-) -> BoxStream<'a, Result<(&'static str, Entry)>> {
+/// A key of two listings.
+enum Pair {
+    Went(Entry),
+    Came(Entry),
+    Both(Entry, Entry),
+}
+
+/// Merges two listings.
+fn pairs<'a>(old: Entries<'a>, new: Entries<'a>) -> BoxStream<'a, Result<Pair>> {
     stream::try_unfold([(old.fuse(), None), (new.fuse(), None)], |mut sides| async move {
         loop {
             for (entries, held) in &mut sides {
@@ -35,24 +40,49 @@ pub(crate) fn differences<'a>(
                 }
             }
             let first = sides.iter().filter_map(|(_, held)| Some(held.as_ref()?.key.clone())).min();
-            let found = match sides
+            let taken = sides
                 .each_mut()
-                .map(|(_, held)| held.take_if(|it| Some(&it.key) == first.as_ref()))
-            {
+                .map(|(_, held)| held.take_if(|it| Some(&it.key) == first.as_ref()));
+            let next = sides.iter().find_map(|(_, held)| held.as_ref());
+            let pair = match taken {
                 [None, None] => return Ok(None),
-                [Some(old), None] => ("went", old),
-                [None, Some(new)] => ("came", new),
-                [Some(old), Some(new)] if is_same(&old.status, &new.status) => continue,
-                [_, Some(new)] => ("changed", new),
+                [Some(old), Some(new)] => Pair::Both(old, new),
+                [Some(it), None] | [None, Some(it)] if is_filled_directory(&it, next) => continue,
+                [Some(old), None] => Pair::Went(old),
+                [None, Some(new)] => Pair::Came(new),
             };
-            return Ok(Some((found, sides)));
+            return Ok(Some((pair, sides)));
         }
     })
     .boxed()
 }
 
+/// A directory is listed by itself only while it is empty. It is still there if the other listing
+/// goes on with a file in it.
+fn is_filled_directory(marker: &Entry, next: Option<&Entry>) -> bool {
+    let key = marker.key.as_str();
+    key.ends_with('/')
+        && next.is_some_and(|it| is_file(&it.status) && it.key.as_str().starts_with(key))
+}
+
+/// The files that came, went or have another version, each as it was last.
+pub(crate) fn differences<'a>(
+    old: Entries<'a>,
+    new: Entries<'a>,
+) -> BoxStream<'a, Result<(&'static str, Entry)>> {
+    let differing = pairs(old, new).try_filter_map(|pair| {
+        ready(Ok(match pair {
+            Pair::Went(old) => Some(("went", old)),
+            Pair::Came(new) => Some(("came", new)),
+            Pair::Both(old, new) if is_same_version(&old.status, &new.status) => None,
+            Pair::Both(_, new) => Some(("changed", new)),
+        }))
+    });
+    differing.boxed()
+}
+
 /// By date where a listing tells no version; other answers have whole seconds only.
-fn is_same(old: &Status, new: &Status) -> bool {
+pub(crate) fn is_same_version(old: &Status, new: &Status) -> bool {
     let [then, now] = [old, new].map(|it| it.modified.0.div_euclid(1_000));
     old.length == new.length
         && if new.version.is_told() { old.version == new.version } else { then == now }
@@ -112,6 +142,21 @@ async fn drift(
         .join(", "))
 }
 
+/// A line of a diff.
+struct Difference {
+    what: &'static str,
+    entry: Entry,
+    why: String,
+    /// How the columns of its table have changed.
+    drift: String,
+}
+
+impl Difference {
+    fn of(what: &'static str, entry: Entry) -> Self {
+        Self { what, entry, why: String::new(), drift: String::new() }
+    }
+}
+
 /// `new` are files of `store`.
 pub(crate) async fn diff(
     old: &View,
@@ -120,19 +165,35 @@ pub(crate) async fn diff(
     listener: &Listener,
 ) -> Result<()> {
     let firsts = &Cache::new(TABLES_KEPT);
-    let all = differences(old.manifest().await?.from(&*old.store, ""), new).map_ok(
-        |(what, entry)| async move {
-            let drift = if what == "went" {
-                Ok(String::new())
-            } else {
-                drift(old, store, &entry, firsts).await
-            };
-            Ok((what, entry, drift.unwrap_or_else(|error| format!("not known: {error}"))))
-        },
-    );
+    let all = pairs(old.manifest().await?.from(&*old.store, ""), new).map_ok(|pair| async move {
+        let (what, entry) = match pair {
+            Pair::Went(entry) => return Ok(Some(Difference::of("went", entry))),
+            Pair::Came(entry) => ("came", entry),
+            Pair::Both(then, now) => match change((old, &then), (&**store, &now)).boxed().await {
+                Ok(Change::None) => return Ok(None),
+                Ok(Change::Content) => ("changed", now),
+                Ok(Change::Metadata(names)) => {
+                    let why = names.join(", ");
+                    return Ok(Some(Difference { why, ..Difference::of("changed", now) }));
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    return Ok(Some(Difference::of("went", then)));
+                }
+                Err(error) if error.kind() == ErrorKind::Denied => {
+                    let why = error.to_string();
+                    return Ok(Some(Difference { why, ..Difference::of("unreadable", now) }));
+                }
+                Err(error) => return Err(error),
+            },
+        };
+        let drift = drift(old, store, &entry, firsts).await;
+        let drift = drift.unwrap_or_else(|error| format!("not known: {error}"));
+        Ok(Some(Difference { drift, ..Difference::of(what, entry) }))
+    });
     let (mut all, mut last) = (all.try_buffered(AT_ONCE).boxed(), None);
-    while let Some((what, entry, drift)) = all.try_next().await? {
-        listener.found(what, entry.key.as_str(), String::new()).await;
+    while let Some(difference) = all.try_next().await? {
+        let Some(Difference { what, entry, why, drift }) = difference else { continue };
+        listener.found(what, entry.key.as_str(), why).await;
         let told = (table_of(&entry).unwrap_or_default(), drift);
         if !told.1.is_empty() && last.replace(told.clone()).as_ref() != Some(&told) {
             listener.found("schema", &told.0, told.1).await;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, StoreKind, Untold, Version};
-use larder_ufs::{NewFile, Over, mount::Copied, priority::Urgency};
+use larder_core::{Attributes, Error, ErrorKind, Key, Result, Status, StoreKind, Untold};
+use larder_ufs::{NewFile, Over};
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt},
@@ -18,6 +18,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::{
     compare::differences,
+    keep::Keeper,
     manifest::{BLOCK, Entry, Index, key_of, pack, unpack},
     order::{About, Listener},
     shelf::{AT_ONCE, Shelf, optional},
@@ -102,9 +103,11 @@ impl Making<'_> {
 
     /// Answers the files that were other ones than their listing said.
     async fn write_blocks(&self, index: &mut Index, file: &mut File) -> Result<BTreeSet<Key>> {
-        let files = self.shelf.files(&index.about.own, &index.about.path);
-        let mut blocks =
-            files.map_ok(|it| self.complete(it)).try_buffered(AT_ONCE).chunks(BLOCK).boxed();
+        let (own, path) = (index.about.own.clone(), &index.about.path);
+        let keeper = self.keep.then(|| Keeper::new(self.shelf, path.clone()));
+        let files = self.shelf.files(&own, path);
+        let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref()));
+        let mut blocks = entries.try_buffered(AT_ONCE).chunks(BLOCK).boxed();
         let (mut changed, mut last) = (BTreeSet::new(), None);
         while let Some(block) = blocks.next().await {
             let mut entries = Vec::new();
@@ -144,57 +147,46 @@ impl Making<'_> {
         Ok(changed)
     }
 
-    /// A listed file, and the same with its version id, checksums and copy; `None` if it is gone.
-    async fn complete(&self, listed: Entry) -> Result<(Entry, Option<Entry>)> {
+    /// A file that was listed below `root`, and the same with its metadata, version id, checksums
+    /// and copy; `None` if it is gone.
+    async fn complete(
+        &self,
+        listed: Entry,
+        root: &str,
+        keeper: Option<&Keeper<'_>>,
+    ) -> Result<(Entry, Option<Entry>)> {
         let is_enough = |it: &Status| {
             // The same bytes, written again, have another version id.
             (&it.version, it.modified) == (&listed.status.version, listed.status.modified)
                 && it.attributes.as_ref().is_some_and(|it| it.untold != Untold::All)
         };
         let status = match (self.known)(&listed.key).filter(is_enough) {
+            _ if self.kind == StoreKind::Directory => {
+                match self.shelf.store.stat(&Key::new(&format!("{root}{}", listed.key))?).await {
+                    // Without the right to open it, the listing tells all that can be known.
+                    Err(error) if error.kind() == ErrorKind::Denied => Some(listed.status.clone()),
+                    status => optional(status)?,
+                }
+            }
             None if self.kind == StoreKind::Objects => {
                 optional(self.shelf.store.stat(&listed.key).await)?
             }
             known => known.or_else(|| Some(listed.status.clone())),
         };
         let mut entry = status.map(|status| Entry { status, ..listed.clone() });
-        if let Some(entry) = entry.as_mut().filter(|it| self.keep && it.status.length > 0) {
-            entry.kept = match Box::pin(self.copy(entry)).await {
+        if let Some((keeper, entry)) = keeper.zip(entry.as_mut().filter(|it| it.status.length > 0))
+        {
+            match Box::pin(keeper.keep(entry)).await {
                 // The second listing names it.
-                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
-                    None
-                }
-                copied => Some(copied?),
-            };
+                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {}
+                kept => kept?,
+            }
         }
         entry
             .iter_mut()
             .flat_map(|it| &mut it.status.attributes)
             .for_each(|it| it.untold = Untold::Nothing);
         Ok((listed, entry))
-    }
-
-    async fn copy(&self, entry: &Entry) -> Result<Version> {
-        let (Shelf { mounted, store }, to, Entry { key, status, .. }) =
-            (self.shelf, entry.copy()?, entry);
-        if let Some(there) = optional(store.stat(&to).await)? {
-            return Ok(there.version);
-        }
-        let from = Copied {
-            store: mounted,
-            key,
-            status,
-            attributes: &Attributes::default(),
-            urgency: Urgency::Bulk,
-        };
-        let copy = mounted.copy_from(from, &to, Over::Anything).await?;
-        if !mounted.speaks_s3()
-            && optional(store.stat(key).await)?.is_none_or(|it| it.version != status.version)
-        {
-            store.delete(&to).await?;
-            return Err(Error::stale("it changed while it was copied"));
-        }
-        Ok(copy.version)
     }
 
     async fn list_again(

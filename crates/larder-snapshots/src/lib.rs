@@ -5,11 +5,15 @@
 //! [`Snapshots`] mounts them and takes each [`Order`]: `create`, `compare` and `remove` do the
 //! work. A name is never used twice, so what is cached under it stays true.
 
+mod change;
+mod checksum;
 mod compare;
 mod create;
+mod keep;
 mod manifest;
 mod met;
 mod order;
+mod relocated;
 mod remove;
 mod room;
 mod shelf;

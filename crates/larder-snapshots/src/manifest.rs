@@ -25,7 +25,10 @@ use quick_cache::sync::Cache;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::order::About;
+use crate::{
+    checksum::{Checksum, hex},
+    order::About,
+};
 
 /// Entries of a block.
 pub(crate) const BLOCK: usize = 1_000;
@@ -46,6 +49,9 @@ pub(crate) struct Entry {
     /// The version of its copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kept: Option<Version>,
+    /// That of a file with a copy, unless its version is an MD5. Earlier releases wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checksum: Option<Checksum>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -79,7 +85,7 @@ pub(crate) fn key_of(name: &str) -> Result<Key> {
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(digest(&SHA256, bytes).as_ref())
 }
 
 fn json(value: &impl Serialize) -> String {

@@ -74,6 +74,11 @@ pub struct About {
 }
 
 impl About {
+    /// Whether it may have files that lie below `path`.
+    pub(crate) fn overlaps(&self, path: &str) -> bool {
+        self.path.starts_with(path) || path.starts_with(&self.path)
+    }
+
     /// Where its file system shows all snapshots of its own, if that is within its directory.
     #[must_use]
     pub fn place_of_own(&self) -> Option<&str> {

@@ -69,7 +69,7 @@ async fn unneeded(shelf: &Shelf, manifest: &Manifest) -> Result<Unneeded> {
         }
     }
     unneeded.retain(|(_, copies)| copies.contains(&true));
-    for other in shelf.names().await? {
+    for (other, _) in shelf.manifests().await? {
         if other != *name && !unneeded.is_empty() {
             spare(store, manifest, &Manifest::open(store, &other).await?, &mut unneeded).await?;
         }
@@ -84,8 +84,7 @@ async fn spare(
     other: &Manifest,
     unneeded: &mut Unneeded,
 ) -> Result<()> {
-    let (one, two) = (&manifest.index.about.path, &other.index.about.path);
-    if !one.starts_with(two) && !two.starts_with(one) {
+    if !manifest.index.about.overlaps(&other.index.about.path) {
         return Ok(());
     }
     for (at, copies) in unneeded.iter_mut() {

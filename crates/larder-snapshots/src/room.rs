@@ -129,7 +129,7 @@ impl Snapshots {
             Order::Show(name) => self.show(&name, listener).await,
             Order::List(mount) => {
                 let shelf = Shelf::of(self.host.storage(&mount)?);
-                for name in shelf.names().await? {
+                for (name, _) in shelf.manifests().await? {
                     match shelf.view(&name).manifest().await {
                         Ok(it) => listener.tell(Told::Snapshot(it.index.about.clone())).await,
                         Err(error) => listener.found("unreadable", &name, error.to_string()).await,

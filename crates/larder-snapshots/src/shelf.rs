@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use larder_core::{Attributes, Error, ErrorKind, Key, Result, path::SNAPSHOTS};
+use larder_core::{Attributes, Error, ErrorKind, Key, Result, UnixMillis, path::SNAPSHOTS};
 use larder_ufs::{
     ListRequest, ListStart, NewFile, UnderStorage, list_shown,
     mount::MountedStore,
@@ -13,6 +13,7 @@ use larder_ufs::{
 
 use crate::{
     manifest::{Entries, Entry},
+    relocated::Verdicts,
     view::View,
 };
 
@@ -44,6 +45,7 @@ impl Shelf {
             is_directory: self.mounted.is_directory(),
             met: None,
             manifest: Arc::default(),
+            verdicts: Verdicts::default(),
         }
     }
 
@@ -64,6 +66,7 @@ impl Shelf {
                         key,
                         status: it.status,
                         kept: None,
+                        checksum: None,
                     }));
                 }
             }
@@ -75,14 +78,15 @@ impl Shelf {
         pages.try_flatten().boxed()
     }
 
-    /// Those of its snapshots. One that was removed has an empty manifest.
-    pub(crate) async fn names(&self) -> Result<Vec<String>> {
+    /// Name and date of each manifest. That of a removed snapshot is empty, and left out.
+    pub(crate) async fn manifests(&self) -> Result<Vec<(String, UnixMillis)>> {
         let all: Vec<_> = self.files(&format!("{SNAPSHOTS}manifests/"), "").try_collect().await?;
         Ok(all
             .iter()
             .filter(|it| it.status.length > 0)
-            .filter_map(|it| it.key.as_str().strip_suffix(".jsonl.gz"))
-            .map(str::to_owned)
+            .filter_map(|Entry { key, status, .. }| {
+                Some((key.as_str().strip_suffix(".jsonl.gz")?.to_owned(), status.modified))
+            })
             .collect())
     }
 

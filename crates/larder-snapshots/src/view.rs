@@ -5,23 +5,33 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::TryStreamExt;
-use larder_core::{
-    Attributes, ByteRange, Error, ErrorKind, Key, Posix, Result, Span, Status, Version,
-};
+use futures::{TryStreamExt, future::ready};
+use larder_core::{Attributes, ByteRange, Error, ErrorKind, Key, Posix, Result, Span, Status};
 use larder_ufs::{
     Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, Over, PartInfo,
     ReadOutcome, UnderStorage,
+    metadata::{is_file, permissions},
 };
 use tokio::sync::OnceCell;
 
 use crate::{
     manifest::{Entry, Manifest},
     met::Met,
+    relocated::Verdicts,
 };
 
-/// Classes of objects that have a status and can't be read.
-const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+const FIRST_BYTE: Span = Span::Range(ByteRange { start: 0, end: 1 });
+
+/// Where the bytes of an entry may be.
+#[derive(Debug, Clone, Copy)]
+enum Source {
+    InPlace,
+    /// Its copy, in the version that the manifest records.
+    Copy,
+    /// Its copy in another version, which has to be verified.
+    RelocatedCopy,
+    FormerVersion,
+}
 
 #[derive(Debug, Clone)]
 pub(crate) struct View {
@@ -32,6 +42,7 @@ pub(crate) struct View {
     pub(crate) is_directory: bool,
     pub(crate) met: Option<Met>,
     pub(crate) manifest: Arc<OnceCell<Manifest>>,
+    pub(crate) verdicts: Verdicts,
 }
 
 impl View {
@@ -48,90 +59,68 @@ impl View {
 
     async fn entry(&self, key: &Key) -> Result<Entry> {
         let entry = self.manifest().await?.get(&*self.store, key).await?;
-        let mut entry = entry
-            .ok_or_else(|| Error::not_found(format!("the snapshot {} has no {key}", self.name)))?;
-        entry.status.attributes.get_or_insert_default();
-        Ok(entry)
+        entry.ok_or_else(|| Error::not_found(format!("the snapshot {} has no {key}", self.name)))
     }
 
-    /// Whether an entry could be read; `Denied` where not.
-    pub(crate) async fn confirm(&self, entry: &Entry) -> Result<()> {
-        let ask = |key: Key, version: Version| async move {
-            if !self.is_directory {
-                let there = self.store.stat(&key).await?;
-                let class = there.attributes.and_then(|it| it.storage_class).unwrap_or_default();
-                if there.version != version {
-                    return Err(Error::stale("it is another one"));
-                } else if !ARCHIVES.contains(&class.as_str()) {
-                    return Ok(());
-                }
-            }
-            self.read_at(entry, key, version, Span::Range(ByteRange::new(0, 1))).await.map(drop)
+    /// The status of an entry with its attributes. Earlier releases recorded none in directories,
+    /// so the file or its copy is asked there.
+    pub(crate) async fn describe(&self, entry: &Entry) -> Result<Status> {
+        if entry.status.attributes.is_some() || !self.is_directory {
+            return Ok(self.status(entry, None));
+        }
+        let found = match entry.status.length {
+            // It has no copy, so its mode is taken to be what it is now.
+            0 => self.store.stat(&entry.key).await,
+            _ => self.open(entry, FIRST_BYTE).await.map(|it| it.status),
         };
-        self.find(entry, ask).await
-    }
-
-    /// Bytes of an entry from one of its places.
-    async fn read_at(
-        &self,
-        entry: &Entry,
-        key: Key,
-        version: Version,
-        span: Span,
-    ) -> Result<Content> {
-        // A directory matches by date and length, which a file may get back when it is rewritten.
-        // Nobody rewrites copies, so those stay good after a `chown`.
-        let is_exact = self.is_directory && key == entry.key;
-        let condition = if is_exact { Condition::None } else { Condition::Match(version.clone()) };
-        match self.store.read(&key, span, &condition).await? {
-            ReadOutcome::Content(content)
-                if content.status.length == entry.status.length
-                    && (!is_exact || content.status.version == version) =>
-            {
-                Ok(content)
+        match found {
+            Err(error) if is_absent(&error) || error.kind() == ErrorKind::Denied => {
+                Ok(self.status(entry, None))
             }
-            _ => Err(Error::stale("it is another one")),
+            found => Ok(self.status(entry, Some(&found?))),
         }
     }
 
-    /// What `ask` gives at the first place that has the version of an entry.
-    async fn find<T, F: Future<Output = Result<T>>>(
-        &self,
-        entry: &Entry,
-        ask: impl Fn(Key, Version) -> F,
-    ) -> Result<T> {
-        let (name, key, version) = (&self.name, &entry.key, &entry.status.version);
-        let own = Key::new(&format!("{}{key}", self.manifest().await?.index.about.own))?;
-        let id = entry.version_id().or(self.speaks_s3.then_some("null"));
-        let places = [
-            Some((own, version.clone())),
-            entry.copy().ok().zip(entry.kept.clone()),
-            id.and_then(|id| key.of_version(id).ok()).zip(Some(version.clone())),
-        ];
+    /// `found`: the status of the place that has its bytes.
+    fn status(&self, entry: &Entry, found: Option<&Status>) -> Status {
+        let mut status = entry.status.clone();
+        if status.attributes.is_none() && self.is_directory {
+            status.attributes = found.and_then(|it| it.attributes.clone());
+        }
+        // Who copies a program needs its mode, even if that is the usual one.
+        let mode = permissions(&status).filter(|_| is_file(&status) && status.execute_bits > 0);
+        let attributes = status.attributes.get_or_insert_default();
+        Posix { permissions: mode, modified: None }.put_into(attributes);
+        status
+    }
+
+    /// Reads the first byte of an entry as any reader would; `Denied` where that fails for good.
+    pub(crate) async fn confirm(&self, entry: &Entry) -> Result<()> {
+        self.open(entry, FIRST_BYTE).await?.body.try_for_each(|_| ready(Ok(()))).await
+    }
+
+    /// Bytes of an entry, from the first place that has them.
+    async fn open(&self, entry: &Entry, span: Span) -> Result<Content> {
+        let (name, key) = (&self.name, &entry.key);
         let mut refusal = None;
-        for (place, version) in places.into_iter().flatten() {
-            let is_former = place.version_id().is_some();
-            match ask(place, version).await {
+        for source in [Source::InPlace, Source::Copy, Source::RelocatedCopy, Source::FormerVersion]
+        {
+            match self.read_from(source, entry, span).await {
+                Ok(Some(content)) => return Ok(content),
+                Ok(None) => {}
                 // What lies there now may be locked or archived while another place is not.
                 Err(error) if error.kind() == ErrorKind::Denied => {
-                    refusal.get_or_insert(match is_former {
-                        true => format!(
+                    refusal.get_or_insert(match source {
+                        Source::FormerVersion => format!(
                             "{key} has changed since the snapshot {name}; let the mount's \
                              credentials read former versions (s3:GetObjectVersion); the store \
                              says: {error}"
                         ),
-                        false => format!("the store refuses {key} of the snapshot {name}: {error}"),
+                        _ => format!("the store refuses {key} of the snapshot {name}: {error}"),
                     });
                 }
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::Stale
-                            | ErrorKind::NotFound
-                            | ErrorKind::Invalid
-                            | ErrorKind::Unsupported
-                    ) => {}
-                found => return found,
+                Err(error) if is_absent(&error) => {}
+                Err(error) => return Err(error),
             }
         }
         // As for an archived object: it has a name, and asking again does not help.
@@ -139,20 +128,47 @@ impl View {
             format!("the store no longer has {key} as it was in the snapshot {name}")
         })))
     }
+
+    /// `None` where the entry has no such source, or other bytes lie there.
+    async fn read_from(
+        &self,
+        source: Source,
+        entry: &Entry,
+        span: Span,
+    ) -> Result<Option<Content>> {
+        let Entry { key, status, .. } = entry;
+        let id = entry.version_id().or(self.speaks_s3.then_some("null"));
+        let (place, version) = match (source, &entry.kept, id) {
+            (Source::InPlace, ..) => {
+                let own = &self.manifest().await?.index.about.own;
+                (Key::new(&format!("{own}{key}"))?, status.version.clone())
+            }
+            (Source::Copy, Some(kept), _) => (entry.copy()?, kept.clone()),
+            (Source::FormerVersion, _, Some(id)) if !self.is_directory => {
+                (key.of_version(id)?, status.version.clone())
+            }
+            (Source::RelocatedCopy, Some(_), _) => {
+                (entry.copy()?, self.relocated_copy(entry).await?)
+            }
+            _ => return Ok(None),
+        };
+        // A directory matches by date and length, which a file may get back when it is rewritten.
+        // A copy without a checksum has to make do with that, or a `chown` would lose it.
+        let is_exact = self.is_directory && (place == *key || entry.checksum.is_some());
+        let condition = if is_exact { Condition::None } else { Condition::Match(version.clone()) };
+        Ok(match self.store.read(&place, span, &condition).await? {
+            ReadOutcome::Content(content) => Some(content).filter(|it| {
+                it.status.length == status.length && (!is_exact || it.status.version == version)
+            }),
+            _ => None,
+        })
+    }
 }
 
-/// A directory's listing tells only who may run a file, and a restore needs its mode. The file or
-/// its copy, `found`, tells that where it is not the usual one.
-fn give_mode(status: &mut Status, found: &Status) {
-    let runs: u16 =
-        (0..3).map(|who| u16::from((status.execute_bits >> who) & 1) << (3 * who)).sum();
-    let attributes = status.attributes.get_or_insert_default();
-    if **attributes == Attributes::default() {
-        *attributes = found.attributes.clone().unwrap_or_default();
-    }
-    if runs > 0 && Posix::of(attributes).permissions.is_none() {
-        Posix { permissions: Some(0o644 | runs), modified: None }.put_into(attributes);
-    }
+/// Whether a place does not have what was asked for, so that the next one is tried.
+fn is_absent(error: &Error) -> bool {
+    use ErrorKind::{Invalid, IsADirectory, NotADirectory, NotFound, Stale, Unsupported};
+    matches!(error.kind(), Stale | NotFound | NotADirectory | IsADirectory | Invalid | Unsupported)
 }
 
 fn read_only<T>() -> Result<T> {
@@ -162,12 +178,12 @@ fn read_only<T>() -> Result<T> {
 #[async_trait]
 impl UnderStorage for View {
     async fn stat(&self, key: &Key) -> Result<Status> {
-        Ok(self.entry(key).await?.status)
+        self.describe(&self.entry(key).await?).await
     }
 
     async fn read(&self, key: &Key, span: Span, condition: &Condition) -> Result<ReadOutcome> {
         let entry = self.entry(key).await?;
-        let mut status = entry.status.clone();
+        let status = self.status(&entry, None);
         match condition {
             Condition::Match(it) if *it != status.version => {
                 return Err(Error::stale(format!("{key} is another version")));
@@ -188,11 +204,8 @@ impl UnderStorage for View {
             }
             _ => {}
         }
-        let ask = |key, version| self.read_at(&entry, key, version, span);
-        let content = self.find(&entry, ask).await?;
-        if self.is_directory {
-            give_mode(&mut status, &content.status);
-        }
+        let content = self.open(&entry, span).await?;
+        let status = self.status(&entry, Some(&content.status));
         Ok(ReadOutcome::Content(Content { status, ..content }))
     }
 

@@ -1,0 +1,93 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Checksums of whole files. Unlike a version, one stays true when a file is copied elsewhere.
+
+use futures::TryStreamExt;
+use larder_core::{Error, Key, Result, Span, Status, Untold, Version};
+use larder_ufs::{Condition, ReadOutcome, UnderStorage};
+use md5::{Digest, Md5};
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+
+/// In lowercase hexadecimal digits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Checksum {
+    /// Taken from an ETag.
+    Md5(String),
+    /// Computed by Larder.
+    Sha256(String),
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl Checksum {
+    /// The ETag of an object, where that is the MD5 of its bytes.
+    pub(crate) fn of_status(status: &Status) -> Option<Self> {
+        Self::of_etag(&status.version, status)
+    }
+
+    /// `etag` as an MD5, if it looks like one and `status` shows no encryption that makes it none.
+    pub(crate) fn of_etag(etag: &Version, status: &Status) -> Option<Self> {
+        let attributes = status.attributes.as_ref().filter(|it| it.untold != Untold::All)?;
+        let is_opaque = attributes.passed_on.iter().any(|(name, value)| {
+            name == "x-amz-server-side-encryption-customer-algorithm"
+                || (name == "x-amz-server-side-encryption" && value != "AES256")
+        });
+        let etag = etag.as_str();
+        let is_md5 = etag.len() == 32 && etag.bytes().all(|it| it.is_ascii_hexdigit());
+        (is_md5 && !is_opaque).then(|| Self::Md5(etag.to_ascii_lowercase()))
+    }
+
+    /// Reads one version of a file for its SHA-256.
+    pub(crate) async fn compute(
+        store: &dyn UnderStorage,
+        key: &Key,
+        version: &Version,
+    ) -> Result<Self> {
+        let mut hash = Box::new(Context::new(&SHA256));
+        read(store, key, version, |bytes| hash.update(bytes)).await?;
+        Ok(Self::Sha256(hex(hash.finish().as_ref())))
+    }
+
+    /// Whether two checksums are of the same bytes; `None` if they are of different kinds.
+    pub(crate) fn agrees_with(&self, other: &Self) -> Option<bool> {
+        (std::mem::discriminant(self) == std::mem::discriminant(other)).then(|| self == other)
+    }
+
+    /// Whether a file has this checksum. It is read unless its ETag shows that.
+    pub(crate) async fn matches(
+        &self,
+        store: &dyn UnderStorage,
+        key: &Key,
+        status: &Status,
+    ) -> Result<bool> {
+        match self {
+            _ if Self::of_status(status).as_ref() == Some(self) => Ok(true),
+            Self::Sha256(_) => Ok(Self::compute(store, key, &status.version).await? == *self),
+            Self::Md5(expected) => {
+                let mut hash = Md5::new();
+                read(store, key, &status.version, |bytes| hash.update(bytes)).await?;
+                Ok(hex(&hash.finalize()) == *expected)
+            }
+        }
+    }
+}
+
+async fn read(
+    store: &dyn UnderStorage,
+    key: &Key,
+    version: &Version,
+    mut consume: impl FnMut(&[u8]) + Send,
+) -> Result<()> {
+    let condition = Condition::Match(version.clone());
+    let ReadOutcome::Content(content) = store.read(key, Span::All, &condition).await? else {
+        return Err(Error::stale(format!("{key} changed while it was read")));
+    };
+    let mut body = content.body;
+    while let Some(bytes) = body.try_next().await? {
+        consume(&bytes);
+    }
+    Ok(())
+}
