@@ -49,6 +49,9 @@ impl Errand {
 
     /// What a file gets that passes through this node. Another store has other classes.
     pub(crate) fn carried(&self, status: &Status, tags: Option<String>, to: &Place) -> Attributes {
+        if let Some(restored) = self.restored_attributes(status, to) {
+            return Attributes { tags, ..restored };
+        }
         let own = dated(status);
         let keeps_class = || self.choice.with_storage_class || self.from.is_in_store_of(to);
         let storage_class = own.storage_class.filter(|_| keeps_class());

@@ -1,27 +1,116 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What sets a restore apart from other copies. A snapshot has the bytes that a link led to, and
-//! not the link. Where that leads elsewhere by now, a write or a removal would hit other files.
+//! What sets a restore apart from other copies.
+//!
+//! It gives a file the metadata of the snapshot and no other, also where the bytes are right.
+//! A snapshot has the bytes that a link led to, and not the link. Where that leads elsewhere by
+//! now, a write or a removal would hit other files.
 
-use larder_core::{Error, ErrorKind, Key, Path, Result, StoreKind, link::NameCall};
+use futures::{StreamExt, stream};
+use larder_client::write::{CopyRequest, Precondition, WriteRequest};
+use larder_core::{
+    Attributes, Error, ErrorKind, Key, Path, Posix, Result, Status, StoreKind, link::NameCall,
+};
+use larder_protocol::wire::job::Sameness;
+use larder_ufs::metadata::{differences, is_file, permissions};
 
-use crate::{place::Place, step::Errand};
+use crate::{
+    place::{Entry, Place},
+    same::{Verdict, kept},
+    step::Errand,
+};
 
 impl Errand {
+    /// The kind of `to`'s store, if the job copies a snapshot of `to` back onto it.
+    fn restored_store(&self, to: &Place) -> Option<StoreKind> {
+        let (Place::Mount { directory: from, .. }, Place::Mount { filesystem, directory, .. }) =
+            (&self.from, to)
+        else {
+            return None;
+        };
+        let is_restore = filesystem.kind(&from.mount) == StoreKind::Snapshot
+            && from.mount.as_str().rsplit_once("--").unzip().0 == Some(directory.mount.as_str())
+            && from.key == directory.key;
+        is_restore.then(|| filesystem.kind(&directory.mount))
+    }
+
+    /// Whether the job is a restore that compares metadata: `snapshot restore`, or `--checksum`.
+    fn restores_metadata(&self, to: &Place) -> bool {
+        self.choice.same_by == Some(Sameness::Checksum)
+            && matches!(self.restored_store(to), Some(StoreKind::Objects | StoreKind::Directory))
+    }
+
+    /// Has a restore write a file again whose bytes are right and whose metadata is not.
+    pub(crate) async fn with_metadata(
+        &self,
+        verdict: Verdict,
+        from: &Entry,
+        (to, there): (&Place, Option<&Entry>),
+    ) -> Result<Verdict> {
+        let there = there.filter(|_| verdict != Verdict::Differs && self.restores_metadata(to));
+        let Some(there) = there else { return Ok(verdict) };
+        // The version of a file in a directory moves with its metadata.
+        if is_file(&there.status) && there.status.version == from.status.version {
+            return Ok(verdict);
+        }
+        let (then, now) = tokio::try_join!(self.from.described(from), to.described(there))?;
+        if differences(&to.name(&from.key), &then, &now).is_empty() {
+            Ok(verdict)
+        } else if self.is_recent(&there.status) && !there.is_marker() {
+            Err(kept(to, &from.key))
+        } else {
+            Ok(Verdict::Differs)
+        }
+    }
+
+    /// What a restored object is written with: all that it had, and no date beside it.
+    pub(crate) fn restored_attributes(&self, status: &Status, to: &Place) -> Option<Attributes> {
+        let is_object = !is_file(status) && self.restored_store(to) == Some(StoreKind::Objects);
+        let own = status.attributes.as_deref().filter(|_| is_object)?.clone();
+        Some(Attributes { version_id: None, passed_on: Vec::new(), ..own })
+    }
+
+    /// Completes a file that a restore has written to a directory. A write never widens the mode
+    /// of the file that it replaces, keeps the date that it is given among the user metadata, and
+    /// does not mark a directory that has files as one to stay.
+    pub(crate) async fn finish_restore(&self, from: &Entry, to: &Place) -> Result<()> {
+        let Place::Mount { filesystem, caller, .. } = to else { return Ok(()) };
+        if !self.restores_metadata(to) || self.restored_store(to) != Some(StoreKind::Directory) {
+            return Ok(());
+        }
+        let path = to.path(&from.key)?;
+        let Some(Entry { status: now, .. }) = to.look(&from.key).await? else {
+            if path.key.as_str().ends_with('/') {
+                let (body, attributes, only_if) =
+                    (stream::empty().boxed(), Attributes::default(), None);
+                let request =
+                    WriteRequest { path, length: 0, body, attributes, only_if, is_bulk: true };
+                filesystem.write(caller, request).await?;
+            }
+            return Ok(());
+        };
+        let then = self.from.described(from).await?;
+        let has_date =
+            |it: &Status| it.attributes.as_deref().and_then(|it| Posix::of(it).modified).is_some();
+        let (mode, gained_date) = (permissions(&then), has_date(&now) && !has_date(&then));
+        if !gained_date && (mode.is_none() || mode == permissions(&now)) {
+            return Ok(());
+        }
+        let mut attributes = *now.attributes.unwrap_or_default();
+        attributes.user.retain(|(name, _)| !gained_date || name != "mtime");
+        Posix { permissions: mode, modified: None }.put_into(&mut attributes);
+        let request = CopyRequest {
+            attributes: Some(attributes),
+            only_if: Some(Precondition::Is(now.version)),
+            ..CopyRequest::of(path.clone(), path.key)
+        };
+        filesystem.copy(caller, request).await.map(drop)
+    }
+
     /// Refuses to change what lies behind a link, where `to` gets a snapshot of itself. `key` is
     /// what is followed: a file that is written, or the directory of one that is removed.
     pub(crate) async fn spare_links(&self, to: &Place, key: &str) -> Result<()> {
-        let (
-            Place::Mount { directory: from, .. },
-            Place::Mount { filesystem, caller, directory, .. },
-        ) = (&self.from, to)
-        else {
-            return Ok(());
-        };
-        let is_restore = filesystem.kind(&from.mount) == StoreKind::Snapshot
-            && filesystem.kind(&directory.mount) == StoreKind::Directory
-            && from.mount.as_str().rsplit_once("--").unzip().0 == Some(directory.mount.as_str())
-            && from.key == directory.key;
-        if !is_restore {
+        let Place::Mount { filesystem, caller, directory, .. } = to else { return Ok(()) };
+        if self.restored_store(to) != Some(StoreKind::Directory) {
             return Ok(());
         }
         let whole = format!("{}/", to.path(key)?.key.as_str().trim_end_matches('/'));

@@ -287,6 +287,7 @@ impl Errand {
             None if from.is_marker() && from.key.is_empty() && to.is_top() => Verdict::Same,
             None => Verdict::Differs,
         };
+        let verdict = Box::pin(self.with_metadata(verdict, from, (to, there))).await?;
         if verdict == Verdict::Differs {
             Box::pin(self.spare_links(to, &from.key)).await?;
         }
@@ -298,6 +299,7 @@ impl Errand {
         if verdict == Verdict::Differs {
             let (length, known) =
                 self.copy(Target { place: to, there, notes }, from, *moves).await?;
+            Box::pin(self.finish_restore(from, to)).await?;
             return Ok((dealt_with(length), known));
         }
         if *moves {

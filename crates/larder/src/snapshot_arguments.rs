@@ -29,7 +29,7 @@ pub(crate) enum SnapshotCommand {
         /// MOUNT@NAME.
         snapshot: String,
     },
-    /// Which files came, went and changed, and which columns of tables.
+    /// Which files came, went and changed in bytes or metadata, and which columns of tables.
     Diff {
         /// MOUNT@NAME.
         old: String,
@@ -45,7 +45,10 @@ pub(crate) enum SnapshotCommand {
     Restore {
         /// MOUNT@NAME.
         snapshot: String,
-        /// Remove the files that came since.
+        /// Only this directory or file of the mount.
+        #[arg(default_value = "")]
+        path: String,
+        /// Remove the files that came since; with a path, only those below it.
         #[arg(long)]
         delete: bool,
         /// Do it.

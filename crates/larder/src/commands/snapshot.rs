@@ -10,7 +10,7 @@ use larder_control::{
 use larder_core::{ByteSize, Error, MountName, path::SNAPSHOTS};
 use larder_snapshots::{About, Finding, Order, Removal, Told};
 
-use super::{follow::Begin, shown::instant};
+use super::{follow::Begin, one_file::is_directory, places::Kind, shown::instant};
 use crate::{
     choose::Choose,
     exit::{Exit, Failure},
@@ -20,6 +20,13 @@ use crate::{
 
 fn named(text: &str) -> Result<MountName, Error> {
     MountName::typed(text.trim_matches('/'))
+}
+
+/// A path below the root of `mount`, which may be typed from `/MOUNT/` on.
+fn below<'a>(mount: &str, path: &'a str) -> &'a str {
+    let rest = path.strip_prefix('/').and_then(|it| it.strip_prefix(mount));
+    let rest = rest.filter(|it| it.is_empty() || it.starts_with('/')).unwrap_or(path);
+    rest.trim_start_matches('/')
 }
 
 pub(super) async fn run(
@@ -39,11 +46,7 @@ pub(super) async fn run(
                 Error::invalid(format!("{name:?} is no name of a snapshot; {advice}"))
             })?;
             let path = format!("{}/", path.trim_end_matches('/'));
-            let path = path
-                .strip_prefix(&format!("/{mount}/"))
-                .unwrap_or(&path)
-                .trim_start_matches('/')
-                .to_owned();
+            let path = below(mount.as_str(), &path).to_owned();
             Order::Create { snapshot, path, keep }
         }
         SnapshotCommand::List { mount } => Order::List(named(&mount)?),
@@ -52,8 +55,16 @@ pub(super) async fn run(
         SnapshotCommand::Verify { snapshot } => Order::Verify(named(&snapshot)?),
         SnapshotCommand::Remove { snapshot, dry_run: false } => Order::Remove(named(&snapshot)?),
         SnapshotCommand::Remove { snapshot, dry_run: true } => Order::Removal(named(&snapshot)?),
-        SnapshotCommand::Restore { snapshot, delete, yes } => {
-            return restore(state, named(&snapshot)?, delete, yes, format).await;
+        SnapshotCommand::Restore { snapshot, path, delete, yes } => {
+            // `lake@v/d` names a directory of the snapshot, as in other commands.
+            let typed = snapshot.trim_start_matches('/');
+            let (snapshot, inner) = typed.split_once('/').unwrap_or((typed, ""));
+            if !inner.is_empty() && !path.is_empty() {
+                let sentence = "two paths are given; write MOUNT@NAME PATH, or MOUNT@NAME/PATH";
+                return Err(Failure::new(Exit::Usage, sentence));
+            }
+            let path = if inner.is_empty() { &path } else { inner };
+            return restore(state, (named(snapshot)?, path), delete, yes, format).await;
         }
     };
     let is_list = matches!(order, Order::List(_));
@@ -131,29 +142,59 @@ fn tell_removal(removal: &Removal, format: Format) -> Result<(), Failure> {
 
 async fn restore(
     state: &Path,
-    snapshot: MountName,
+    (snapshot, wanted): (MountName, &str),
     delete: bool,
     yes: bool,
     format: Format,
 ) -> Result<(), Failure> {
+    let mount = snapshot.as_str().rsplit_once("--").unwrap_or_default().0;
+    let wanted = below(mount, wanted);
+    let wanted = if wanted == "." { "" } else { wanted.trim_start_matches("./") };
     // Mounts of directories within this one keep their snapshots there.
     let (mut path, mut spared) = (String::new(), vec![SNAPSHOTS.to_owned()]);
     ask(state, &Order::Show(snapshot.clone()), format, |about| {
-        spared.extend(about.place_of_own().map(|it| format!("/{it}")));
+        if wanted.is_empty() {
+            spared.extend(about.place_of_own().map(|it| format!("/{it}")));
+        }
         path = about.path;
         Ok(())
     })
     .await?;
-    let mount = snapshot.as_str().rsplit_once("--").unwrap_or_default().0;
+    let (path, kind) = restored_path(state, &snapshot, path, wanted).await?;
     let (from, to) = (format!("/{snapshot}/{path}"), format!("/{mount}/{path}"));
+    let delete = delete && kind == Kind::Directory;
     let work =
         Work::Copy(Copy { from, to, removes_extra: delete.then_some(100), ..Copy::default() });
-    let choose = &Choose::by_checksum(spared, !yes);
-    Begin { state, work, seen: None, choose, missing: "it has no files", detach: false, format }
-        .run()
-        .await?;
+    let choose = &kind.chosen(&Choose::by_checksum(spared, !yes));
+    let missing = "it has no files";
+    Begin { state, work, seen: None, choose, missing, detach: false, format }.run().await?;
     if !yes {
         output::say("nothing was changed; --yes restores it");
     }
     Ok(())
+}
+
+/// What is restored if `wanted` is asked of a snapshot of the directory `whole`.
+async fn restored_path(
+    state: &Path,
+    snapshot: &MountName,
+    whole: String,
+    wanted: &str,
+) -> Result<(String, Kind), Failure> {
+    let directory = format!("{}/", wanted.trim_end_matches('/'));
+    // The snapshot knows nothing outside its directory, so nothing may be removed there.
+    if wanted.is_empty() || whole.starts_with(&directory) {
+        return Ok((whole, Kind::Directory));
+    }
+    if is_directory(state, &format!("/{snapshot}/{directory}").parse()?).await {
+        return Ok((directory, Kind::Directory));
+    }
+    if Kind::of(state, &format!("/{snapshot}/{wanted}")).await? == Kind::File {
+        return Ok((wanted.to_owned(), Kind::File));
+    }
+    let sentence = format!(
+        "the snapshot has no {wanted}; name a path from the mount's root, as `larder ls \
+         /{snapshot}/{whole}` shows them"
+    );
+    Err(Failure::new(Exit::NotFound, sentence))
 }
