@@ -5,7 +5,7 @@
 //! It is a cache: of what is lost here a file is copied, or compared, once more.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::DirBuilder,
     ops::Bound,
     os::unix::fs::DirBuilderExt,
@@ -13,7 +13,7 @@ use std::{
     sync::OnceLock,
 };
 
-use heed::{Database, Env, EnvOpenOptions, types::Bytes};
+use heed::{Database, Env, EnvOpenOptions, WithoutTls, types::Bytes};
 use larder_core::Version;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -39,7 +39,7 @@ pub(crate) struct Ledger {
 
 #[derive(Debug)]
 struct Opened {
-    env: Env,
+    env: Env<WithoutTls>,
     files: Database<Bytes, Bytes>,
 }
 
@@ -107,6 +107,35 @@ impl Ledger {
         }
     }
 
+    /// Forgets the keys behind one and up to another that are not among `present`, the files that
+    /// the source has there. Else the ledger of a schedule would grow with each name it ever had.
+    pub(crate) fn prune(
+        &self,
+        pair: Pair,
+        (after, end): (&str, Option<&str>),
+        present: &HashSet<String>,
+    ) {
+        let mut first = if after.is_empty() { String::new() } else { format!("{after}\0") };
+        loop {
+            let known = self.known(pair, &first, end);
+            let gone: Vec<_> = known.keys().filter(|key| !present.contains(*key)).collect();
+            let remove = |opened: &Opened| {
+                let mut writing = opened.env.write_txn()?;
+                for key in &gone {
+                    opened.files.delete(&mut writing, &pair.key(key))?;
+                }
+                writing.commit()
+            };
+            if !gone.is_empty() {
+                self.opened().map(|opened| said(remove(opened)));
+            }
+            let Some(last) = known.keys().max().filter(|_| known.len() == KNOWN_MAX) else {
+                return;
+            };
+            first = format!("{last}\0");
+        }
+    }
+
     fn opened(&self) -> Option<&Opened> {
         self.opened.get_or_init(|| said(open(&self.directory))).as_ref()
     }
@@ -115,7 +144,8 @@ impl Ledger {
 #[expect(unsafe_code, reason = "a memory map is only sound while nobody else changes the file")]
 fn open(directory: &Path) -> heed::Result<Opened> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let mut options = EnvOpenOptions::new();
+    // Else each thread that ever read would hold one of the 126 reader slots.
+    let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(MAP_BYTES);
     // SAFETY: It lies in the state directory, which one process has at a time by an exclusive lock,
     // and that opens it once.
@@ -134,6 +164,23 @@ fn said<T>(result: heed::Result<T>) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_that_left_the_source_are_forgotten_within_their_range_only() {
+        let directory = tempfile::tempdir().expect("a scratch directory");
+        let ledger = Ledger::new(directory.path().join("ledger"));
+        let (one, other) = (Pair::of("/a/", "/b/"), Pair::of("/b/", "/a/"));
+        let many = (0..2 * KNOWN_MAX).map(|at| format!("l{at}"));
+        let keys = ["k", "m", "n"].map(str::to_owned).into_iter().chain(many);
+        let files: Vec<_> = keys.map(|key| (key, Print::default())).collect();
+        ledger.note(one, &files);
+        ledger.note(other, &files[..3]);
+        ledger.prune(one, ("k", Some("m")), &HashSet::from(["l7".to_owned()]));
+        let mut keys: Vec<String> = ledger.known(one, "", None).into_keys().collect();
+        keys.sort();
+        assert_eq!(keys, ["k", "l7", "n"]);
+        assert_eq!(ledger.known(other, "", None).len(), 3);
+    }
 
     #[test]
     fn each_pair_of_places_has_its_own_files_in_order() {

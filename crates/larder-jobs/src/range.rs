@@ -2,7 +2,7 @@
 //! Doing one range of a job: many files at once, and twice a second a word on how far it is.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     mem::take,
     pin::pin,
     sync::{Arc, atomic::Ordering},
@@ -63,7 +63,7 @@ impl Run {
         }
         let (room, id) = (Arc::clone(&self.room), self.job.id.clone());
         let notes = Notes { room, id, range: place(&range), moving: Arc::default() };
-        let mut recalled = None;
+        let (mut recalled, mut present) = (None, HashSet::new());
         let items = self.errand.items(&range.after, range.end.clone(), files);
         let mut items = pin!(items.and_then(|item| self.admit(item, places)));
         let (mut steps, mut unnoted) = (JoinSet::<Done>::new(), Unnoted::default());
@@ -94,6 +94,7 @@ impl Run {
                     if self.is_taken(&range) {
                         return Ok(());
                     }
+                    present.extend(item.from.as_ref().map(|it| it.key.clone()));
                     item.known = self.known(&item, &range, &mut recalled).await;
                     let refusal = self.count_removal(&item, &mut removals);
                     let (run, round, notes) = (Arc::clone(self), range.round, notes.clone());
@@ -108,6 +109,7 @@ impl Run {
             }
         }
         self.note(unnoted).await;
+        self.prune_ledger(&range, present).await;
         range.tally.evicted_pages = self.room.evicted_pages().saturating_sub(evicted);
         self.give_up_of(notes.all()).await;
         (range.is_done, range.tally.moving_bytes) = (true, 0);
@@ -160,6 +162,17 @@ impl Run {
         let room = Arc::clone(&self.room);
         // A defect there has been reported, and more is compared next time.
         let _ = tokio::task::spawn_blocking(move || room.ledger.note(pair, &same)).await;
+    }
+
+    /// `present`: all keys that the source has in a range that is done.
+    async fn prune_ledger(&self, range: &KeyRange, present: HashSet<String>) {
+        let saw_all = range.round == 0 && self.errand.named.is_none();
+        let pair = self.errand.pair().filter(|_| saw_all && !self.errand.choice.is_dry_run);
+        let Some(pair) = pair else { return };
+        let (room, after, end) = (Arc::clone(&self.room), range.after.clone(), range.end.clone());
+        let prune = move || room.ledger.prune(pair, (&after, end.as_deref()), &present);
+        // A defect there has been reported, and the next run prunes.
+        let _ = tokio::task::spawn_blocking(prune).await;
     }
 
     /// The versions in which a file was the same the last time. Keys are asked for in order.

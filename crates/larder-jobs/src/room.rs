@@ -19,7 +19,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::job::{Course, Fault, Job, JobReport, Others, Work},
 };
-use larder_ufs::mount::Seams;
+use larder_ufs::{layer::budget::Budgets, mount::Seams};
 use tokio::{sync::Mutex, task::JoinSet};
 
 use crate::{
@@ -298,7 +298,10 @@ impl Room {
     async fn errand(self: &Arc<Self>, job: &Job) -> Result<Option<Errand>> {
         self.check_places(job)?;
         let named = self.named(job).await?;
-        let errand = Errand::of(job, named, &self.filesystem, &caller(job), &self.seams)?;
+        // A budget keeps a queue for each store that was ever opened in it, so the local
+        // directories of a job get one that ends with the job.
+        let seams = Seams { budgets: Budgets::default(), ..self.seams.clone() };
+        let errand = Errand::of(job, named, &self.filesystem, &caller(job), &seams)?;
         if let Some(errand) = &errand {
             self.withhold_own(errand).await?;
         }
