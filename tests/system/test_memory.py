@@ -5,6 +5,8 @@ import os
 import socket
 import urllib.parse
 
+from conftest import FULL, until
+
 CONNECTIONS = 1000
 BUDGET = 64 << 20
 CONFIG = 'memory_budget = "64MiB"\n[[mount]]\nname = "lake"\nuri = "s3://{}"\n'
@@ -57,3 +59,20 @@ def test_a_load_of_many_small_files(make_larder, tmp_path):
     held = resident_memory(larder.process.pid, "RssAnon")
     # Each of the threads that open files leaves a little at many places.
     assert held <= BUDGET // 2, f"holds {held >> 20} MiB"
+
+
+@FULL
+def test_repeated_jobs_leave_no_memory_behind(larder_on, minio, tmp_path):
+    # Long names make the pages of a listing large. Excluded files cost no more than their listing.
+    (deep := tmp_path.joinpath("from", *["d" * 200] * 3)).mkdir(parents=True)
+    for number in range(4000):
+        (deep / f"{number:0200}").touch()
+    (tmp_path / "to").mkdir()
+    mounts = {name: f"file://{tmp_path}/{name}" for name in ["from", "to"]}
+    larder = larder_on(minio, {f"dir-{name}": uri for name, uri in mounts.items()}, writable=["dir-to"])
+    larder.start()
+    before = resident_memory(larder.process.pid, "RssAnon")
+    for _ in range(12):
+        larder.cli("sync", "/dir-from", "/dir-to", "--min-size", "1")
+    # The listings of all runs together have 30 MiB of names.
+    until(lambda: resident_memory(larder.process.pid, "RssAnon") - before < 16 << 20)

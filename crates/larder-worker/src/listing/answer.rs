@@ -67,6 +67,10 @@ impl Worker {
                 Err(Error::unavailable("the store gave no answer in time"))
             }
         };
+        // Nobody asks for the later pages of a job again, and each run would add its own.
+        if now && key.1.delimiter.is_none() && key.1.start != ListStart::Beginning {
+            self.listings.drop_page(&key);
+        }
         match (result, stands_in) {
             (Ok(listed), _) => Ok(self.reply(&listed)),
             (Err(error), Some(_))

@@ -106,6 +106,7 @@ fn run_with(log: &Log, effective: Effective, format: Format) -> Result<(), Failu
     let outcome = runtime.block_on(async {
         let mut signals = Signals::listen()?;
         let hangups = Hangups::listen()?;
+        tokio::spawn(crate::machine::purge_freed_memory(Clock::system()));
         let descriptors = descriptors.soft;
         let serving = Serving { log, effective, state, descriptors, format, hangups };
         serve(serving, &mut signals).await

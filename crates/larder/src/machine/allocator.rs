@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Returns freed memory to the kernel.
+//!
+//! mimalloc purges pages that have been free for a second, but only in the course of later
+//! allocations. A node that is idle after a job would keep the job's peak for ever.
+
+use std::time::Duration;
+
+use larder_core::Clock;
+
+const PURGE_INTERVAL: Duration = Duration::from_secs(3);
+
+// SAFETY: This is the declaration in `mimalloc.h`, and the global allocator links the library. The
+// function has no precondition, and any thread may call it.
+#[expect(unsafe_code, reason = "the mimalloc crate does not wrap this function")]
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Purges free pages again and again, until it is dropped.
+pub(crate) async fn purge_freed_memory(clock: Clock) {
+    loop {
+        clock.sleep(PURGE_INTERVAL).await;
+        mi_collect(true);
+    }
+}
