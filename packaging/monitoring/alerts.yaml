@@ -31,6 +31,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node is away. `larder status` says which.
+      - alert: LarderJobFailed
+        expr: max by (job) (larder_jobs_failed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A job has failures. `larder status` names it, and `larder jobs ID --retry-failed` tries again.
+      - alert: LarderScheduleFailing
+        expr: max by (job) (larder_schedules_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled job fails or can't start. `larder status` says why.
       - alert: LarderUnsavedWrites
         expr: larder_not_uploaded{kind="kept"} > 0
         for: 1m

@@ -15,6 +15,6 @@ pub use bodies::{
     StatAnswer,
 };
 pub use client::{Control, Lines, Refusal, Reply, socket_of};
-pub use larder_protocol::wire::job;
+pub use larder_protocol::wire::{job, job_health};
 pub use problem::Problem;
 pub use status::{FaceAddress, StatusDocument};

@@ -3,7 +3,7 @@
 
 use larder_protocol::{
     mounts::MountRecord,
-    wire::{message::WorkerReport, waiting::WaitingReport},
+    wire::{job_health::JobFailure, message::WorkerReport, waiting::WaitingReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub struct StatusDocument {
     /// and some of them.
     #[serde(default)]
     pub broken: Vec<String>,
+    /// Jobs and schedules whose failures still need a person.
+    #[serde(default)]
+    pub job_failures: Vec<JobFailure>,
     /// What waits on this machine for its store. Absent where the disk that has it does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitingReport>,

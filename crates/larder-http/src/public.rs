@@ -157,6 +157,7 @@ async fn metrics(State(served): Shared) -> Result<Response, Refused> {
     if let Some(waiting) = served.facts.waiting.report().await {
         scrape::refresh_waiting(filesystem.metrics(), &waiting);
     }
+    served.scrape.refresh_jobs(&served.facts.jobs.failures());
     let text = served.scrape.text()?;
     Ok(([(CONTENT_TYPE, scrape::CONTENT_TYPE)], text).into_response())
 }

@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `/metrics`: the registry as OpenMetrics text, its gauges brought up to date at each scrape.
 
+use std::collections::BTreeSet;
+
 use larder_client::message::WorkerReport;
 use larder_client::waiting::WaitingReport;
+use larder_control::job_health::JobFailure;
 use larder_core::{Error, Metrics, Result, metric::WaitingKind};
 use prometheus_client::{
     encoding::text::encode,
@@ -19,6 +22,8 @@ pub(crate) struct Scrape {
     registry: Registry,
     nodes_away: Gauge,
     stores_failing: Gauge,
+    jobs_failed: Gauge,
+    schedules_failing: Gauge,
 }
 
 impl Scrape {
@@ -34,7 +39,26 @@ impl Scrape {
             "Mounts whose last request failed",
             stores_failing.clone(),
         );
-        Self { registry, nodes_away, stores_failing }
+        let (jobs_failed, schedules_failing) = (Gauge::default(), Gauge::default());
+        registry.register(
+            "larder_jobs_failed",
+            "Unscheduled jobs with failures that no later run has made up for",
+            jobs_failed.clone(),
+        );
+        registry.register(
+            "larder_schedules_failing",
+            "Schedules whose last job failed or could not start",
+            schedules_failing.clone(),
+        );
+        Self { registry, nodes_away, stores_failing, jobs_failed, schedules_failing }
+    }
+
+    pub(crate) fn refresh_jobs(&self, failures: &[JobFailure]) {
+        self.jobs_failed.set(failures.iter().map(|it| i64::from(!it.is_scheduled)).sum());
+        // One schedule can have a failed job and fail again, or fail to start the next.
+        let schedules: BTreeSet<&str> =
+            failures.iter().filter(|it| it.is_scheduled).map(|it| it.what.as_str()).collect();
+        self.schedules_failing.set(i64::try_from(schedules.len()).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn refresh_health(&self, report: &WorkerReport) {

@@ -45,6 +45,7 @@ pub(crate) async fn gather(facts: &Facts) -> Result<StatusDocument> {
     Ok(StatusDocument {
         broken_files,
         broken,
+        job_failures: facts.jobs.failures(),
         version: facts.version.to_owned(),
         pid: std::process::id(),
         ready: reason.is_none(),
@@ -61,6 +62,10 @@ pub(crate) async fn gather(facts: &Facts) -> Result<StatusDocument> {
 /// files, and neither the control socket nor where the cache lies is anybody else's business.
 pub(crate) fn for_everybody(mut document: StatusDocument) -> StatusDocument {
     document.broken.clear();
+    for failure in &mut document.job_failures {
+        failure.what.clear();
+        failure.why.clear();
+    }
     document.faces.retain(|face| face.face != "control");
     for worker in &mut document.workers {
         worker.rules.clear();

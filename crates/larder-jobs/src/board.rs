@@ -10,11 +10,15 @@ use std::{
 use larder_core::{Error, ErrorKind, MountName, Result, UnixMillis};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Copy, Course, Fault, Job, JobReport, KeyRange, News, Order, Tally, Work},
+    wire::{
+        job::{Copy, Course, Fault, Job, JobReport, KeyRange, News, Order, Tally, Work},
+        job_health::JobOutcome,
+    },
 };
 use tokio::sync::watch;
 
 use crate::{
+    health::Schedules,
     speed::Speed,
     table::{Place, Reach, Table, place},
 };
@@ -47,11 +51,17 @@ pub(crate) struct Board {
     jobs: Mutex<BTreeMap<String, Known>>,
     /// Grows with each change.
     changes: watch::Sender<u64>,
+    /// The schedules that are configured on this node.
+    pub(crate) schedules: Schedules,
 }
 
 impl Default for Board {
     fn default() -> Self {
-        Self { jobs: Mutex::default(), changes: watch::Sender::new(0) }
+        Self {
+            jobs: Mutex::default(),
+            changes: watch::Sender::new(0),
+            schedules: Schedules::default(),
+        }
     }
 }
 
@@ -222,6 +232,7 @@ impl Known {
             rate: None,
             job: self.job.clone(),
             state: self.order.course,
+            outcome: JobOutcome::default(),
             since: self.order.at,
             why: self.order.why.clone(),
             files_found,
@@ -229,6 +240,7 @@ impl Known {
             is_listed: self.table.reach(0, false) == Reach::End,
             tally,
         };
+        report.outcome = JobOutcome::of(&report);
         report.rate = self.speed.rate(&report);
         report
     }

@@ -27,6 +27,7 @@ mod compare;
 mod copy;
 mod filter;
 mod foresee;
+mod health;
 mod large;
 mod leave;
 mod ledger;

@@ -37,26 +37,31 @@ impl Jobs {
         if self.0.others.get().is_some() {
             clock.sleep(HEAR_WAIT).await;
         }
+        let key = format!("{schedule:?}");
         loop {
-            if let Err(error) = self.start_next(uid, &schedule).await {
+            if let Err(error) = self.start_next(uid, &schedule, &key).await {
                 tracing::error!(%error, "a scheduled job can't begin");
+                self.0.board.schedules.start_failed(&key, &schedule.wish.work, &error, clock.now());
                 clock.sleep(schedule.every.min(AGAIN_MAX)).await;
             }
             clock.sleep(LOOK_EVERY).await;
         }
     }
 
-    async fn start_next(&self, uid: u32, Schedule { wish, every }: &Schedule) -> Result<()> {
-        let room = &self.0;
+    /// `key` identifies the schedule among this node's failures to start.
+    async fn start_next(&self, uid: u32, schedule: &Schedule, key: &str) -> Result<()> {
+        let (room, Schedule { wish, every }) = (&self.0, schedule);
         discover(&wish.work, &room.filesystem).await?;
         let (places, is_alone) = room.places(&wish.work)?;
         let all = (&wish.work, &wish.choice, places, is_alone.then_some(room.id));
         let name = format!("{:016x}", xxh3_64(&serde_json::to_vec(&all).expect("plain values")));
+        room.board.schedules.register(&name);
         let is_due = || {
             let (began, have_ended) = room.board.last_of(&name);
             have_ended && began.is_none_or(|began| room.clock().now().since(began) >= *every)
         };
         if !is_due() {
+            room.board.schedules.started(key);
             return Ok(());
         }
         let last = room.board.last_of(&name);
@@ -66,6 +71,7 @@ impl Jobs {
             return Ok(());
         }
         let id = self.start_for(uid, wish.clone(), Some(name)).await?.job.id;
+        room.board.schedules.started(key);
         room.ended(&id).await;
         let report = self.report(&id)?;
         let why = report.why.as_ref().or(report.tally.faults.first()).map(|it| it.why.as_str());

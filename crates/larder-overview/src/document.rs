@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What all nodes told, added up for one viewer. `openapi.json` of the HTTP face has each field.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use larder_client::{
     Filesystem,
     message::{DiskReport, NodeReport},
 };
 use larder_core::UnixMillis;
-use larder_protocol::wire::job::{Course, JobReport, Rate};
+use larder_protocol::wire::{
+    job::{Course, JobReport, Rate},
+    job_health::{JobFailure, JobOutcome},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -21,13 +24,11 @@ use crate::{
 /// Of each table of names, and of jobs that are over.
 const ROWS_MAX: usize = 20;
 const JOBS_OVER_MAX: usize = 5;
-/// A job that ended with failures is told for so long.
-const JOB_TOLD: Duration = Duration::from_secs(24 * 3_600);
 
 /// How a cluster is doing.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Overview {
-    pub(crate) now: UnixMillis,
+    now: UnixMillis,
     is_owner: bool,
     /// What is wrong, the worst first.
     pub findings: Vec<Finding>,
@@ -51,7 +52,7 @@ pub struct Overview {
     pub readers: Vec<Row>,
     /// Those of the last kind that were refused most often.
     pub refusals: Vec<Row>,
-    pub(crate) jobs: Vec<Job>,
+    jobs: Vec<Job>,
 }
 
 /// A minute, an hour or six.
@@ -72,6 +73,9 @@ pub(crate) struct Node {
     pub(crate) disks: Vec<DiskReport>,
     pub(crate) stuck_files: Option<u64>,
     pub(crate) broken_files: usize,
+    /// Only findings are made of them: they hold paths that the viewer may not see.
+    #[serde(skip)]
+    pub(crate) job_failures: Vec<JobFailure>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -85,11 +89,13 @@ pub(crate) struct Mount {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
-    pub(crate) id: String,
+    id: String,
     what: String,
     state: Course,
+    #[serde(default)]
+    outcome: JobOutcome,
     since: UnixMillis,
-    /// It could not go on, or left files out; and no later one does the same work.
+    /// It could not go on, or left files out; and no later run has made up for it.
     needs_care: bool,
     files: u64,
     files_found: u64,
@@ -145,6 +151,8 @@ impl Overview {
         refusals.retain(|it| it.counts.refusals > 0 && viewer.sees_key(&it.key));
         refusals.sort_by_key(|it| Reverse(it.counts.refusals));
         refusals.truncate(ROWS_MAX);
+        let failures = views().flat_map(|it| &it.job_failures);
+        let failed: Vec<&str> = failures.filter_map(|it| it.id.as_deref()).collect();
         let told = Self {
             now,
             is_owner,
@@ -159,7 +167,7 @@ impl Overview {
             clients: rows(By::Client, &|_| is_owner),
             readers: rows(By::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
-            jobs: Job::all(jobs, viewer, now),
+            jobs: Job::all(jobs, viewer, &failed),
             nodes: nodes.into_iter().map(|(node, view)| Node::of(node, view, is_owner)).collect(),
         };
         Self { findings: findings::of(&told), ..told }
@@ -169,37 +177,30 @@ impl Overview {
 impl Node {
     fn of(report: NodeReport, view: Option<NodeView>, is_owner: bool) -> Self {
         let figures = view.as_ref().map(|it| it.past.sum.total());
-        let NodeView { mut disks, stuck_files, broken_files, .. } = view.unwrap_or_default();
+        let NodeView { mut disks, stuck_files, broken_files, job_failures, .. } =
+            view.unwrap_or_default();
         for disk in disks.iter_mut().filter(|_| !is_owner) {
             (disk.directory, disk.fault) = (String::new(), None);
         }
-        Self { report, figures, disks, stuck_files, broken_files }
+        Self { report, figures, disks, stuck_files, broken_files, job_failures }
     }
 }
 
 impl Job {
-    pub(crate) fn is_a_finding(&self, now: UnixMillis) -> bool {
-        self.needs_care && (!is_over(self.state) || now.since(self.since) < JOB_TOLD)
-    }
-
-    /// Those that go on, then the newest of the others and those that failed lately.
-    fn all(mut reports: Vec<JobReport>, viewer: &Viewer, now: UnixMillis) -> Vec<Self> {
+    /// Those that go on, then the newest of the others and those with unresolved failures.
+    fn all(mut reports: Vec<JobReport>, viewer: &Viewer, failed: &[&str]) -> Vec<Self> {
         reports.sort_by_key(|it| (is_over(it.state), Reverse(it.job.began)));
         let newest = reports.partition_point(|it| !is_over(it.state)) + JOBS_OVER_MAX;
         let one = |it: &JobReport| {
             let (verb, places) = it.job.work.words();
-            let is_repeated = || {
-                reports.iter().any(|later| {
-                    later.job.began > it.job.began && later.job.work.words() == it.job.work.words()
-                })
-            };
             let is_seen = places.iter().all(|place| viewer.sees(place));
             Self {
                 id: it.job.id.clone(),
                 what: if is_seen { it.job.work.to_string() } else { verb.to_owned() },
                 state: it.state,
+                outcome: it.outcome,
                 since: it.since,
-                needs_care: (it.why.is_some() || it.tally.failed_files > 0) && !is_repeated(),
+                needs_care: failed.contains(&it.job.id.as_str()),
                 files: it.tally.files_done(),
                 files_found: it.files_found,
                 bytes: it.tally.bytes_done(),
@@ -210,7 +211,7 @@ impl Job {
             }
         };
         let all = reports.iter().map(one).enumerate();
-        all.filter(|(at, it)| *at < newest || it.is_a_finding(now)).map(|(_, it)| it).collect()
+        all.filter(|(at, it)| *at < newest || it.needs_care).map(|(_, it)| it).collect()
     }
 }
 

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is wrong, and which command helps. It is made of what the viewer sees anyway.
 
+use std::collections::BTreeSet;
+
 use larder_client::message::{DiskReport, DiskState};
 use larder_core::UnixMillis;
 use serde::{Deserialize, Serialize};
@@ -32,20 +34,48 @@ pub(crate) fn of(overview: &Overview) -> Vec<Finding> {
     let stores = overview.mounts.iter().filter(|it| it.error.is_some());
     let stores =
         stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
-    let jobs = overview.jobs.iter().filter(|it| it.is_a_finding(overview.now)).map(|it| {
-        warning(format!("Job {} has failures", it.id), &format!("larder jobs {}", it.id))
-    });
+    let jobs = of_jobs(&overview.nodes);
     let mut all: Vec<_> =
         stores.chain(overview.nodes.iter().flat_map(of_node)).chain(jobs).collect();
     all.sort_by_key(|it| !it.is_failure);
     all
 }
 
-fn of_node(node: &Node) -> Vec<Finding> {
-    let name = match node.report.address.as_str() {
+/// Each failed job once, however many nodes know it, and each schedule that can't start.
+fn of_jobs(nodes: &[Node]) -> Vec<Finding> {
+    let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
+    for (at, node) in nodes.iter().enumerate() {
+        let name = name_of(node);
+        for failure in &node.job_failures {
+            let finding = match &failure.id {
+                Some(id) if !seen.insert(id) => continue,
+                Some(id) => {
+                    let kind = if failure.is_scheduled { "Scheduled job" } else { "Job" };
+                    // The first node is the one that was asked, and it does not know this job.
+                    let place = if at == 0 { String::new() } else { format!(" on {name}") };
+                    let what = format!("{kind} {id}{place} has failures");
+                    warning(what, &format!("larder jobs {id}"))
+                }
+                None => Finding {
+                    since: Some(failure.since),
+                    ..warning(format!("A schedule on {name} can't start its job"), "larder status")
+                },
+            };
+            findings.push(finding);
+        }
+    }
+    findings
+}
+
+fn name_of(node: &Node) -> &str {
+    match node.report.address.as_str() {
         "" => "this node",
         address => address,
-    };
+    }
+}
+
+fn of_node(node: &Node) -> Vec<Finding> {
+    let name = name_of(node);
     let disks = (1..).zip(&node.disks).filter_map(|(at, disk)| of_disk(name, at, disk));
     let differs =
         node.report.differs.iter().map(|it| warning(format!("Node {name}: {it}"), "larder doctor"));

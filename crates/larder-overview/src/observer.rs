@@ -20,7 +20,7 @@ use larder_core::{
     Error, Result,
     metric::{MountLabels, WaitingLabels},
 };
-use larder_protocol::wire::job::JobReport;
+use larder_protocol::wire::{job::JobReport, job_health::JobFailure};
 use larder_staging::Waiting;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
@@ -53,6 +53,16 @@ pub struct NodeView {
     /// Written files that do not get to their store; `None` where the disk does not tell.
     pub(crate) stuck_files: Option<u64>,
     pub(crate) broken_files: usize,
+    pub(crate) job_failures: Vec<JobFailure>,
+}
+
+/// Answers which jobs and schedules of this node have unresolved failures.
+struct FailureSource(Box<dyn Fn() -> Vec<JobFailure> + Send + Sync>);
+
+impl Debug for FailureSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FailureSource")
+    }
 }
 
 /// Watches one node.
@@ -64,6 +74,7 @@ pub struct Observer {
     noted: Arc<Mutex<(History, BTreeMap<String, Figures>)>>,
     waiting: OnceLock<Arc<Waiting>>,
     others: OnceLock<Arc<dyn Others>>,
+    job_failures: OnceLock<FailureSource>,
     /// However many ask, the other nodes get one question at a time.
     asking: Mutex<()>,
 }
@@ -78,6 +89,7 @@ impl Observer {
             noted: Arc::default(),
             waiting: OnceLock::new(),
             others: OnceLock::new(),
+            job_failures: OnceLock::new(),
             asking: Mutex::default(),
         })
     }
@@ -85,6 +97,11 @@ impl Observer {
     /// To be said once, in a cluster.
     pub fn share(&self, others: Arc<dyn Others>) {
         self.others.get_or_init(|| others);
+    }
+
+    /// Sets where this node's failed jobs and schedules are looked up. Only the first call counts.
+    pub fn watch_jobs(&self, failures: impl Fn() -> Vec<JobFailure> + Send + Sync + 'static) {
+        self.job_failures.get_or_init(|| FailureSource(Box::new(failures)));
     }
 
     /// Keeps the history until `shutdown` resolves.
@@ -175,7 +192,8 @@ impl Observer {
         });
         let stores = stores.collect();
         let (stuck_files, broken_files) = (self.stuck_files().await, self.filesystem.broken(0).0);
-        Ok(NodeView { past, disks: report.disks, stores, stuck_files, broken_files })
+        let job_failures = self.job_failures.get().map(|it| it.0()).unwrap_or_default();
+        Ok(NodeView { past, disks: report.disks, stores, stuck_files, broken_files, job_failures })
     }
 
     async fn stuck_files(&self) -> Option<u64> {

@@ -52,7 +52,7 @@ function job(it) {
   const [done, all] = it.bytes_found ? [it.bytes, it.bytes_found] : [it.files, it.files_found];
   const far = toned("", bar(`Job ${it.id}`, done, all), percent(done, all), it.is_listed ? "" : " of what is listed so far");
   const left = it.rate?.seconds_left ? `, ${lasting(it.rate.seconds_left)} left` : "";
-  const state = toned(it.needs_care ? "warn" : "", it.state, it.failed_files ? `, ${count(it.failed_files)} failed ` : " ");
+  const state = toned(it.needs_care ? "warn" : "", it.outcome, it.failed_files ? `, ${count(it.failed_files)} failed ` : " ");
   const [verb, value] = it.state === "running" ? ["Pause", "paused"] : ["Resume", "running"];
   if (["running", "paused"].includes(it.state)) {
     state.append(element("button", { class: "owned", name: it.id, value, "aria-label": `${verb} job ${it.id}` }, verb));

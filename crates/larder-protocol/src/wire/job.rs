@@ -328,6 +328,9 @@ pub struct JobReport {
     pub job: Job,
     /// How it goes on.
     pub state: Course,
+    /// The state as people see it, which tells a failed job from one that is done.
+    #[serde(default)]
+    pub outcome: super::job_health::JobOutcome,
     /// When that was said last.
     pub since: UnixMillis,
     /// Why it can't go on, where that is so.

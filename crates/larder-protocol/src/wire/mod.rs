@@ -9,6 +9,7 @@ pub mod advice;
 pub mod body;
 mod choice;
 pub mod job;
+pub mod job_health;
 mod listing;
 pub mod message;
 pub mod neighbour;

@@ -7,6 +7,7 @@ use indicatif::HumanBytes;
 use larder_control::{
     Control, OrderBody,
     job::{Course, JobReport, Rate},
+    job_health::JobOutcome,
 };
 
 use super::{
@@ -76,16 +77,12 @@ async fn give(state: &Path, order: &JobOrder, format: Format) -> Result<(), Fail
 }
 
 fn tell(report: &JobReport, format: Format) -> Result<(), Failure> {
+    // A running larder of an earlier release sends no outcome.
+    let outcome = JobOutcome::of(report);
     if format == Format::Json {
-        return output::json(report);
+        return output::json(&JobReport { outcome, ..report.clone() });
     }
-    let JobReport { job, state, rate, tally, files_found, bytes_found, is_listed, .. } = report;
-    let state = match state {
-        Course::Running => "running",
-        Course::Paused => "paused",
-        Course::Stopped => "stopped",
-        Course::Done => "done",
-    };
+    let JobReport { job, rate, tally, files_found, bytes_found, is_listed, .. } = report;
     let count = tally.files_done();
     let found = if *is_listed { "" } else { "+" };
     let failed = match tally.failed_files {
@@ -94,7 +91,7 @@ fn tell(report: &JobReport, format: Format) -> Result<(), Failure> {
     };
     let rate = rate.map(speed).unwrap_or_default();
     output::line(&format!(
-        "{}  {}  {state}  {count}/{files_found}{found} files, {} of {}{failed}{rate}  {}",
+        "{}  {}  {outcome}  {count}/{files_found}{found} files, {} of {}{failed}{rate}  {}",
         job.id,
         shown::instant(job.began),
         HumanBytes(tally.bytes_done()),

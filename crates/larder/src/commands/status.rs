@@ -7,7 +7,7 @@ use comfy_table::{Table, presets};
 use larder_client::message::{
     DiskReport, LeftOutReport, MountReport, NodeReport, RuleReport, ScrubReport, WorkerReport,
 };
-use larder_control::{Control, StatusDocument};
+use larder_control::{Control, StatusDocument, job_health::JobFailure};
 use larder_core::{ByteSize, Clock};
 use serde::Serialize;
 
@@ -46,12 +46,25 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), Failure> {
         output::line(&format!("broken files that were read: {}", status.broken_files))?;
         status.broken.iter().try_for_each(|it| output::line(&format!("  {}", shown::text(it))))?;
     }
+    status.job_failures.iter().try_for_each(job_failure)?;
     let waiting = match &status.waiting {
         Some(waiting) => waiting::told(waiting, Clock::system().now()),
         None => Some("the disk of the state directory does not tell what waits there".to_owned()),
     };
     waiting.iter().try_for_each(|waiting| output::line(waiting))?;
     kept::sentences(&kept).try_for_each(|sentence| output::line(&sentence))
+}
+
+fn job_failure(failure: &JobFailure) -> Result<(), Failure> {
+    let (what, why) = (shown::text(&failure.what), shown::text(&failure.why));
+    let kind = if failure.is_scheduled { "scheduled job" } else { "job" };
+    output::line(&match &failure.id {
+        Some(id) => format!("{kind} {id} ({what}) has failures: {why}; see `larder jobs {id}`"),
+        None => {
+            let since = shown::since(Some(failure.since));
+            format!("{kind} ({what}) has failed to start{since}: {why}")
+        }
+    })
 }
 
 fn worker(report: &WorkerReport) -> Result<(), Failure> {

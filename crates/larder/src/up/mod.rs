@@ -214,6 +214,8 @@ async fn open(
         seams: seams.clone(),
     })?;
     let observer = Observer::new(&filesystem, state.path("history"));
+    let watched = jobs.clone();
+    observer.watch_jobs(move || watched.failures());
     Ok(Served { worker, filesystem, jobs, register, held, observer, seams })
 }
 
