@@ -13,6 +13,7 @@ pub mod register;
 mod rights;
 mod secret;
 pub mod session;
+pub mod state_file;
 
 pub use issuer::{Documents, Issuer, IssuerSettings};
 pub use limit::Limits;

@@ -1,21 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The entries that a node knows, and their file.
-//!
-//! The file is a line with the CRC-32C of the rest, then JSON. It is replaced whole.
 
-use std::{
-    collections::BTreeMap,
-    fs::{self, File, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
-use larder_core::{Error, KeyPair, Result, UnixMillis, crc32c};
+use larder_core::{Error, KeyPair, Result, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::{Limits, secret::random};
+use crate::{
+    Limits,
+    secret::random,
+    state_file::{self, Stored},
+};
 
 /// By the name of a key, or by a path that is purged, which begins with a slash.
 pub(super) type Entries = BTreeMap<String, Entry>;
@@ -85,33 +80,24 @@ impl Entry {
 impl Book {
     /// A damaged file counts as none: then no named key works until other nodes have told them.
     pub(super) fn read(file: &Path) -> Result<Self> {
-        let bytes = match fs::read(file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            read => read.map_err(|error| {
-                Error::invalid(format!("can't read {}", file.display())).with_source(error)
-            })?,
-        };
-        let sound = bytes.split_at_checked(9).filter(|(sum, json)| *sum == head(json).as_bytes());
-        Ok(sound.and_then(|(_, json)| serde_json::from_slice(json).ok()).unwrap_or_else(|| {
-            let kept = file.with_extension("damaged");
-            let is_kept = fs::rename(file, &kept).is_ok();
-            tracing::error!(
-                ?kept,
-                is_kept,
-                "the keys are damaged; unless other nodes have them, add them again"
-            );
-            Self::default()
-        }))
+        let stored = state_file::read(file).map_err(|error| {
+            Error::invalid(format!("can't read {}", file.display())).with_source(error)
+        })?;
+        Ok(match stored {
+            Stored::Intact(book) => book,
+            Stored::Missing => Self::default(),
+            Stored::Damaged(kept) => {
+                tracing::error!(
+                    ?kept,
+                    "the keys are damaged; unless other nodes have them, add them again"
+                );
+                Self::default()
+            }
+        })
     }
 
     pub(super) fn write(&self, file: &Path) -> io::Result<()> {
-        let (json, draft) = (serde_json::to_vec(self)?, file.with_extension("new"));
-        let mut new =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
-        new.write_all(&[head(&json).as_bytes(), &json].concat())?;
-        new.sync_all()?;
-        fs::rename(draft, file)?;
-        File::open(file.with_file_name("."))?.sync_all()
+        state_file::write(file, self)
     }
 
     /// Takes what is newer; whether something was.
@@ -147,12 +133,10 @@ impl Book {
     }
 }
 
-fn head(json: &[u8]) -> String {
-    format!("{:08x}\n", crc32c(json))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::secret::new_pair;
 
