@@ -30,7 +30,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A node is away. `larder status` says which.
+          summary: A node is away. `larder status` says which. Start it, or run `larder forget NODE` if it is gone for good.
       - alert: LarderJobFailed
         expr: max by (job) (larder_jobs_failed) > 0
         for: 5m

@@ -8,9 +8,12 @@
 //! another node says of a third makes that known and no more: a node is given a place only once it
 //! has answered this one. Two nodes may see all this differently for a while, which costs speed and
 //! never a wrong answer.
+//!
+//! Beyond that time, and across restarts, a node is *absent*: it is only on the [`Roster`], which
+//! says who has to confirm a change and whom to try again (`absent`).
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
@@ -24,13 +27,14 @@ use ring::digest::{SHA256, digest};
 use crate::{
     pulse::Pulse,
     rings::Rings,
+    roster::{Roster, RosterGossip},
     speak::{About, Hello},
 };
 
 /// How long a node that does not answer keeps its place.
 pub(crate) const PLACE_KEPT: Duration = Duration::from_secs(600);
-/// How long people are told of it.
-const LOST_TOLD: Duration = Duration::from_secs(24 * 3_600);
+/// Two processes with one identity count as such for so long after both were heard.
+const TWIN_KEPT: Duration = Duration::from_secs(10);
 /// Nodes of a cluster at most.
 const NODES_MAX: usize = 1_000;
 /// So many nodes that are away keep their places: of the owners that a slot has one is left, and
@@ -47,8 +51,20 @@ pub(crate) struct Members {
     pub(crate) me: Member,
     pub(crate) about: About,
     pub(crate) others: BTreeMap<WorkerId, Other>,
-    /// Who lost its place without leaving, and when it answered last.
-    pub(crate) lost: Vec<(Member, Duration)>,
+    /// Who belongs to the cluster, reachable or not.
+    pub(crate) roster: Roster,
+    /// When another node last said that it reaches a node.
+    pub(crate) reported: BTreeMap<WorkerId, Duration>,
+    /// Addresses on the roster that answer with another cluster's key.
+    pub(crate) foreign: BTreeSet<String>,
+    /// Why an empty roster does not show that this is the only node.
+    pub(crate) isolation: Option<String>,
+    /// Addresses of former peers, which are tried while the roster names nobody.
+    pub(crate) hints: Vec<String>,
+    /// Which absent member is tried next.
+    pub(crate) next_absent: usize,
+    /// Counts rounds, so that each gossips another part of a long roster.
+    rounds: usize,
     /// Where another process said that it is this node, and when.
     pub(crate) twin: Option<(String, Duration)>,
     /// Who is greeted next.
@@ -77,6 +93,8 @@ pub(crate) struct Other {
     /// The digest that it told last, and since when it is another than this node's.
     digest: u64,
     pub(crate) disagrees: Option<Duration>,
+    /// The digest of its roster, once it has told one.
+    roster_digest: Option<u64>,
     /// The process before this one. One that comes back after another never ended: two have this
     /// identity.
     former: Option<u64>,
@@ -95,7 +113,13 @@ impl Members {
             me,
             about,
             others: BTreeMap::new(),
-            lost: Vec::new(),
+            roster: Roster::default(),
+            reported: BTreeMap::new(),
+            foreign: BTreeSet::new(),
+            isolation: None,
+            hints: Vec::new(),
+            next_absent: 0,
+            rounds: 0,
             twin: None,
             next: 0,
             rings,
@@ -117,7 +141,19 @@ impl Members {
         let from = if here.len() > TOLD_MAX { from % here.len() } else { 0 };
         let told = here.iter().cycle().skip(from).take(here.len().min(TOLD_MAX));
         let others = told.map(|member| (*member).clone()).collect();
-        Hello { me: self.me.clone(), others, digest, about: self.about.clone() }
+        let roster = Some(self.roster_gossip(address));
+        Hello { me: self.me.clone(), others, digest, about: self.about.clone(), roster }
+    }
+
+    fn roster_gossip(&self, address: &str) -> RosterGossip {
+        let digest = self.roster.digest();
+        let mut there = self.others.values().filter(|other| other.member.address == address);
+        let differs = there.any(|other| other.roster_digest.is_some_and(|its| its != digest));
+        let turn = address.bytes().fold(self.rounds, |turn, byte| turn + usize::from(byte));
+        RosterGossip {
+            digest,
+            records: if differs { self.roster.sample(turn) } else { Vec::new() },
+        }
     }
 
     /// Stands for all nodes that are here, in any order.
@@ -138,10 +174,13 @@ impl Members {
     /// A node answered; whether it was away.
     pub(crate) fn answered(&mut self, hello: Hello, now: Duration) -> bool {
         self.forget_former(&hello.me);
+        let id = hello.me.id;
         let Some(other) = self.learn(hello, now) else { return false };
         let (is_new, was_away) = (other.heard.is_none(), other.is_away);
         (other.heard, other.is_away) = (Some(now), false);
         other.pulse.heard(now);
+        self.roster.set_last_seen(id, None);
+        self.forget_replaced(id, now);
         if is_new {
             self.changes += 1;
         }
@@ -154,7 +193,7 @@ impl Members {
 
     /// The node that sent this; `None` where that is this one, or one too many.
     fn learn(&mut self, hello: Hello, now: Duration) -> Option<&mut Other> {
-        let Hello { me: member, others, digest, about } = hello;
+        let Hello { me: member, others, digest, about, roster } = hello;
         if member.id == self.me.id {
             if about.instance != self.about.instance {
                 self.twin = Some((member.address, now));
@@ -163,6 +202,7 @@ impl Members {
         }
         for other in others {
             if other.id != self.me.id && self.others.len() < NODES_MAX {
+                self.reported.insert(other.id, now);
                 self.others.entry(other.id).or_insert_with(|| Other::spoken_of(other));
             }
         }
@@ -180,6 +220,13 @@ impl Members {
             (known.member, known.print) = (member.clone(), print(&member));
             self.changes += 1;
             self.digest = OnceLock::new();
+        }
+        let is_twin = recent_twin(known.twin.as_ref(), now).is_some();
+        known.roster_digest = roster.as_ref().map(|gossip| gossip.digest);
+        self.roster.merge(roster.into_iter().flat_map(|gossip| gossip.records));
+        // Twins would move their record back and forth with each hello.
+        if !is_twin || self.roster.has_tombstone(member.id) {
+            self.roster.observe(&member, about.instance, self.about.now);
         }
         let agrees = digest == self.digest();
         let known = self.others.get_mut(&member.id)?;
@@ -204,13 +251,12 @@ impl Members {
             self.digest = OnceLock::new();
             self.away_changed();
         }
-        (is_known, went)
+        (is_known || self.is_on_roster(address), went)
     }
 
     /// Who was at the address of a node that has just answered, under another identity, is gone: a
     /// process with a new state directory took its place.
     fn forget_former(&mut self, now: &Member) {
-        self.lost.retain(|(it, _)| it.id != now.id && it.address != now.address);
         let before = self.others.len();
         self.others.retain(|id, other| {
             *id == now.id || other.member.address != now.address || other.heard.is_none()
@@ -236,17 +282,14 @@ impl Members {
         }
     }
 
-    /// Forgets who has been away for too long.
+    /// Takes the place from nodes that are gone or have been away for too long.
     pub(crate) fn forget_lost(&mut self, now: Duration) {
         let before = self.others.len();
-        self.lost.retain(|(_, heard)| now.saturating_sub(*heard) <= LOST_TOLD);
-        self.others.retain(|_, other| match other.heard {
-            Some(heard) if !other.is_away || now.saturating_sub(heard) <= PLACE_KEPT => true,
+        self.note_absences(now);
+        self.others.retain(|id, other| match other.heard {
+            Some(_) if !other.is_away => true,
             Some(heard) => {
-                if !other.member.leaves && self.lost.len() < NODES_MAX {
-                    self.lost.push((other.member.clone(), heard));
-                }
-                false
+                now.saturating_sub(heard) <= PLACE_KEPT && !self.roster.has_tombstone(*id)
             }
             // Who told of it will tell again while it is there.
             None => {
@@ -272,7 +315,10 @@ impl Members {
             other.is_greeted = true;
             Some(other.member.address.clone())
         });
-        greeted.collect()
+        let mut greeted: Vec<String> = greeted.collect();
+        greeted.extend(self.next_absent());
+        self.rounds += 1;
+        greeted
     }
 
     /// The nodes among which everything is placed, and which change that is, if they have changed
@@ -346,6 +392,7 @@ impl Other {
             called: None,
             digest: 0,
             disagrees: None,
+            roster_digest: None,
             former: None,
             twin: None,
             clock_ahead_ms: 0,
@@ -355,8 +402,19 @@ impl Other {
     }
 }
 
+/// The address of a second process with a node's identity, if one was heard lately.
+pub(crate) fn recent_twin(twin: Option<&(String, Duration)>, now: Duration) -> Option<&str> {
+    let recent = twin.filter(|(_, seen)| now.saturating_sub(*seen) <= TWIN_KEPT);
+    recent.map(|(address, _)| address.as_str())
+}
+
 /// Stands for a member: no two that differ have the same, but by a rare chance.
 fn print(Member { id, weight, address, zone, leaves }: &Member) -> u64 {
-    let hash = digest(&SHA256, format!("{id} {weight} {address} {zone} {leaves}").as_bytes());
+    fingerprint(&format!("{id} {weight} {address} {zone} {leaves}"))
+}
+
+/// A hash of the text that is the same on every node.
+pub(crate) fn fingerprint(text: &str) -> u64 {
+    let hash = digest(&SHA256, text.as_bytes());
     u64::from_be_bytes(hash.as_ref()[..8].try_into().expect("eight of 32 bytes"))
 }

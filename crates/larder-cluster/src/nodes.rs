@@ -9,6 +9,7 @@
 
 use std::{
     fmt,
+    path::PathBuf,
     sync::{
         Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -48,6 +49,7 @@ use crate::{
     pulse::{self, Pulse, SIGN_WAIT, SILENCE},
     report::report,
     rings::Rings,
+    roster_file::RosterFile,
     speak::{ASK, About, HELLO, Hello, JOBS, KEPT, MISSING, PIECE, PROOF},
     tls::Tls,
 };
@@ -73,6 +75,8 @@ pub struct Settings {
     pub me: Member,
     /// `host:port` of nodes to begin with.
     pub join: Vec<String>,
+    /// Where the members of the cluster are kept between starts.
+    pub roster_file: PathBuf,
     /// The cluster's key.
     pub key: ClusterKey,
     /// Whether this node encrypts what it asks, and answers nobody who does not.
@@ -92,6 +96,7 @@ pub struct Nodes {
     aside: Aside,
     greeter: Http,
     members: RwLock<Members>,
+    pub(crate) roster_file: RosterFile,
     /// Whether it is being computed who owns what.
     is_placing: AtomicBool,
     /// Whether it was said that something is in the way of joining.
@@ -109,7 +114,7 @@ pub(crate) struct Line {
 }
 
 impl Nodes {
-    /// Alone at first; sends nothing before [`Nodes::run`].
+    /// Reads the members of before; sends nothing before [`Nodes::run`].
     ///
     /// # Errors
     /// `Internal` when TLS can't be set up.
@@ -117,22 +122,30 @@ impl Nodes {
         let tls = Tls::new(&settings.key)?.client;
         let (client, greeter) = (client(tls.clone()), client(tls));
         let aside = Aside::start("larder-hello")?;
-        let members = RwLock::new(Members::new(settings.me.clone(), about));
+        let (roster_file, roster) = RosterFile::open(settings.roster_file.clone());
+        let members = Members::restore(settings.me.clone(), about, roster, &settings.join);
         Ok(Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             settings,
             client,
             aside,
             greeter,
-            members,
+            members: RwLock::new(members),
+            roster_file,
             is_placing: AtomicBool::new(false),
             has_complained: AtomicBool::new(false),
             found: LastFound::default(),
         }))
     }
 
-    /// Keeps up with the others until it is dropped, and tells them `about` this one.
-    pub async fn run(self: Arc<Self>, about: impl Fn() -> About + Send) {
+    /// Keeps up with the others until it is dropped, and tells them `about` this one. `hints` are
+    /// addresses of former peers, for a node whose roster is lost or predates rosters.
+    pub async fn run(self: Arc<Self>, hints: Vec<String>, about: impl Fn() -> About + Send) {
+        self.change().hints = hints;
+        tokio::join!(self.rounds(about), self.keep_roster_saved());
+    }
+
+    async fn rounds(&self, about: impl Fn() -> About + Send) {
         for round in 0_u64.. {
             let instance = self.members().about.instance;
             self.change().about = About { instance, ..about() };
@@ -144,17 +157,22 @@ impl Nodes {
         }
     }
 
-    async fn round(&self, round: u64) {
+    pub(crate) async fn round(&self, round: u64) {
         let mut addresses = self.change().next_greeted();
-        let is_alone = self.members().others.values().all(|other| other.is_away);
-        if is_alone || round.is_multiple_of(NAMED_ROUND) {
-            addresses.extend(self.named().await);
-        }
+        let is_due = self.members().is_alone() || round.is_multiple_of(NAMED_ROUND);
+        let seeds = if is_due { self.named().await } else { Vec::new() };
+        addresses.extend(seeds.iter().cloned());
         addresses.sort();
         addresses.dedup();
         addresses.retain(|address| *address != self.settings.me.address);
-        join_all(addresses.iter().map(|address| self.greet(address))).await;
+        let answered = join_all(addresses.iter().map(|address| self.greet(address))).await;
+        let mut greeted = addresses.iter().zip(answered);
+        if !seeds.is_empty() && greeted.all(|(it, answered)| answered || !seeds.contains(it)) {
+            // Also where the only node to join is this one.
+            self.change().isolation = None;
+        }
         self.change().forget_lost(self.settings.clock.elapsed());
+        self.roster_file.changed.notify_one();
         self.place();
     }
 
@@ -189,8 +207,12 @@ impl Nodes {
         addresses
     }
 
-    async fn greet(&self, address: &str) {
-        match self.ask_hello(address, HELLO_WAIT).await {
+    /// Says hello; whether a node of this cluster answered.
+    pub(crate) async fn greet(&self, address: &str) -> bool {
+        let answer = self.ask_hello(address, HELLO_WAIT).await;
+        let is_foreign = answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied);
+        self.change().set_foreign(address, is_foreign);
+        match &answer {
             Ok(()) => self.has_complained.store(false, Ordering::Relaxed),
             Err(error) if error.kind() == ErrorKind::Exhausted => {}
             Err(error) if !self.miss(address) => {
@@ -198,9 +220,10 @@ impl Nodes {
             }
             Err(_) => {}
         }
+        answer.is_ok()
     }
 
-    async fn ask_hello(&self, address: &str, wait: Duration) -> Result<()> {
+    pub(crate) async fn ask_hello(&self, address: &str, wait: Duration) -> Result<()> {
         let this = self.this.upgrade().ok_or_else(|| Error::unavailable("this node ends"))?;
         let address = address.to_owned();
         self.aside.run(async move { this.ask_hello_here(&address, wait).await }).await?
@@ -222,6 +245,7 @@ impl Nodes {
         if self.change().answered(hello, self.settings.clock.elapsed()) {
             tracing::info!(%node, address = at, "a node is here");
         }
+        self.roster_file.changed.notify_one();
         Ok(())
     }
 
@@ -229,6 +253,7 @@ impl Nodes {
     pub(crate) fn met(&self, hello: Hello) -> Hello {
         let address = hello.me.address.clone();
         self.change().called(hello, self.settings.clock.elapsed());
+        self.roster_file.changed.notify_one();
         self.place();
         self.members().hello(&address)
     }
@@ -344,7 +369,7 @@ impl Nodes {
         self.members.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn change(&self) -> RwLockWriteGuard<'_, Members> {
+    pub(crate) fn change(&self) -> RwLockWriteGuard<'_, Members> {
         self.members.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -390,7 +415,11 @@ impl Neighbours for Nodes {
     }
 
     fn others(&self) -> Vec<WorkerId> {
-        self.members().others.keys().copied().collect()
+        self.members().current().map(|other| other.member.id).collect()
+    }
+
+    fn absent(&self) -> Vec<WorkerId> {
+        self.members().absent().map(|record| record.id).collect()
     }
 
     fn present(&self) -> Vec<WorkerId> {

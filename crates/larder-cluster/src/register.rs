@@ -1,11 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The other nodes, as the register of keys and purges asks them.
 
-use async_trait::async_trait;
-use larder_client::rights::register::{OtherNode, Others};
-use larder_core::Result;
+use std::time::Duration;
 
-use crate::{nodes::Nodes, speak::REGISTER};
+use async_trait::async_trait;
+use larder_client::rights::register::{ForgottenNode, OtherNode, Others};
+use larder_core::{Error, Result};
+use larder_protocol::member::{Member, WorkerId};
+
+use crate::{members::recent_twin, nodes::Nodes, speak::REGISTER};
+
+/// How long a node that was away may take to show that it is back.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[async_trait]
 impl Others for Nodes {
@@ -14,13 +20,44 @@ impl Others for Nodes {
     }
 
     fn known(&self) -> Vec<OtherNode> {
+        let (members, now) = (self.members(), self.settings.clock.elapsed());
+        let node = |id: WorkerId, address: &str, is_away| OtherNode {
+            id: id.to_string(),
+            address: address.to_owned(),
+            is_away,
+        };
+        let mut all = Vec::new();
+        for other in members.current() {
+            let Member { id, address, .. } = &other.member;
+            all.push(node(*id, address, other.is_away));
+            // A process with a copied state directory serves clients too.
+            let twin = recent_twin(other.twin.as_ref(), now).filter(|twin| twin != address);
+            all.extend(twin.map(|twin| node(*id, twin, false)));
+        }
+        let own_twin = recent_twin(members.twin.as_ref(), now);
+        all.extend(own_twin.map(|twin| node(members.me.id, twin, false)));
+        all.extend(members.absent().map(|record| node(record.id, &record.address, true)));
+        all.sort_by_key(|node| node.is_away);
+        all
+    }
+
+    fn isolation(&self) -> Option<String> {
+        self.members().isolation().map(str::to_owned)
+    }
+
+    async fn probe(&self, node: &OtherNode) -> Result<()> {
+        self.ask_hello(&node.address, PROBE_WAIT_MAX).await?;
         let members = self.members();
-        let all = members.others.values().map(|it| OtherNode {
-            id: it.member.id.to_string(),
-            address: it.member.address.clone(),
-            is_away: it.is_away,
-        });
-        all.collect()
+        let mut here = members.others.values().filter(|other| !other.is_away);
+        match here.any(|other| other.member.id.to_string() == node.id) {
+            true => Ok(()),
+            false => Err(Error::unavailable("another node answers at its address")),
+        }
+    }
+
+    async fn forget(&self, names: &[String]) -> Result<Vec<ForgottenNode>> {
+        let records = self.forget_nodes(names).await?.into_iter();
+        Ok(records.map(|it| ForgottenNode { id: it.id.to_string(), address: it.address }).collect())
     }
 
     async fn seeds(&self) -> Vec<String> {

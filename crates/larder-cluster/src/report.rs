@@ -7,7 +7,7 @@ use larder_core::UnixMillis;
 use larder_protocol::{member::Member, wire::neighbour::NodeReport};
 
 use crate::{
-    members::{Members, Other},
+    members::{Members, Other, recent_twin},
     speak::About,
 };
 
@@ -32,11 +32,13 @@ pub(crate) fn report(members: &Members, now: Duration, time: UnixMillis) -> Vec<
     };
     let me = NodeReport {
         state: if members.me.leaves { "leaving" } else { "here" }.to_owned(),
-        differs: twin(members, now).into_iter().collect(),
+        differs: twin(members, now)
+            .into_iter()
+            .chain(members.isolation().map(str::to_owned))
+            .collect(),
         ..of(&members.me, &members.about)
     };
-    let others = members.others.values().filter(|it| !(it.is_away && it.member.leaves));
-    let others = others.map(|other| {
+    let others = members.current().map(|other| {
         let state = match (other.is_away, other.member.leaves) {
             (true, _) => "away",
             (false, true) => "leaving",
@@ -50,18 +52,27 @@ pub(crate) fn report(members: &Members, now: Duration, time: UnixMillis) -> Vec<
             ..of(&other.member, &other.about)
         }
     });
-    let lost = members.lost.iter().filter(|(it, _)| !members.others.contains_key(&it.id));
-    let lost = lost.map(|(member, heard)| NodeReport {
+    let absent = members.absent().map(|record| NodeReport {
+        id: record.id.to_string(),
+        address: record.address.clone(),
         state: "away".to_owned(),
-        away_since: Some(time_of(*heard)),
-        ..of(member, &About::default())
+        away_since: record.last_seen,
+        differs: foreign(members, &record.address).into_iter().collect(),
+        ..NodeReport::default()
     });
-    std::iter::once(me).chain(others).chain(lost).collect()
+    std::iter::once(me).chain(others).chain(absent).collect()
+}
+
+fn foreign(members: &Members, address: &str) -> Option<String> {
+    members.foreign.contains(address).then(|| {
+        "its address answers with another cluster key; give all nodes the same key, or forget the \
+         node if another program has its address"
+            .to_owned()
+    })
 }
 
 fn twin(members: &Members, now: Duration) -> Option<String> {
-    let (address, seen) = members.twin.as_ref()?;
-    (now.saturating_sub(*seen) <= DISAGREES_MAX).then(|| {
+    recent_twin(members.twin.as_ref(), now).map(|address| {
         format!("the node at {address} has the identity of this one; give each its own --state")
     })
 }
@@ -78,10 +89,10 @@ fn differences(members: &Members, other: &Other, now: Duration) -> Vec<String> {
                 other.member.address
             ));
         }
+        differs.extend(foreign(members, &other.member.address));
         return differs;
     }
-    let twin = other.twin.as_ref().filter(|(_, seen)| now.saturating_sub(*seen) <= DISAGREES_MAX);
-    if let Some((address, _)) = twin {
+    if let Some(address) = recent_twin(other.twin.as_ref(), now) {
         let here = &other.member.address;
         differs.push(format!(
             "the nodes at {here} and {address} have one identity; give each its own --state"

@@ -7,6 +7,8 @@ use larder_core::{MountName, UnixMillis};
 use larder_protocol::member::Member;
 use serde::{Deserialize, Serialize};
 
+use crate::roster::RosterGossip;
+
 /// Where a node tells who it is.
 pub(crate) const HELLO: &str = "/v1/hello";
 /// Where it gives bytes.
@@ -52,6 +54,9 @@ pub(crate) struct Hello {
     /// How it is.
     #[serde(default)]
     pub(crate) about: About,
+    /// Who belongs to the cluster; `None` from releases that keep no roster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) roster: Option<RosterGossip>,
 }
 
 /// What a node tells of itself, for people.

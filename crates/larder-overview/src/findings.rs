@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use larder_client::message::{DiskReport, DiskState};
+use larder_client::message::{DiskReport, DiskState, NodeReport};
 use larder_core::UnixMillis;
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,14 @@ pub(crate) fn of(overview: &Overview) -> Vec<Finding> {
     let stores =
         stores.map(|it| failure(format!("The store of {} fails", it.name), "larder doctor"));
     let jobs = of_jobs(&overview.nodes);
-    let mut all: Vec<_> =
-        stores.chain(overview.nodes.iter().flat_map(of_node)).chain(jobs).collect();
+    let split = NodeReport::split(overview.nodes.iter().map(|it| &it.report)).map(|split| {
+        warning(
+            format!("{split}. A node that is gone for good can be forgotten"),
+            "larder forget NODE",
+        )
+    });
+    let nodes = overview.nodes.iter().flat_map(of_node);
+    let mut all: Vec<_> = stores.chain(nodes).chain(split).chain(jobs).collect();
     all.sort_by_key(|it| !it.is_failure);
     all
 }

@@ -89,6 +89,13 @@ pub(crate) enum Command {
     Cache(CacheCommand),
     /// Hand over what this node holds to the others of its cluster, then end it.
     Leave,
+    /// Remove nodes that are gone for good from the cluster, so that key changes and purges need
+    /// their confirmation no more. Refuses a node that is alive.
+    Forget {
+        /// The identity of a node as `larder status` shows it, its first digits, or its address.
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
     /// What the cache holds of one file and why.
     Explain(Explain),
     /// Named versions of a mount.

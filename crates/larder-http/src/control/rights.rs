@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The routes for keys, their decisions, and purges.
+//! The routes for keys, their decisions, purges, and the nodes that have to confirm them.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -12,7 +12,7 @@ use larder_client::{
     Caller, FaceKind, Principal,
     rights::{
         Scope, Verdict, Wish, action,
-        register::{Changed, KeyChange, KeyReport, Receipt},
+        register::{Changed, ForgottenNode, KeyChange, KeyReport, Receipt},
     },
 };
 use larder_core::{Error, Path, Result};
@@ -32,11 +32,18 @@ struct Question {
     from: Option<IpAddr>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ForgetBody {
+    nodes: Vec<String>,
+}
+
 pub(super) fn router() -> Router<Facts> {
     Router::new()
         .route("/v1/keys", get(keys).post(change).layer(DefaultBodyLimit::max(CHANGES_MAX)))
         .route("/v1/decisions", get(decisions))
         .route("/v1/purge", post(purge))
+        .route("/v1/forget", post(forget))
 }
 
 async fn keys(State(facts): State<Facts>) -> Json<Vec<KeyReport>> {
@@ -58,6 +65,13 @@ async fn purge(
     facts.filesystem.discover(path.mount.as_str()).await?;
     facts.filesystem.mount(&path.mount)?;
     Ok(Json(facts.register.purge(&path).await?))
+}
+
+async fn forget(
+    State(facts): State<Facts>,
+    sent: Sent<ForgetBody>,
+) -> Result<Json<Vec<ForgottenNode>>, Refused> {
+    Ok(Json(facts.register.forget_nodes(&received(sent)?.nodes).await?))
 }
 
 async fn decisions(

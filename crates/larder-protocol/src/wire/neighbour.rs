@@ -221,7 +221,13 @@ pub trait Neighbours: Debug + Send + Sync {
     /// All others that are known, also those that can't be reached now.
     fn others(&self) -> Vec<WorkerId>;
 
-    /// Those of them that can be reached, as far as is known, or could a moment ago.
+    /// Members that are not among [`Neighbours::others`]: they have been away for long, or have
+    /// not answered since this node started.
+    fn absent(&self) -> Vec<WorkerId> {
+        Vec::new()
+    }
+
+    /// The others that can be reached, as far as is known, or could a moment ago.
     fn present(&self) -> Vec<WorkerId>;
 
     /// This node owns nothing from now on; returns when the others have been told.
@@ -259,6 +265,21 @@ pub struct NodeReport {
     /// Where it differs from this node, a sentence each.
     #[serde(default)]
     pub differs: Vec<String>,
+}
+
+impl NodeReport {
+    /// A sentence without its full stop about how many of these nodes are away, if any is.
+    #[must_use]
+    pub fn split<'a>(nodes: impl ExactSizeIterator<Item = &'a Self>) -> Option<String> {
+        let known = nodes.len();
+        let reached = nodes.filter(|node| node.state != "away").count();
+        (reached < known).then(|| {
+            format!(
+                "Only {reached} of {known} known nodes can be reached: the cluster may be split, \
+                 and key changes and purges stay unconfirmed"
+            )
+        })
+    }
 }
 
 #[cfg(test)]

@@ -138,7 +138,8 @@ impl Register {
         let overtaken = self.overtaken(&changes, &entries);
         keys.retain(|key| !overtaken.contains(&key.name));
         let untold = told.into_iter().filter_map(|(node, told)| {
-            Some(format!("{}: {}", node.address, told.err()?.message()))
+            let id = if node.id.is_empty() { String::new() } else { format!(" ({})", node.id) };
+            Some(format!("{}{id}: {}", node.address, told.err()?.message()))
         });
         Ok(Changed {
             keys,

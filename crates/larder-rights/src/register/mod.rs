@@ -26,7 +26,7 @@ use book::{Book, Entries};
 pub use keys::{Changed, KeyChange, KeyReport, Verb};
 use larder_core::{Clock, Error, Path, Result};
 pub use purge::{NodeReceipt, Purged, Receipt};
-pub use spread::{OtherNode, Others};
+pub use spread::{ForgottenNode, OtherNode, Others};
 
 use crate::Rights;
 

@@ -29,6 +29,8 @@ const PURGE_MAX: Duration = Duration::from_secs(3_600);
 const MESSAGE: usize = 256 << 10;
 /// Nodes that are asked at the next start, beside those that the settings name.
 const REMEMBERED: usize = 16;
+/// Nodes that are away and are tried for one change; further ones count as unconfirmed at once.
+const PROBED_MAX: usize = 64;
 
 /// Another node.
 #[derive(Debug, Clone, Default)]
@@ -41,14 +43,32 @@ pub struct OtherNode {
     pub is_away: bool,
 }
 
+/// A node that is no longer a member of the cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ForgottenNode {
+    /// Its identity.
+    pub id: String,
+    /// Its last address.
+    pub address: String,
+}
+
 /// The other nodes.
 #[async_trait]
 pub trait Others: Debug + Send + Sync {
     /// A secret that all have.
     fn secret(&self) -> [u8; 32];
 
-    /// Those that are known.
+    /// All that have to confirm a change, however long they have been away; those come last.
     fn known(&self) -> Vec<OtherNode>;
+
+    /// Why there may be nodes that are not known, if that is so.
+    fn isolation(&self) -> Option<String>;
+
+    /// Succeeds if a node that was away answers, and not another one at its address.
+    async fn probe(&self, node: &OtherNode) -> Result<()>;
+
+    /// Removes dead nodes from the cluster, each named by its identity or its address.
+    async fn forget(&self, names: &[String]) -> Result<Vec<ForgottenNode>>;
 
     /// The addresses of those that the settings name.
     async fn seeds(&self) -> Vec<String>;
@@ -72,12 +92,27 @@ impl Register {
         self.others.get_or_init(|| others);
     }
 
+    /// Addresses of some nodes that this one knew when it last ran.
+    pub fn remembered_addresses(&self) -> Vec<String> {
+        self.book().nodes.clone()
+    }
+
+    /// Removes dead nodes from the cluster, so that changes need their confirmation no more.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown node, `Invalid` for one that is alive; then none is forgotten.
+    pub async fn forget_nodes(&self, names: &[String]) -> Result<Vec<ForgottenNode>> {
+        let alone = || Error::not_found("this larder is in no cluster, so it knows no other node");
+        self.others.get().ok_or_else(alone)?.forget(names).await
+    }
+
     /// Learns what happened while this node was away, and does it.
     ///
     /// # Errors
     /// When a purge can't be done.
     pub async fn catch_up(self: &Arc<Self>) -> Result<()> {
-        let mut addresses = self.book().nodes.clone();
+        let mut addresses = self.remembered_addresses();
+        addresses.extend(self.known().into_iter().take(PROBED_MAX).map(|node| node.address));
         if let Some(others) = self.others.get() {
             addresses.extend(
                 timeout(ASK_MAX, others.seeds())
@@ -159,19 +194,30 @@ impl Register {
                 receipt: receipt.map(str::to_owned),
             });
         }
-        let messages = &messages;
-        join_all(self.known().into_iter().map(|node| async move {
-            let mut told = Ok(None);
+        let Some(others) = self.others.get().filter(|_| !messages.is_empty()) else {
+            return Vec::new();
+        };
+        let (isolation, nodes, messages) = (others.isolation(), others.known(), &messages);
+        let probed = nodes.partition_point(|node| !node.is_away) + PROBED_MAX;
+        let mut told = join_all(nodes.into_iter().enumerate().map(|(at, node)| async move {
+            let mut told = match node.is_away {
+                false => Ok(None),
+                true if at < probed => others.probe(&node).await.map(|()| None),
+                true => Err(Error::unavailable("it is away")),
+            };
             for message in messages {
                 if told.is_ok() {
-                    told = self
-                        .ask(&node.address, message, if node.is_away { ASK_MAX } else { most })
-                        .await;
+                    told = self.ask(&node.address, message, most).await;
                 }
             }
             (node, told)
         }))
-        .await
+        .await;
+        told.extend(isolation.map(|why| {
+            let unknown = OtherNode { address: "unknown nodes".to_owned(), ..OtherNode::default() };
+            (unknown, Err(Error::unavailable(format!("this node is alone: {why}"))))
+        }));
+        told
     }
 
     fn known(&self) -> Vec<OtherNode> {
@@ -180,8 +226,8 @@ impl Register {
 
     /// Notes whom to ask at the next start; the first node of a cluster names no other.
     pub(super) fn remember(&self) {
-        let addresses: Vec<_> =
-            self.known().into_iter().take(REMEMBERED).map(|it| it.address).collect();
+        let here = self.known().into_iter().filter(|it| !it.is_away);
+        let addresses: Vec<_> = here.take(REMEMBERED).map(|it| it.address).collect();
         let mut book = self.book();
         if addresses.iter().any(|it| !book.nodes.contains(it)) {
             book.nodes = addresses;

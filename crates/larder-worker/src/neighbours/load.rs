@@ -115,6 +115,7 @@ impl Worker {
         let others = neighbours.others().into_iter().map(|node| async move {
             (node, neighbours.ask(node, asked(mount, Question::Free(request.clone()))).await)
         });
+        reply.untold.extend(neighbours.absent().iter().map(ToString::to_string));
         for (node, answer) in join_all(others).await {
             match answer {
                 Ok(Answer::Freed(freed)) => {

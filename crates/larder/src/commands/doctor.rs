@@ -190,7 +190,12 @@ fn nodes(status: &StatusDocument) -> Vec<Check> {
         let differs = node.differs.iter().map(move |what| format!("{id} at {address}: {what}"));
         away.into_iter().chain(differs)
     });
-    checks.map(|what| Check::new(Verdict::Warn, "node", what)).collect()
+    let splits = status
+        .workers
+        .iter()
+        .filter_map(|it| larder_client::message::NodeReport::split(it.nodes.iter()));
+    let splits = splits.map(|split| format!("{split}; {}", super::forget::REMEDY));
+    checks.chain(splits).map(|what| Check::new(Verdict::Warn, "node", what)).collect()
 }
 
 /// Cache directories where the scrubber found rot.

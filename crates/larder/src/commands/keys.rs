@@ -14,7 +14,7 @@ use larder_client::rights::{
 use larder_control::Control;
 use larder_core::{ByteSize, Error, Result};
 
-use super::shown;
+use super::{forget::unconfirmed, shown};
 use crate::{
     credentials::only_pair,
     exit::{Exit, Failure},
@@ -63,8 +63,8 @@ pub(super) async fn run(state: &Path, asked: KeysCommand, format: Format) -> Res
     if untold.is_empty() {
         return told;
     }
-    let sentence = "it is changed, and nodes learn it when they are back; not confirmed by";
-    Err(Failure::new(Exit::Failed, format!("{sentence} {}", untold.join("; "))))
+    let sentence = "it is changed, and nodes learn it when they are back";
+    Err(Failure::new(Exit::Failed, format!("{sentence}; {}", unconfirmed(&untold))))
 }
 
 fn change(name: String, verb: Verb) -> KeyChange {

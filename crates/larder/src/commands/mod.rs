@@ -10,6 +10,7 @@ mod cp;
 mod doctor;
 mod explain;
 mod follow;
+mod forget;
 mod free;
 mod history;
 mod jobs;
@@ -101,6 +102,7 @@ pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure
             asking(state()?, async |control| cache::run(control, &asked, format).await)
         }
         Command::Leave => block_on(leave::run(&state()?, format)),
+        Command::Forget { nodes } => block_on(forget::run(&state()?, &nodes, format)),
         Command::Snapshot(asked) => block_on(snapshot::run(&state()?, asked, format)),
         Command::Check(options) => block_on(sync::check(&state()?, &options, format)),
         Command::Keys(asked) => block_on(keys::run(&state()?, asked, format)),

@@ -5,7 +5,7 @@ use larder_client::rights::register::{NodeReceipt, Purged, Receipt};
 use larder_control::Control;
 use larder_core::ByteSize;
 
-use super::shown::instant;
+use super::{forget::unconfirmed, shown::instant};
 use crate::{
     exit::{Exit, Failure},
     output::{self, Format},
@@ -20,10 +20,10 @@ pub(super) async fn run(control: Control, path: &str, format: Format) -> Result<
     };
     let done: Vec<_> = receipt.nodes.iter().filter_map(|node| node.purged.as_ref()).collect();
     if done.len() < receipt.nodes.len() {
-        return Err(Failure::new(
-            Exit::Failed,
-            "not all nodes have answered; those purge when they are back",
-        ));
+        let silent = receipt.nodes.iter().filter(|node| node.purged.is_none());
+        let silent: Vec<String> = silent.map(name).collect();
+        let sentence = "not all nodes have answered; those purge when they are back";
+        return Err(Failure::new(Exit::Failed, format!("{sentence}; {}", unconfirmed(&silent))));
     }
     if done.iter().any(|it| !it.unsaved.is_empty()) {
         return Err(Failure::new(
@@ -34,10 +34,15 @@ pub(super) async fn run(control: Control, path: &str, format: Format) -> Result<
     told
 }
 
+fn name(NodeReceipt { node, address, .. }: &NodeReceipt) -> String {
+    let address = if address.is_empty() { "(this node)" } else { address };
+    format!("{node} {address}").trim_start().to_owned()
+}
+
 fn tell(receipt: &Receipt) -> Result<(), Failure> {
     output::line(&format!("purge of {} at {}", receipt.path, instant(receipt.time)))?;
-    for NodeReceipt { node, address, purged, error } in &receipt.nodes {
-        let who = format!("{node} {}", if address.is_empty() { "(this node)" } else { address });
+    for node @ NodeReceipt { purged, error, .. } in &receipt.nodes {
+        let who = name(node);
         let Some(Purged { time, files, bytes, unsaved }) = purged else {
             output::line(&format!("{who}: no answer: {}", error.as_deref().unwrap_or_default()))?;
             continue;

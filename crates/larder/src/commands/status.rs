@@ -12,6 +12,7 @@ use larder_core::{ByteSize, Clock};
 use serde::Serialize;
 
 use super::{
+    forget::REMEDY,
     kept::{self, Kept},
     shown, waiting,
 };
@@ -80,6 +81,9 @@ fn worker(report: &WorkerReport) -> Result<(), Failure> {
     if !report.nodes.is_empty() {
         output::line(&nodes(&report.nodes).to_string())?;
         report.nodes.iter().try_for_each(differences)?;
+        if let Some(split) = NodeReport::split(report.nodes.iter()) {
+            output::line(&format!("{split}; {REMEDY}."))?;
+        }
     }
     output::line(&disks(&report.disks))?;
     output::line(&mounts(report).to_string())?;

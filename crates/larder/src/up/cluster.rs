@@ -14,6 +14,9 @@ use super::{
 };
 use crate::{config, effective::Effective, state::State};
 
+/// The file of the state directory with the members of the cluster.
+const MEMBERS: &str = "members";
+
 /// A node that listens, and has not yet told anybody.
 pub(super) struct Joining {
     face: PeerFace,
@@ -41,7 +44,14 @@ pub(super) async fn join(
     let capacity = caches.iter().fold(0_u64, |sum, cache| sum.saturating_add(cache.size.0));
     let weight = u32::try_from(capacity >> 30).unwrap_or(u32::MAX).max(1);
     let member = Member { id, weight, ..Member::default() };
-    let mut joining = Joining::prepare(&effective.config.cluster, member, capacity, clock)?;
+    let mut joining = Joining::prepare(&effective.config.cluster, member, capacity, state, clock)?;
+    if joining.is_none() && state.path(MEMBERS).exists() {
+        tracing::warn!(
+            "this node was in a cluster and runs alone, so it gets none of its key changes and \
+             purges; run `larder forget {id}` on another node, and remove the file `{MEMBERS}` of \
+             the state directory"
+        );
+    }
     if let Some(joining) = joining.as_mut().filter(|_| effective.config.mount.is_empty()) {
         joining.adopted = Some(Adopted::take(&joining.nodes, effective, state).await?);
     }
@@ -97,6 +107,7 @@ impl Joining {
         settings: &config::Cluster,
         member: Member,
         capacity_bytes: u64,
+        state: &State,
         clock: &Clock,
     ) -> Result<Option<Self>> {
         check_reach(settings)?;
@@ -116,9 +127,11 @@ impl Joining {
         let (tls, clock) = (settings.tls, clock.clone());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let instance = Random::new().next();
-        let about = About { instance, version, capacity_bytes, ..About::default() };
+        let about =
+            About { instance, version, capacity_bytes, now: clock.now(), ..About::default() };
         let secret = key.is_secret().then(|| key.clone());
-        let settings = Settings { me, join, key, tls, clock: clock.clone() };
+        let roster_file = state.path(MEMBERS);
+        let settings = Settings { me, join, roster_file, key, tls, clock: clock.clone() };
         let nodes = Nodes::new(settings, about.clone())?;
         Ok(Some(Self { face, nodes, about, clock, secret, adopted: None }))
     }
@@ -162,7 +175,7 @@ impl Joining {
             mounts: shared(),
             ..about.clone()
         };
-        running.spawn(Arc::clone(&nodes).run(about));
+        running.spawn(Arc::clone(&nodes).run(register.remembered_addresses(), about));
         worker.ask_neighbours(Arc::clone(&nodes) as _);
         jobs.share(Arc::clone(&nodes) as _);
         if let Some(adopted) = adopted {

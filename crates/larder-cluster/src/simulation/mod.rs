@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Clusters in one process: real [`Members`], and a world in which nodes crash, freeze, come back,
 //! lose single directions of their links and have clocks that jump. What is asserted is what the
-//! reader of any node relies on.
+//! reader of any node relies on. `membership` adds nodes that leave, move, lose their state and are
+//! forgotten.
 //!
 //! `LARDER_TEST_SEEDS=5000 cargo nextest run --workspace --release -E 'test(simulated)'` runs as
 //! many as wanted, and `LARDER_TEST_SEED=17` one alone.
+
+mod membership;
 
 use std::{
     cell::RefCell,
@@ -21,7 +24,8 @@ use larder_protocol::{
 use crate::{
     members::{Members, PLACE_KEPT},
     rings::Rings,
-    speak::About,
+    roster::Roster,
+    speak::{About, Hello},
 };
 
 const SEEDS: u64 = 200;
@@ -38,12 +42,16 @@ struct Node {
     ahead: Duration,
     /// Pieces by the version that it has.
     cache: BTreeMap<u32, u32>,
+    /// It is of a release without a roster: it sends none, and keeps none across a restart.
+    is_old: bool,
 }
 
 struct World {
     random: Random,
     seconds: u64,
     nodes: Vec<Node>,
+    /// The addresses that every node is configured to join.
+    seeds: Vec<String>,
     /// From whom to whom nothing comes through.
     cut: BTreeSet<(usize, usize)>,
     /// The current version of each piece, and how often the store was asked for it.
@@ -78,11 +86,13 @@ impl World {
             wall_ahead_ms: 0,
             ahead: Duration::ZERO,
             cache: BTreeMap::new(),
+            is_old: false,
         };
         Self {
             random,
             seconds: 1_000,
             nodes: (0..count).map(node).collect(),
+            seeds: [0, 1].map(|at| member(at).address).into(),
             cut: BTreeSet::new(),
             versions: [1; PIECES as usize],
             fetches: [0; PIECES as usize],
@@ -103,13 +113,19 @@ impl World {
         one.runs && !one.frozen && other.runs && !other.frozen && !is_cut
     }
 
-    fn node_at(&self, address: &str) -> usize {
-        (0..self.nodes.len()).find(|at| member(*at).address == address).expect("a node's address")
+    /// The node that listens at an address.
+    fn node_at(&self, address: &str) -> Option<usize> {
+        self.nodes.iter().position(|node| node.runs && node.members.me.address == address)
+    }
+
+    fn hello(&self, from: usize, to: usize) -> Hello {
+        let mut hello = self.nodes[from].members.hello(&self.nodes[to].members.me.address);
+        hello.roster.take_if(|_| self.nodes[from].is_old || self.nodes[to].is_old);
+        hello
     }
 
     fn greet(&mut self, from: usize, to: usize) {
-        let (here, there) = (member(from).address, member(to).address);
-        let hello = self.nodes[from].members.hello(&there);
+        let (there, hello) = (self.nodes[to].members.me.address.clone(), self.hello(from, to));
         // What is said gets through although no answer comes back.
         let hears =
             self.nodes[to].runs && !self.nodes[to].frozen && !self.cut.contains(&(from, to));
@@ -119,7 +135,7 @@ impl World {
         }
         let now = self.now(from);
         if self.answers(from, to) {
-            let hello = self.nodes[to].members.hello(&here);
+            let hello = self.hello(to, from);
             self.nodes[from].members.answered(hello, now);
         } else {
             self.nodes[from].members.missed(&there);
@@ -137,11 +153,12 @@ impl World {
                 UnixMillis((self.seconds * 1000 + self.nodes[from].wall_ahead_ms).cast_signed());
             self.nodes[from].members.about.now = now;
             let mut greeted = self.nodes[from].members.next_greeted();
-            greeted.extend([0, 1].map(|at| member(at).address));
+            greeted.extend(self.seeds.iter().cloned());
             for address in greeted.into_iter().collect::<BTreeSet<_>>() {
-                let to = self.node_at(&address);
-                if to != from {
-                    self.greet(from, to);
+                match self.node_at(&address) {
+                    Some(to) if to == from => {}
+                    Some(to) => self.greet(from, to),
+                    None => drop(self.nodes[from].members.missed(&address)),
                 }
             }
             let now = self.now(from);
@@ -175,12 +192,15 @@ impl World {
         }
     }
 
-    /// A new process with the same identity, and the cache that is on its disk.
+    /// A new process with the same identity, and the cache and the roster that are on its disk.
     fn restart(&mut self, at: usize) {
         if !self.nodes[at].runs {
             let instance = self.random.next();
             let about = About { instance, ..About::default() };
-            self.nodes[at].members = Members::new(member(at), about);
+            let Node { members, is_old, .. } = &mut self.nodes[at];
+            let roster = if *is_old { Roster::default() } else { members.roster.clone() };
+            let me = Member { leaves: false, ..members.me.clone() };
+            *members = Members::restore(me, about, Some(roster), &[]);
             (self.nodes[at].runs, self.nodes[at].frozen) = (true, false);
         }
     }
@@ -237,7 +257,7 @@ impl World {
         for at in &running {
             let members = &self.nodes[*at].members;
             for other in running.iter().filter(|other| *other != at) {
-                let known = members.others.get(&member(*other).id);
+                let known = members.others.get(&self.nodes[*other].members.me.id);
                 let known = known.unwrap_or_else(|| panic!("{at} does not know {other}"));
                 assert!(!known.is_away, "{at} does not reach {other}");
                 assert!(known.disagrees.is_none(), "{at} and {other} see others");
@@ -295,8 +315,7 @@ fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-#[test]
-fn simulated_clusters_agree_after_any_trouble_and_fetch_once() {
+fn for_each_seed(run: fn(u64)) {
     let seeds = match from_environment("LARDER_TEST_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..from_environment("LARDER_TEST_SEEDS").unwrap_or(SEEDS),
@@ -305,6 +324,11 @@ fn simulated_clusters_agree_after_any_trouble_and_fetch_once() {
         let failed = std::panic::catch_unwind(|| run(seed)).is_err();
         assert!(!failed, "repeat it with LARDER_TEST_SEED={seed}");
     }
+}
+
+#[test]
+fn simulated_clusters_agree_after_any_trouble_and_fetch_once() {
+    for_each_seed(run);
 }
 
 #[test]
@@ -329,7 +353,7 @@ fn a_short_absence_moves_nothing_and_a_long_one_only_what_was_there() {
     assert_eq!(owners(&world), before);
     world.nodes[2].runs = false;
     (0..PLACE_KEPT.as_secs() + 5).for_each(|_| world.round());
-    assert_eq!(world.nodes[0].members.others.len(), 2, "it is forgotten");
+    assert_eq!(world.nodes[0].members.others.len(), 2, "it has lost its place");
     assert!(moved(&owners(&world)));
 }
 
