@@ -23,7 +23,8 @@ impl Filesystem {
             let (answers, clock) = (Arc::clone(&next.answers), self.clock.clone());
             let worker = Arc::clone(&self.worker);
             let part = Some(LoadPart { status: status.clone(), range });
-            let request = LoadRequest { path: path.clone(), part, at_owners: false };
+            let request =
+                LoadRequest { part, is_prefetch: true, ..LoadRequest::whole(path.clone()) };
             runtime.spawn(async move {
                 answers.note(&within(&clock, worker.load(request)).await);
             });
@@ -39,7 +40,7 @@ impl Filesystem {
             let (siblings, clock) = (Arc::clone(&self.siblings), self.clock.clone());
             let worker = Arc::clone(&self.worker);
             handle.runtime().spawn(async move {
-                let request = LoadRequest::whole(path.clone());
+                let request = LoadRequest { is_prefetch: true, ..LoadRequest::whole(path.clone()) };
                 let reply = within(&clock, worker.load(request)).await;
                 siblings.answered(&path, &reply);
             });

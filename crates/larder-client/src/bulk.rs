@@ -59,7 +59,7 @@ impl Filesystem {
         part: LoadPart,
     ) -> Result<LoadReply> {
         let mut access = self.admit(caller, Action::Read, &path)?;
-        let request = LoadRequest { path, part: Some(part), at_owners: true };
+        let request = LoadRequest { path, part: Some(part), at_owners: true, is_prefetch: false };
         access.ended(self.worker.load(request).await)
     }
 

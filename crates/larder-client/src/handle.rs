@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The worker hears of repeated reads after so many, or when it is asked for something.
-const REPEATED_MAX: u64 = 1024;
+const REPEATED_MAX: usize = 1024;
 /// A handle remembers so many windows, of 1 GiB in all.
 const WINDOWS_MAX: u64 = 256;
 
@@ -65,9 +65,8 @@ struct Reads {
     /// The windows last read in, each at its number modulo how many places there are. Who keeps
     /// them is [`crate::window::Windows`].
     windows: Vec<Weak<Window>>,
-    /// Reads that nobody was asked for and of which the worker has not heard, and their bytes.
-    repeated: u64,
-    repeated_bytes: u64,
+    /// Reads that nobody was asked for and of which the worker has not heard.
+    repeated: Vec<ByteRange>,
 }
 
 impl Reads {
@@ -110,7 +109,7 @@ impl Handle {
             attributes: false,
             ahead,
             suspects,
-            only_resident: false,
+            observer: Some(Arc::clone(&self.account) as _),
             for_neighbour: false,
         }
     }
@@ -137,12 +136,11 @@ impl Handle {
     }
 
     /// Counts a read that nobody was asked for.
-    fn count_repeated(&self, bytes: u64) {
+    fn count_repeated(&self, range: ByteRange) {
         let due = {
             let mut reads = self.reads();
-            reads.repeated += 1;
-            reads.repeated_bytes += bytes;
-            reads.repeated >= REPEATED_MAX
+            reads.repeated.push(range);
+            reads.repeated.len() >= REPEATED_MAX
         };
         if due {
             self.tell_repeated();
@@ -150,13 +148,14 @@ impl Handle {
     }
 
     fn tell_repeated(&self) {
-        let (reads, bytes) = {
-            let mut reads = self.reads();
-            (take(&mut reads.repeated), take(&mut reads.repeated_bytes))
-        };
-        if reads > 0 {
-            self.account.read(reads, bytes, Outcome::Hit);
-            self.worker.note(RepeatedReads { mount: self.path.mount.clone(), reads, bytes });
+        let ranges = take(&mut self.reads().repeated);
+        if !ranges.is_empty() {
+            self.worker.note(RepeatedReads {
+                mount: self.path.mount.clone(),
+                content: self.content.id,
+                ranges,
+                observer: Some(Arc::clone(&self.account) as _),
+            });
         }
     }
 
@@ -247,7 +246,7 @@ impl Filesystem {
         if window.is_some_and(|window| window.read(range, into))
             || self.read_windows(handle, range, into)
         {
-            handle.count_repeated(range.length());
+            handle.count_repeated(range);
             return None;
         }
         Some(ahead)
@@ -304,7 +303,6 @@ impl Filesystem {
             let request = handle.request(rest, ahead, take(&mut suspects));
             let ReadReply { head, body } = self.bounded(self.worker.read(request)).await?;
             if rest == range {
-                handle.account.read(1, range.length(), head.outcome);
                 self.run_ahead(handle, range, head.outcome);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
@@ -329,16 +327,15 @@ impl Filesystem {
         }
         let Some(mut range) = handle.resolve(offset, into.len()) else { return Some(0) };
         let (asked, into) = (range, &mut into[..slice_length(range)]);
-        let request = ReadRequest { only_resident: true, ..handle.request(range, 0, Vec::new()) };
+        let request = handle.request(range, 0, Vec::new());
         let reply = self.worker.read(request).await.ok()?;
-        // The body begins a fetch only when it is polled.
+        // The body begins a fetch, and counts, only when it is polled.
         if reply.head.outcome == Outcome::Hit {
             self.place_all(handle, reply.body, &mut range, into).await.ok()?;
         }
         // Who has to come again is noted then.
         range.is_empty().then(|| {
             handle.note(asked);
-            handle.account.read(1, asked.length(), Outcome::Hit);
             self.broken.note(&handle.path, handle.status.length, asked.end, into);
             handle.access.gave(asked.length());
             into.len()

@@ -256,7 +256,7 @@ impl Filesystem {
             attributes: false,
             ahead: 0,
             suspects,
-            only_resident: false,
+            observer: None,
             for_neighbour: false,
         };
         // The body is not wanted: the reader asks for the bytes it needs.

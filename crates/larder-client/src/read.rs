@@ -33,6 +33,7 @@ use crate::{
     map::Mapped,
     prefetch::ActiveRead,
     rot::Suspicion,
+    usage::Account,
     watch::Watch,
 };
 
@@ -137,16 +138,15 @@ impl Filesystem {
             to_socket: options.to_socket && !watch.as_ref().is_some_and(Watch::is_paced),
             ..options
         };
+        let account = self.usage.account(caller, path.mount.as_str(), path.key.name());
         let mut reading = if watch.as_ref().is_some_and(|it| it.store_decides) {
-            let find = || self.read_version(path, options.clone());
+            let find = || self.read_version(path, options.clone(), &account);
             Box::pin(self.vouched((caller, &mut access), path, find, |it| &it.head.status.version))
                 .await?
         } else {
-            access.ended(self.read_version(path, options).await)?
+            access.ended(self.read_version(path, options, &account).await)?
         };
         access.found(&reading.head.status, reading.head.outcome);
-        let account = self.usage.account(caller, path.mount.as_str(), path.key.name());
-        account.read(1, reading.head.range.map_or(0, ByteRange::length), reading.head.outcome);
         if let Some(BodyBytes::Bytes(first)) = &reading.first {
             access.gave(first.len() as u64);
         }
@@ -157,16 +157,20 @@ impl Filesystem {
         Ok(reading)
     }
 
-    async fn read_version(self: &Arc<Self>, path: &Path, options: ReadOptions) -> Result<Reading> {
+    async fn read_version(
+        self: &Arc<Self>,
+        path: &Path,
+        options: ReadOptions,
+        account: &Arc<Account>,
+    ) -> Result<Reading> {
         let file = self.file_id(path)?;
-        let worker = Arc::clone(&self.worker);
         let active = match options.span {
             Span::Range(range) if !options.for_neighbour => Some(self.ranges.note(file, range)),
             Span::Range(_) | Span::All | Span::From(_) | Span::Last(_) => None,
         };
         let mut tries = 0;
         loop {
-            match self.begin(&worker, path, &options, active.clone()).await {
+            match self.begin(path, &options, active.clone(), account).await {
                 // Overwritten between its status and its first byte: the worker has forgotten
                 // the old status, so the next try reads the new version from its start.
                 Err(error)
@@ -198,11 +202,12 @@ impl Filesystem {
 
     async fn begin(
         self: &Arc<Self>,
-        worker: &Arc<dyn Service>,
         path: &Path,
         options: &ReadOptions,
         active: Option<ActiveRead>,
+        account: &Arc<Account>,
     ) -> Result<Reading> {
+        let worker = &self.worker;
         let request = ReadRequest {
             path: path.clone(),
             span: options.span,
@@ -210,7 +215,7 @@ impl Filesystem {
             attributes: options.attributes,
             ahead: 0,
             suspects: Vec::new(),
-            only_resident: false,
+            observer: Some(Arc::clone(account) as _),
             for_neighbour: options.for_neighbour,
         };
         let reply = self.bounded(worker.read(request)).await?;
@@ -367,7 +372,7 @@ impl BodyReader {
             attributes: false,
             ahead: 0,
             suspects,
-            only_resident: false,
+            observer: None,
             for_neighbour: self.for_neighbour,
         };
         self.body = self.filesystem.bounded(self.worker.read(request)).await?.body;

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
-use larder_protocol::wire::message::Outcome;
+use larder_protocol::wire::message::{Outcome, ReadObserver};
 use serde::{Deserialize, Serialize};
 
 use crate::{Caller, FaceKind, Filesystem, Principal};
@@ -26,11 +26,11 @@ const PREFIX_MAX: usize = 120;
 pub struct Counts {
     /// Reads.
     pub reads: u64,
-    /// What they asked for.
+    /// The bytes that they got.
     pub bytes: u64,
-    /// Reads of which some byte was not cached.
+    /// Reads of which some byte came from the store.
     pub misses: u64,
-    /// What those asked for.
+    /// The bytes that came from the store.
     pub missed_bytes: u64,
     /// Requests without the right.
     pub refusals: u64,
@@ -128,13 +128,18 @@ impl Usage {
     }
 }
 
-impl Account {
-    pub(crate) fn read(&self, reads: u64, bytes: u64, outcome: Outcome) {
-        let (misses, missed_bytes) =
-            if matches!(outcome, Outcome::Part | Outcome::Miss) { (reads, bytes) } else { (0, 0) };
-        self.counts().add(Counts { reads, bytes, misses, missed_bytes, refusals: 0 });
+impl ReadObserver for Account {
+    fn observe(&self, outcome: Outcome, bytes: u64, missed_bytes: u64) {
+        let misses = u64::from(matches!(outcome, Outcome::Part | Outcome::Miss));
+        self.counts().add(Counts { reads: 1, bytes, misses, missed_bytes, refusals: 0 });
     }
 
+    fn observe_hits(&self, reads: u64, bytes: u64) {
+        self.counts().add(Counts { reads, bytes, ..Counts::default() });
+    }
+}
+
+impl Account {
     /// Counts a refusal.
     pub fn refused(&self) {
         self.counts().refusals += 1;
@@ -181,12 +186,12 @@ mod tests {
         let (usage, caller) = (Usage::default(), Caller::larder());
         let open = usage.account(&caller, "lake", "open/f");
         for at in 0..20_000 {
-            usage.account(&caller, "lake", &format!("{at}/f")).read(1, 1, Outcome::Miss);
+            usage.account(&caller, "lake", &format!("{at}/f")).observe(Outcome::Miss, 1, 1);
         }
         let taken = usage.take();
         assert!(taken.len() <= ACCOUNTS_MAX + 1);
         assert_eq!(taken.iter().map(|it| it.1.misses).sum::<u64>(), 20_000);
-        open.read(1, 1, Outcome::Hit);
+        open.observe_hits(1, 1);
         assert_eq!(usage.take()[0].0.prefix, "open/");
     }
 }

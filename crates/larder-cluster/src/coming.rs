@@ -8,15 +8,17 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
+use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use larder_core::{Error, Result};
+use larder_core::{ByteRange, Error, Result};
+use larder_protocol::wire::neighbour::PiecePart;
 
 use crate::{
     frame::Frames,
     nodes::{Line, Nodes},
     pulse,
+    speak::MARKS,
 };
 
 /// What a node keeps comes within this time, or its disk hangs.
@@ -27,7 +29,7 @@ pub(crate) struct Coming {
     line: Line,
     body: Incoming,
     frames: Frames,
-    whole: VecDeque<Bytes>,
+    whole: VecDeque<PiecePart>,
     /// Bytes that are still to be given.
     left: u64,
     /// So many of them the node keeps; what follows it has to fetch.
@@ -35,22 +37,33 @@ pub(crate) struct Coming {
 }
 
 impl Coming {
-    pub(crate) fn new(nodes: Arc<Nodes>, line: Line, body: Incoming, left: u64, kept: u64) -> Self {
-        let (frames, whole) = (Frames::default(), VecDeque::new());
-        Self { nodes, line, body, frames, whole, left, kept }
+    pub(crate) fn new(
+        nodes: Arc<Nodes>,
+        line: Line,
+        reply: Response<Incoming>,
+        range: ByteRange,
+        kept: u64,
+    ) -> Self {
+        let (frames, mut whole) = (Frames::at(range.start), VecDeque::new());
+        // A node of an earlier release does not say what its cache saved, so nothing counts.
+        if !reply.headers().contains_key(MARKS) {
+            whole.push_back(PiecePart::Unread(range));
+        }
+        Self { nodes, line, body: reply.into_body(), frames, whole, left: range.length(), kept }
     }
 
-    /// The next bytes; `None` behind the last.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
+    /// The next part; `None` behind the last byte.
+    pub(crate) async fn next(&mut self) -> Result<Option<PiecePart>> {
         while self.left > 0 {
-            if let Some(bytes) = self.whole.pop_front() {
+            if let Some(part) = self.whole.pop_front() {
+                let PiecePart::Bytes(bytes) = &part else { return Ok(Some(part)) };
                 let count = bytes.len() as u64;
                 self.left = self.left.checked_sub(count).ok_or_else(|| {
                     Error::unavailable("a neighbour sent more than was asked for")
                 })?;
                 self.kept = self.kept.saturating_sub(count);
                 self.line.read_bytes.fetch_add(count, Ordering::Relaxed);
-                return Ok(Some(bytes));
+                return Ok(Some(part));
             }
             let clock = &self.nodes.settings.clock;
             let frame = tokio::select! {

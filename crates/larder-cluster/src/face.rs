@@ -25,8 +25,8 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::GracefulShutdown,
 };
-use larder_client::{Caller, Filesystem, ReadOptions, Summed, rights::Register};
-use larder_core::{ByteRange, Error, ErrorKind, Path, Result, Span, Status, UnixMillis};
+use larder_client::{BodyBytes, Caller, Filesystem, ReadOptions, Summed, rights::Register};
+use larder_core::{ByteRange, Error, ErrorKind, Result, Span, Status, UnixMillis};
 use larder_overview::Observer;
 use larder_protocol::wire::{
     job::Hears,
@@ -42,13 +42,13 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     aside::Aside,
-    frame::frames,
+    frame::{frames, mark},
     key::ClusterKey,
     lent::{Lending, Lent},
     nodes::Nodes,
     speak::{
-        ASK, HELLO, Hello, JOBS, KEPT, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX, VIEW,
-        Whose,
+        ASK, HELLO, Hello, JOBS, KEPT, MARKS, MISSING, MOUNTS, PIECE, PROOF, REGISTER, REQUEST_MAX,
+        VIEW, Whose,
     },
     tls::Tls,
 };
@@ -299,7 +299,7 @@ impl Backend {
         let request: PieceRequest = parse(body)?;
         self.larder.filesystem.discover(request.path.mount.as_str()).await?;
         let (kept, missing) = self.larder.answers.kept(&request)?;
-        let PieceRequest { path, version, length, range, only_kept, doubted, .. } = request;
+        let PieceRequest { length, range, only_kept, .. } = request;
         let end = if only_kept { range.start + kept } else { range.end };
         let range = ByteRange::new(range.start, end);
         let body = match range.is_empty() {
@@ -307,24 +307,25 @@ impl Backend {
             false => {
                 let status = Status {
                     length,
-                    version,
+                    version: request.version.clone(),
                     modified: UnixMillis(0),
                     attributes: None,
                     execute_bits: 0,
                 };
                 let is_kept = kept >= range.length();
-                Either::Right(self.read(path, status, Wanted { range, is_kept, doubted, lent }))
+                Either::Right(self.read(request, status, Wanted { range, is_kept, lent }))
             }
         };
         let mut response = Response::new(body);
         response.headers_mut().insert(KEPT, kept.into());
         response.headers_mut().insert(MISSING, missing.into());
+        response.headers_mut().insert(MARKS, 1.into());
         Ok(response)
     }
 
     /// Where all of it is kept, it is sent from this thread: that waits for no store, and to hand
     /// it over would cost as much.
-    fn read(&self, path: Path, status: Status, asked: Wanted) -> Frames {
+    fn read(&self, request: PieceRequest, status: Status, asked: Wanted) -> Frames {
         let options = ReadOptions {
             span: Span::Range(asked.range),
             pinned: Some(status),
@@ -333,18 +334,28 @@ impl Backend {
             ..ReadOptions::default()
         };
         let filesystem = Arc::clone(&self.larder.filesystem);
+        let answers = Arc::clone(&self.larder.answers);
         let reading = async move {
-            let reading = filesystem.read(&Caller::node(), &path, options).await;
+            let path = &request.path;
+            let reading = filesystem.read(&Caller::node(), path, options).await;
             let reading = reading.inspect_err(|error| {
                 tracing::debug!(%path, %error, "another node gets no bytes");
             })?;
-            let parts = match asked.doubted {
+            let parts = match request.doubted {
                 true => reading.into_stream().map_ok(Summed::of).boxed(),
                 false => reading.into_summed(),
             };
             let lent = asked.lent.unwrap_or_default();
+            let mut position = asked.range.start;
             let frames = parts.map(move |part| match part {
-                Ok(part) => frames(part, &lent).into_iter().map(Ok).collect(),
+                Ok(part) => {
+                    let range = ByteRange::new(position, position + length_of(&part));
+                    position = range.end;
+                    let mut unread = answers.claim(&request, range);
+                    unread.retain(|_| request.wants_unread);
+                    let marks = unread.into_iter().map(|unread| mark(unread, range.start));
+                    marks.chain(frames(part, &lent)).map(Ok).collect()
+                }
                 Err(error) => vec![Err(error)],
             });
             Ok::<_, Error>(frames.flat_map(stream::iter))
@@ -375,10 +386,15 @@ struct Wanted {
     range: ByteRange,
     /// All of it is here.
     is_kept: bool,
-    /// What came of it before was wrong, so it is compared here too.
-    doubted: bool,
     /// Where its connection takes pages from where they lie.
     lent: Option<Lent>,
+}
+
+fn length_of(part: &Summed) -> u64 {
+    match &part.bytes {
+        BodyBytes::Bytes(bytes) => bytes.len() as u64,
+        BodyBytes::Mapped(pages) => pages.length() as u64,
+    }
 }
 
 fn abandoned(error: tokio::task::JoinError) -> Error {

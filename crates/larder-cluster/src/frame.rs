@@ -3,12 +3,17 @@
 //! CRC-32C, 4 bytes little-endian both. With the highest bit of the length set the frame is whole
 //! pages, and the checksum is that of their checksums. No byte is given on before its frame is
 //! compared.
+//!
+//! A node that asks for them also gets *marks*: a head alone, with the second highest bit of the
+//! length set and an offset for a checksum. So many bytes, that far behind those sent before, came
+//! from the store and are unread. Marks only feed the figures, so they carry no checksum.
 
 use std::{collections::VecDeque, mem::take};
 
 use bytes::{Buf, Bytes};
 use larder_client::{BodyBytes, Summed, Sums};
-use larder_core::{Error, PAGE_SIZE, Result, checksum::crc32c_of_parts, crc32c};
+use larder_core::{ByteRange, Error, PAGE_SIZE, Result, checksum::crc32c_of_parts, crc32c};
+use larder_protocol::wire::neighbour::PiecePart;
 
 use crate::lent::Lent;
 
@@ -16,6 +21,14 @@ use crate::lent::Lent;
 const FRAME_MAX: usize = 256 << 10;
 const HEAD: usize = 8;
 const PAGES: u32 = 1 << 31;
+const MARK: u32 = 1 << 30;
+
+/// The mark for unread bytes of a part that begins at `position` and is sent next.
+pub(crate) fn mark(unread: ByteRange, position: u64) -> Bytes {
+    let short = |number| u32::try_from(number).expect("a part is short");
+    let (length, offset) = (short(unread.length()) | MARK, short(unread.start - position));
+    [length.to_le_bytes(), offset.to_le_bytes()].concat().into()
+}
 
 /// Bytes whose checksum is known, as a frame: a head and they, so that nothing is copied.
 fn frame(Summed { bytes, checksum, sums }: Summed, lent: &Lent) -> Vec<Bytes> {
@@ -46,20 +59,34 @@ pub(crate) fn frames(part: Summed, lent: &Lent) -> Vec<Bytes> {
 pub(crate) struct Frames {
     waiting: VecDeque<Bytes>,
     length: usize,
+    /// Where in the file the next frame begins.
+    position: u64,
 }
 
 impl Frames {
+    /// For a body that begins at this byte of its file.
+    pub(crate) fn at(position: u64) -> Self {
+        Self { position, ..Self::default() }
+    }
+
     /// Adds what arrived; answers what is whole by now and was compared.
     ///
     /// # Errors
     /// `Corrupt` when a frame is not what was sent.
-    pub(crate) fn add(&mut self, bytes: Bytes) -> Result<Vec<Bytes>> {
+    pub(crate) fn add(&mut self, bytes: Bytes) -> Result<Vec<PiecePart>> {
         self.length += bytes.len();
         self.waiting.push_back(bytes);
         let mut whole = Vec::new();
         while self.length >= HEAD {
             let mut head = self.look(HEAD);
             let (length, sum) = (head.get_u32_le(), head.get_u32_le());
+            if length & (PAGES | MARK) == MARK {
+                self.take(HEAD);
+                let start = self.position + u64::from(sum);
+                let unread = ByteRange::new(start, start + u64::from(length & !MARK));
+                whole.push(PiecePart::Unread(unread));
+                continue;
+            }
             let (length, is_pages) = ((length & !PAGES) as usize, length & PAGES != 0);
             if length == 0 || length > FRAME_MAX {
                 return Err(Error::corrupt("a neighbour sent what is no frame"));
@@ -76,7 +103,8 @@ impl Frames {
             if found != sum {
                 return Err(Error::corrupt("bytes changed on their way from a neighbour"));
             }
-            whole.extend(parts);
+            self.position += length as u64;
+            whole.extend(parts.into_iter().map(PiecePart::Bytes));
         }
         Ok(whole)
     }
@@ -152,6 +180,16 @@ mod tests {
     }
 
     #[test]
+    fn a_mark_names_bytes_of_the_file_before_they_come() {
+        let (bytes, unread) = (Bytes::from_static(b"0123456789"), ByteRange::new(113, 117));
+        let frame = frames(Summed::of(bytes.clone()), &Lent::default()).concat();
+        let sent = [&frame[..], &mark(unread, 110), &frame].concat();
+        let part = PiecePart::Bytes(bytes);
+        let parts = Frames::at(100).add(sent.into()).expect("intact");
+        assert_eq!(parts, [part.clone(), PiecePart::Unread(unread), part]);
+    }
+
+    #[test]
     fn what_is_sent_arrives_however_it_is_cut_and_a_flipped_bit_never() {
         let random = Random::seeded(7);
         let bytes: Vec<u8> = (0..700_000_u32).map(|at| ((at * 31) >> 3) as u8).collect();
@@ -168,7 +206,11 @@ mod tests {
                 let cut =
                     usize::try_from(1 + random.below(100_000)).expect("small").min(rest.len());
                 outcome = frames.add(Bytes::copy_from_slice(&rest[..cut])).map(|parts| {
-                    parts.iter().for_each(|part| arrived.extend_from_slice(part));
+                    for part in parts {
+                        if let PiecePart::Bytes(bytes) = part {
+                            arrived.extend_from_slice(&bytes);
+                        }
+                    }
                 });
                 rest = &rest[cut..];
             }

@@ -28,7 +28,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
-use larder_core::{Clock, Error, ErrorKind, Result};
+use larder_core::{ByteRange, Clock, Error, ErrorKind, Result};
 use larder_protocol::{
     member::{Member, WorkerId},
     ring::Slot,
@@ -401,11 +401,12 @@ impl Neighbours for Nodes {
         let length = if request.only_kept { kept.min(all) } else { all };
         let nodes = self.this.upgrade();
         let nodes = nodes.ok_or_else(|| Error::unavailable("this node ends"))?;
-        let coming = Coming::new(nodes, line, reply.into_body(), length, kept);
-        let bytes = stream::try_unfold(coming, |mut coming| async move {
-            Ok(coming.next().await?.map(|bytes| (bytes, coming)))
+        let range = ByteRange::new(request.range.start, request.range.start + length);
+        let coming = Coming::new(nodes, line, reply, range, kept);
+        let parts = stream::try_unfold(coming, |mut coming| async move {
+            Ok(coming.next().await?.map(|part| (part, coming)))
         });
-        Ok(PieceReply { length, missing, bytes: bytes.boxed() })
+        Ok(PieceReply { length, missing, parts: parts.boxed() })
     }
 
     async fn ask(&self, node: WorkerId, asked: Asked) -> Result<Answer> {

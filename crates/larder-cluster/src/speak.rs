@@ -29,6 +29,8 @@ pub(crate) const PROOF: &str = "larder-proof";
 pub(crate) const KEPT: &str = "larder-kept";
 /// The header that says how many are missing behind them.
 pub(crate) const MISSING: &str = "larder-missing";
+/// The header of a reply that marks its unread bytes.
+pub(crate) const MARKS: &str = "larder-marks";
 /// Bytes of a request at most: a thousand nodes, or a key of 1,024 bytes.
 pub(crate) const REQUEST_MAX: usize = 1 << 20;
 

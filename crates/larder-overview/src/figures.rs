@@ -47,7 +47,7 @@ impl Figures {
         }
     }
 
-    /// Nothing before the first read. What a node fetches ahead from another is a hit and no read.
+    /// Nothing before the first read. Nodes of earlier releases can count more hits than reads.
     #[must_use]
     pub fn hit_ratio(&self) -> Option<f64> {
         (self.reads > 0).then(|| (self.hits as f64 / self.reads as f64).min(1.0))

@@ -157,15 +157,6 @@ impl Observer {
                 .entry(mount.map(|_| account.mount.clone()).unwrap_or_default())
                 .or_default();
             figures.refusals += counts.refusals;
-            // The node that asked has counted the read; what was saved is known here.
-            if account.key.is_none() {
-                let saved = counts.bytes - counts.missed_bytes;
-                figures.reads = figures.reads.saturating_sub(counts.reads);
-                figures.saved_bytes += saved;
-                figures.saved_cost += mount
-                    .and_then(|it| it.record.prices)
-                    .map_or(0.0, |it| it.cost(0.0, saved as f64));
-            }
         }
         period.mounts.retain(|_, figures| *figures != Figures::default());
         if !period.mounts.is_empty() || !used.is_empty() {

@@ -16,6 +16,7 @@ pub(crate) enum By {
     /// One key below one prefix.
     Reader,
     /// Hits below a prefix that were given to other nodes, which have counted them as misses.
+    /// Only nodes and histories of earlier releases have such rows.
     Lent,
 }
 
@@ -50,11 +51,7 @@ impl Top {
         let mut add = |by, name: &str, key: &str, counts| {
             self.0.entry((by, name.to_owned(), key.to_owned())).or_default().add(counts);
         };
-        let Some(key) = &account.key else {
-            let (misses, missed_bytes) =
-                (counts.reads - counts.misses, counts.bytes - counts.missed_bytes);
-            return add(By::Lent, &place, "", Counts { misses, missed_bytes, ..Counts::default() });
-        };
+        let Some(key) = &account.key else { return };
         add(By::Prefix, &place, "", counts);
         add(By::Key, key, "", counts);
         add(

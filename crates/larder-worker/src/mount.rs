@@ -66,11 +66,11 @@ pub(crate) struct Mount {
 /// The counters of one mount, looked up once instead of at each request.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    /// Bytes read from the page store.
+    /// Bytes for readers that a cache had, on this node or another.
     pub(crate) from_cache: Counter,
-    /// Bytes read as they came from the store.
+    /// Bytes for readers that came from the store and had not been read before.
     pub(crate) from_store: Counter,
-    /// Bytes that were made resident and given to nobody.
+    /// Bytes from the store that loads made resident.
     pub(crate) loaded: Counter,
     reads: BTreeMap<Outcome, Counter>,
     stats: BTreeMap<Outcome, Counter>,
@@ -101,6 +101,14 @@ impl Counters {
     /// Counts a read that was answered.
     pub(crate) fn read(&self, outcome: Outcome) {
         self.reads[&outcome].inc();
+    }
+
+    /// Counts bytes for a reader, of which `store_bytes` came from the store.
+    pub(crate) fn delivered(&self, bytes: u64, store_bytes: u64) {
+        self.from_cache.inc_by(bytes - store_bytes);
+        if store_bytes > 0 {
+            self.from_store.inc_by(store_bytes);
+        }
     }
 
     /// Counts reads of what was resident.

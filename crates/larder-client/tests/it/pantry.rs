@@ -217,7 +217,8 @@ impl Service for Pantry {
 
     fn note(&self, reads: RepeatedReads) {
         let mut repeated = self.repeated.lock().unwrap();
-        *repeated = (repeated.0 + reads.reads, repeated.1 + reads.bytes);
+        let bytes: u64 = reads.ranges.iter().map(|range| range.length()).sum();
+        *repeated = (repeated.0 + reads.ranges.len() as u64, repeated.1 + bytes);
     }
 
     async fn count_whole(&self, _: WholeRequest) -> Result<()> {

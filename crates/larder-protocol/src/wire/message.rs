@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The requests a worker answers and its replies.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, MountName, PageIndex, Path, Priority, Span, Status};
+use larder_core::{ByteRange, ContentId, MountName, PageIndex, Path, Priority, Span, Status};
 use serde::{Deserialize, Serialize};
 
 use super::advice::Advice;
@@ -29,11 +29,19 @@ pub struct ReadRequest {
     pub ahead: u64,
     /// Pages that failed the reader's check: verify them and drop what is bad before answering.
     pub suspects: Vec<PageIndex>,
-    /// The reader takes it only if all of it is resident (`Hit`), and else asks another time: only
-    /// then it counts.
-    pub only_resident: bool,
     /// Another node asks, which takes this one for the owner: what is missing comes from the store.
     pub for_neighbour: bool,
+    /// Who is told how the read turned out.
+    pub observer: Option<Arc<dyn ReadObserver>>,
+}
+
+/// Counts reads when they have ended. Its methods must not block.
+pub trait ReadObserver: std::fmt::Debug + Send + Sync {
+    /// One read gave `bytes`, of which `store_bytes` came from the store.
+    fn observe(&self, outcome: Outcome, bytes: u64, store_bytes: u64);
+
+    /// So many reads were hits, and gave so many bytes in all.
+    fn observe_hits(&self, reads: u64, bytes: u64);
 }
 
 /// Reads that a client answered from extents it had been given before, so that they are counted
@@ -42,10 +50,12 @@ pub struct ReadRequest {
 pub struct RepeatedReads {
     /// Of which mount.
     pub mount: MountName,
-    /// How many there were.
-    pub reads: u64,
-    /// The bytes of them all.
-    pub bytes: u64,
+    /// Of which version of which file.
+    pub content: ContentId,
+    /// The bytes of each read.
+    pub ranges: Vec<ByteRange>,
+    /// Who is told how they turned out.
+    pub observer: Option<Arc<dyn ReadObserver>>,
 }
 
 /// Asks for one version of a file as one local file.
@@ -107,13 +117,15 @@ pub struct LoadRequest {
     pub part: Option<LoadPart>,
     /// Each part is to be resident at the node that owns it, not at this one.
     pub at_owners: bool,
+    /// Larder expects a reader, and nobody asked for the load: the first read is still a miss.
+    pub is_prefetch: bool,
 }
 
 impl LoadRequest {
     /// Asks for all of a file.
     #[must_use]
     pub fn whole(path: Path) -> Self {
-        Self { path, part: None, at_owners: false }
+        Self { path, part: None, at_owners: false, is_prefetch: false }
     }
 }
 
@@ -363,9 +375,9 @@ pub struct MountReport {
     pub store_requests: u64,
     /// Bytes received from the store since start.
     pub store_read_bytes: u64,
-    /// Bytes given to readers from the cache since start.
+    /// Bytes given to readers from the cache of any node since start.
     pub cache_read_bytes: u64,
-    /// Bytes given to readers as they came from the store since start.
+    /// Bytes from the store that readers were the first to get, since start.
     pub streamed_read_bytes: u64,
     /// Bytes that `load` made resident since start, given to no reader.
     pub loaded_bytes: u64,

@@ -82,6 +82,18 @@ pub struct PieceRequest {
     /// The key against whose share of the cache it counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<String>,
+    /// The asking node understands marks for bytes that nobody has read yet.
+    #[serde(default)]
+    pub wants_unread: bool,
+}
+
+/// A part of a node's reply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PiecePart {
+    /// The next bytes.
+    Bytes(Bytes),
+    /// These bytes of the file, which follow, came from the store and nobody has read them yet.
+    Unread(ByteRange),
 }
 
 /// Bytes on their way from a node.
@@ -91,7 +103,7 @@ pub struct PieceReply {
     /// Where only that was asked for: so many are missing behind them.
     pub missing: u64,
     /// Exactly so many, or an error instead of the rest.
-    pub bytes: BoxStream<'static, Result<Bytes>>,
+    pub parts: BoxStream<'static, Result<PiecePart>>,
 }
 
 /// What a node asks another one beside bytes.
@@ -188,6 +200,10 @@ pub trait Answers: Debug + Send + Sync {
     /// # Errors
     /// When the name stands for another file here.
     fn kept(&self, request: &PieceRequest) -> Result<(u64, u64)>;
+
+    /// Bytes are being sent for a request: marks them as read here, and answers the parts of
+    /// `range` that came from the store and had not been read.
+    fn claim(&self, request: &PieceRequest, range: ByteRange) -> Vec<ByteRange>;
 
     /// Looks something up that hardly lies in memory, and waits as long as a request would.
     fn look(&self);

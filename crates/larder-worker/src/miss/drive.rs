@@ -25,7 +25,6 @@ use larder_core::{
 };
 use larder_meta::{Fact, Known};
 use larder_pages::{Class, NewPage, NotKept, PutOutcome, Stretch};
-use larder_protocol::wire::neighbour::PieceReply;
 use larder_ufs::{
     priority::Priority,
     under_storage::{ByteStream, Condition, Content, ReadOutcome},
@@ -226,6 +225,7 @@ impl Worker {
                     let (bytes, now) = (arrival.bytes.len() as u64, self.clock.elapsed());
                     if !of_neighbour {
                         pace.received(bytes, now, &file.mount.cost);
+                        self.unread.add(fetch.content.id, ByteRange::new(position, arrival.end()));
                     }
                     let arrival = fetch.publish(arrival);
                     if position == fetch.start {
@@ -310,7 +310,8 @@ impl Worker {
         let Errand { file, fetch } = errand;
         stream.begin(self.clock.elapsed());
         let (reply, end) = self.ask_others(errand, range).await;
-        if let Some(PieceReply { bytes, .. }) = reply {
+        if let Some(reply) = reply {
+            let bytes = self.bytes_of(reply, fetch.content.id);
             *stream = Stream::uncounted();
             return Ok(Body { end, of_neighbour: true, ..Body::of_store(bytes, 0) });
         }

@@ -72,6 +72,11 @@ impl Answers for Worker {
         Ok((kept.here, kept.missing))
     }
 
+    fn claim(&self, request: &PieceRequest, range: ByteRange) -> Vec<ByteRange> {
+        let content = self.content_of(request);
+        content.map(|content| self.unread.claim(content.id, range)).unwrap_or_default()
+    }
+
     fn look(&self) {
         // Keys are hashes, so this is anywhere in the tree.
         let mut key = [0; 20];
@@ -141,6 +146,6 @@ impl Worker {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let checked = UnixMillis(self.clock.now().0.saturating_sub_unsigned(age).max(0));
         self.learn(&path, Fact::Present(part.status.clone()), checked);
-        self.load_here(LoadRequest { path, part: Some(part), at_owners: false }, true).await
+        self.load_here(LoadRequest { part: Some(part), ..LoadRequest::whole(path) }, true).await
     }
 }

@@ -69,7 +69,7 @@ impl Worker {
                 }
             }
             let part = Some(LoadPart { status: status.clone(), range });
-            self.load_here(LoadRequest { path: path.clone(), part, at_owners: false }, false).await
+            self.load_here(LoadRequest { part, ..LoadRequest::whole(path.clone()) }, false).await
         });
         let mut loads = stream::iter(loads).buffered(PIECES_AT_ONCE);
         let mut sum = LoadReply::default();

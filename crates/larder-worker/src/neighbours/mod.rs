@@ -19,17 +19,21 @@ mod silent;
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::{
+    StreamExt, TryStreamExt,
+    future::{join_all, ready},
+};
 use larder_core::{
-    ByteRange, Error, ErrorKind, FileContent, Freshness, Key, Path, Result, Span, Status,
+    ByteRange, ContentId, Error, ErrorKind, FileContent, Freshness, Key, Path, Result, Span, Status,
 };
 use larder_protocol::{
     member::WorkerId,
     ring::Slot,
     wire::neighbour::{
-        Answer, Asked, Neighbours, PIECE_SIZE, Piece, PieceReply, PieceRequest, Question,
+        Answer, Asked, Neighbours, PIECE_SIZE, Piece, PiecePart, PieceReply, PieceRequest, Question,
     },
 };
+use larder_ufs::under_storage::ByteStream;
 
 use silent::OWNER_WAIT_MAX;
 
@@ -137,6 +141,7 @@ impl Worker {
             only_kept: false,
             doubted: fetch.asking.doubts(),
             share: self.share_of(&file.path),
+            wants_unread: true,
         };
         while let Whom::Neighbour(owner) = fetch.asking.whom() {
             let read = neighbours.read(owner, request.clone());
@@ -162,6 +167,21 @@ impl Worker {
             }
         }
         (None, end)
+    }
+
+    /// The bytes of another node's reply. Those that were unread there are unread here.
+    pub(crate) fn bytes_of(&self, reply: PieceReply, content: ContentId) -> ByteStream {
+        let worker = self.shared();
+        let bytes = reply.parts.try_filter_map(move |part| {
+            ready(Ok(match part {
+                PiecePart::Bytes(bytes) => Some(bytes),
+                PiecePart::Unread(range) => {
+                    worker.unread.add(content, range);
+                    None
+                }
+            }))
+        });
+        bytes.boxed()
     }
 
     /// Whom a fetch asked did not help: it asks the next.

@@ -5,11 +5,14 @@
 //! where the next bytes come from (`Next`): a resident run goes out as an extent, a gap attaches to
 //! a fetch and goes out as its bytes come.
 //! Where one stream of the store is the limit, others bring what comes later (`spread`). Who begins
-//! with the end of a file gets a footer's worth of it (`tail`).
+//! with the end of a file gets a footer's worth of it (`tail`). `meter` counts hits and
+//! misses, by which bytes are still `unread`.
 
+mod meter;
 mod past_cache;
 mod spread;
 mod tail;
+mod unread;
 mod whole;
 
 use std::{collections::VecDeque, sync::Arc};
@@ -23,7 +26,7 @@ use larder_core::{
 use larder_pages::{SegmentRead, Stretch};
 use larder_protocol::wire::{
     body::{Body, Chunk, StreamedBytes},
-    message::{Outcome, ReadHead, ReadReply, ReadRequest, RepeatedReads},
+    message::{Outcome, ReadHead, ReadReply, ReadRequest},
 };
 use larder_ufs::priority::Urgency;
 
@@ -34,7 +37,11 @@ use crate::{
     status::{Opened, Wish},
 };
 
-use self::spread::{Fetched, Spread};
+pub(crate) use self::unread::UnreadBytes;
+use self::{
+    meter::ReadMeter,
+    spread::{Fetched, Spread},
+};
 
 impl Worker {
     pub(crate) async fn answer_read(&self, request: ReadRequest) -> Result<ReadReply> {
@@ -70,21 +77,17 @@ impl Worker {
         walk.ahead = request.ahead.max(small);
         walk.begun_by(opened.fetch);
         let outcome = walk.outcome(opened.outcome);
-        if !request.only_resident || outcome == Outcome::Hit {
-            mount.counters.read(outcome);
+        // Another node counts the reads of its own clients.
+        if !request.for_neighbour {
+            let status = request.suspects.is_empty().then_some(opened.outcome);
+            let meter = ReadMeter::new(mount, status, request.observer);
+            match rest.is_empty() {
+                true => meter.finish_empty(),
+                false => walk.meter = Some(meter),
+            }
         }
         let head = ReadHead { status: opened.status, age, range, outcome };
         Ok(ReadReply { head, body: walk.into_body() })
-    }
-
-    /// Reads of resident pages that a client did without asking, for it had asked for the same
-    /// pages within a second. The advisor does not hear of them: no cache of whatever size would
-    /// have missed them.
-    pub(crate) fn count_repeated(&self, repeated: &RepeatedReads) {
-        // A mount that is gone counts no more.
-        let Ok(mount) = self.mounts.get(&repeated.mount) else { return };
-        mount.counters.hits(repeated.reads);
-        mount.counters.from_cache.inc_by(repeated.bytes);
     }
 
     /// A handle's version: as old as what is known of it, if that is the same version.
@@ -138,6 +141,7 @@ impl Worker {
             spread: Spread::default(),
             purpose: WalkPurpose::Read,
             for_neighbour: false,
+            meter: None,
         }
     }
 }
@@ -147,8 +151,10 @@ impl Worker {
 enum WalkPurpose {
     /// Somebody reads the bytes.
     Read,
-    /// The bytes are to become resident.
+    /// Somebody asked for the bytes to become resident.
     Load,
+    /// The bytes are to become resident for a reader that is expected, and stay unread.
+    Prefetch,
 }
 
 impl WalkPurpose {
@@ -156,7 +162,7 @@ impl WalkPurpose {
     fn urgency(self) -> Urgency {
         match self {
             Self::Read => Urgency::Foreground,
-            Self::Load => Urgency::Bulk,
+            Self::Load | Self::Prefetch => Urgency::Bulk,
         }
     }
 }
@@ -210,6 +216,8 @@ pub(crate) struct Walk {
     purpose: WalkPurpose,
     /// Another node reads, which takes this one for the owner.
     pub(crate) for_neighbour: bool,
+    /// Where a client of this node reads.
+    meter: Option<ReadMeter>,
 }
 
 impl Drop for Walk {
@@ -222,6 +230,11 @@ impl Walk {
     /// Nobody reads: the bytes are to become resident, which is no gain of the cache.
     pub(crate) fn only_loads(&mut self) {
         self.purpose = WalkPurpose::Load;
+    }
+
+    /// Nobody reads yet: whoever gets the bytes first counts them.
+    pub(crate) fn only_prefetches(&mut self) {
+        self.purpose = WalkPurpose::Prefetch;
     }
 
     /// The opening has begun a fetch of what is to be walked over, or of its beginning.
@@ -280,8 +293,8 @@ impl Walk {
             }
             match self.next_stretch() {
                 Some(Stretch::Resident { extent, part }) => {
-                    self.rest.start = part.end;
-                    self.count_resident(part);
+                    self.from_store += self.fetched.of(part);
+                    self.passed(part);
                     return Ok(Some(Chunk::Resident { extent, part }));
                 }
                 Some(Stretch::Gap(gap)) => self.next = self.fill(gap),
@@ -318,7 +331,7 @@ impl Walk {
 
     /// Tells the advisor of each segment that a reader comes to.
     fn note(&mut self) {
-        if self.rest.start < self.noted_to || self.purpose == WalkPurpose::Load {
+        if self.rest.start < self.noted_to || self.purpose != WalkPurpose::Read {
             return;
         }
         self.noted_to = self.rest.end.min(self.segment_end());
@@ -331,29 +344,27 @@ impl Walk {
         self.worker.advisor.read(&self.file.mount, &access);
     }
 
-    fn count_resident(&mut self, part: ByteRange) {
-        let fetched = self.fetched.of(part);
-        self.count_fetched(fetched);
-        if self.purpose == WalkPurpose::Read && !self.for_neighbour {
-            self.file.mount.counters.from_cache.inc_by(part.length() - fetched);
+    /// The walk has passed a part: counts it for whoever the walk is for.
+    fn passed(&mut self, part: ByteRange) {
+        self.rest.start = part.end;
+        let claim = || self.worker.unread.claim_bytes(self.content.id, part);
+        if self.purpose == WalkPurpose::Load {
+            self.file.mount.counters.loaded.inc_by(claim());
+        } else if let Some(meter) = &mut self.meter {
+            meter.deliver(part.length(), claim());
         }
-    }
-
-    fn count_fetched(&mut self, bytes: u64) {
-        self.from_store += bytes;
-        let counters = &self.file.mount.counters;
-        match self.purpose {
-            WalkPurpose::Read => counters.from_store.inc_by(bytes),
-            WalkPurpose::Load => counters.loaded.inc_by(bytes),
-        };
+        if self.rest.is_empty() {
+            // The read is counted before its reader has the last byte.
+            self.meter = None;
+        }
     }
 
     /// What of these bytes was asked for.
     fn streamed(&mut self, mut bytes: Bytes, lease: Arc<Lease>) -> Chunk {
         let rest = usize::try_from(self.rest.length()).unwrap_or(usize::MAX);
         bytes.truncate(rest);
-        self.rest.start += bytes.len() as u64;
-        self.count_fetched(bytes.len() as u64);
+        self.from_store += bytes.len() as u64;
+        self.passed(ByteRange::new(self.rest.start, self.rest.start + bytes.len() as u64));
         Chunk::Bytes(StreamedBytes { bytes, lease: Some(lease) })
     }
 

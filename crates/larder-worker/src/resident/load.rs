@@ -53,7 +53,10 @@ impl Worker {
             return Ok(LoadReply { length, fetched_bytes: 0, not_kept_bytes: length });
         }
         let mut walk = self.walk(&mount, &request.path, &opened.status, range);
-        walk.only_loads();
+        match request.is_prefetch {
+            true => walk.only_prefetches(),
+            false => walk.only_loads(),
+        }
         walk.for_neighbour = for_neighbour;
         walk.begun_by(opened.fetch);
         while walk.next().await?.is_some() {}
@@ -87,7 +90,7 @@ impl Worker {
             && let Some(range) = range
         {
             let mut walk = self.walk(mount, path, &opened.status, range);
-            walk.only_loads();
+            walk.only_prefetches();
             walk.begun_by(opened.fetch);
             // Whoever reads the file is told of an error.
             tokio::spawn(async move { while let Ok(Some(_)) = walk.next().await {} });

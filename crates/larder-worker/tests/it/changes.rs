@@ -53,7 +53,6 @@ async fn a_reader_keeps_the_version_that_he_reads() {
     // When he is done, and a while has passed, it is given back.
     let pinned = || ReadRequest {
         pinned: Some(status.clone()),
-        only_resident: true,
         for_neighbour: false,
         ..request("file", Span::Range(ByteRange::new(0, 1)))
     };

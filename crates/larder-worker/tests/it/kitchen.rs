@@ -185,7 +185,7 @@ pub(crate) fn request(key: &str, span: Span) -> ReadRequest {
         attributes: false,
         ahead: 0,
         suspects: Vec::new(),
-        only_resident: false,
+        observer: None,
         for_neighbour: false,
     }
 }

@@ -223,7 +223,12 @@ async fn the_report_says_what_the_cache_saved() {
     assert_eq!((point.reads, point.reads_hit), (2, 1));
     assert_eq!(point.hit_ratio_by_requests(), Some(0.5));
     assert_eq!((point.streamed_read_bytes, point.loaded_bytes), (1000, 400_000));
-    let again = RepeatedReads { mount: path("point").mount, reads: 3, bytes: 500 };
+    let again = RepeatedReads {
+        mount: path("whole").mount,
+        content: larder_core::ContentId(0),
+        ranges: vec![ByteRange::new(0, 100), ByteRange::new(0, 100), ByteRange::new(0, 300)],
+        observer: None,
+    };
     kitchen.worker.note(again.clone());
     kitchen.worker.note(RepeatedReads { mount: MountName::new("gone").unwrap(), ..again });
     let repeated = mount().await;
