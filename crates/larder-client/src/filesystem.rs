@@ -220,6 +220,14 @@ impl Filesystem {
         self.bounded(self.worker.list(request)).await
     }
 
+    /// Checks a version that was found for a client which may have planned its reads by a listing.
+    ///
+    /// # Errors
+    /// `Stale` when a cached listing has shown another version.
+    pub async fn check_listed(&self, path: &Path, status: &Status) -> Result<()> {
+        self.worker.check_listed(path, status).await
+    }
+
     /// Tells of files that turn out to be other ones than was told before, as
     /// [`Service::on_replaced`] does.
     pub fn on_replaced(&self, tell: impl Fn(&Path, Option<&Status>) + Send + Sync + 'static) {

@@ -81,6 +81,10 @@ pub(crate) async fn head(face: &Face, checked: &CheckedRequest<'_>) -> Result<Re
     let reply = face.filesystem.stat(&checked.caller, request).await;
     let reply = reply.map_err(|error| face.refuse_object(&wish.path, &error))?;
     let length = reply.status.length;
+    if length == 0 {
+        // No GET follows that could be refused.
+        check_listed(face, &wish.path, &reply.status).await?;
+    }
     let span = wish.span.filter(|_| condition::range_applies(checked.headers, &reply.status));
     let span = span.filter(|span| !is_all_of_nothing(*span, length));
     if part.as_ref().is_some_and(|part| part.status.version != reply.status.version) {
@@ -131,15 +135,28 @@ async fn read(
 ) -> Result<Reading, Refusal> {
     let is_part = options.span != Span::All;
     let reading = face.filesystem.read(caller, path, options).await;
-    reading.map_err(|error| {
-        let mut refusal = face.refuse_object(path, &error);
-        if is_part && error.kind() == ErrorKind::Stale && face.keeps_listings(&path.mount) {
-            // SDKs ask again after a 503, and by then might get a part of another version.
-            refusal.status = StatusCode::PRECONDITION_FAILED;
-            refusal.code = "PreconditionFailed".into();
-        }
-        refusal
-    })
+    let reading = reading.map_err(|error| match is_part && face.keeps_listings(&path.mount) {
+        true => refuse_planned_read(face, path, &error),
+        false => face.refuse_object(path, &error),
+    })?;
+    check_listed(face, path, &reading.head.status).await?;
+    Ok(reading)
+}
+
+/// Refuses a version that contradicts a cached listing.
+async fn check_listed(face: &Face, path: &Path, status: &Status) -> Result<(), Refusal> {
+    let checked = face.filesystem.check_listed(path, status).await;
+    checked.map_err(|error| refuse_planned_read(face, path, &error))
+}
+
+/// Maps `Stale` to 412: SDKs retry a 503, and by then might get a part of another version.
+fn refuse_planned_read(face: &Face, path: &Path, error: &Error) -> Refusal {
+    let mut refusal = face.refuse_object(path, error);
+    if error.kind() == ErrorKind::Stale {
+        refusal.status = StatusCode::PRECONDITION_FAILED;
+        refusal.code = "PreconditionFailed".into();
+    }
+    refusal
 }
 
 /// What a request without conditions gets: the whole object, or the range it asked for.
@@ -217,6 +234,7 @@ async fn get_part(
     let mut tries = 0;
     loop {
         let part = find_part(face, checked, path, number).await?;
+        check_listed(face, path, &part.status).await?;
         // An empty object has one empty part, which no range names.
         let span = (!part.range.is_empty()).then_some(Span::Range(part.range));
         let options = ReadOptions {

@@ -33,7 +33,7 @@ use larder_protocol::{
 };
 
 use crate::{
-    listing::{ListKey, Listed, Listings, News, Planned},
+    listing::{AnnouncedVersions, ListKey, Listed, Listings, News, Planned, ServedVersions},
     miss::Flights,
     mount::{Mounts, Store},
     neighbours::Leaving,
@@ -87,6 +87,8 @@ pub struct Worker {
     pub(crate) readers: Readers,
     pub(crate) parts: PartMap,
     pub(crate) planned: Planned,
+    pub(crate) served: ServedVersions,
+    pub(crate) announced: AnnouncedVersions,
     /// By file and the node that opens it, if another one does: who asks this node as the owner
     /// waits for nobody who may wait for him.
     pub(crate) openings: SingleFlight<(Path, Option<WorkerId>), Opened>,
@@ -143,6 +145,8 @@ impl Worker {
             readers: Readers::default(),
             parts: PartMap::default(),
             planned: Planned::default(),
+            served: ServedVersions::default(),
+            announced: AnnouncedVersions::default(),
             openings: SingleFlight::new(),
             listings: Listings::new(),
             news,
@@ -229,6 +233,10 @@ impl Service for Worker {
 
     async fn list(&self, request: ListRequest) -> Result<ListReply> {
         self.answer_list(request).await
+    }
+
+    async fn check_listed(&self, path: &Path, status: &Status) -> Result<()> {
+        self.check_against_listings(path, status).await
     }
 
     fn on_replaced(&self, tell: Tell) {

@@ -152,6 +152,8 @@ pub enum Question {
     },
     /// A page of a listing that the store was asked for at most so long ago.
     List(ListRequest, Duration),
+    /// To drop what it has cached of older versions of some files.
+    Announce(Announcement),
     /// To drop what it holds.
     Free(FreeRequest),
     /// To know that these files were changed: what the store said before counts no more.
@@ -165,6 +167,17 @@ pub enum Question {
         /// Bytes of that version.
         length: u64,
     },
+}
+
+/// Versions that a node is about to show to a client.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The files, with their statuses.
+    pub files: Vec<(Key, Status)>,
+    /// How long ago the store reported these versions.
+    pub age: Duration,
+    /// The client gets them in a listing. Otherwise it reads them, which the receiver may refuse.
+    pub is_listed: bool,
 }
 
 /// The answers.
@@ -181,6 +194,8 @@ pub enum Answer {
     Freed(FreeReply),
     /// Resident bytes.
     Held(u64),
+    /// A cached listing has shown another version than the one that is about to be read.
+    Conflict,
     /// It was heard.
     Heard,
 }

@@ -48,6 +48,11 @@ pub trait Service: Send + Sync + Debug {
     async fn count_whole(&self, request: WholeRequest) -> Result<()>;
     /// One page of a listing, by the mount's freshness rule.
     async fn list(&self, request: ListRequest) -> Result<ListReply>;
+    /// Fails with `Stale` if a cached listing has shown a planner another version of this file than
+    /// `status`, and none has shown this one since.
+    async fn check_listed(&self, _path: &Path, _status: &Status) -> Result<()> {
+        Ok(())
+    }
     /// From now on `tell` hears of each known file that turns out to be another one, or gone,
     /// before anybody gets the answer that showed it, and of each that is written anew through
     /// Larder. A worker that can't tell does not.

@@ -41,10 +41,29 @@ pub(super) enum Wanted {
 }
 
 impl Worker {
-    /// Who wants what the store says now waits for a request that is begun after his own came;
-    /// all who come while one is under way share the next.
+    /// One page. What a planner is shown is tracked, so that its reads can be held to it.
     pub(crate) async fn answer_list(&self, request: ListRequest) -> Result<ListReply> {
         let mount = self.mounts.get(&request.mount)?;
+        if !request.current {
+            return Ok(self.reply(&self.page(&mount, request).await?));
+        }
+        let began = self.clock.elapsed();
+        let mut listed = self.page(&mount, request.clone()).await?;
+        if listed.asked < began && !self.record_served(&mount, &listed) {
+            listed = Box::pin(self.page(&mount, ListRequest { now: true, ..request })).await?;
+        }
+        if listed.asked >= began {
+            let keys = listed.page.entries.iter().map(|entry| &entry.key);
+            self.served.forget(&mount.record.name, keys);
+        }
+        let reply = self.reply(&listed);
+        self.announce_listed(&mount, &reply).await;
+        Ok(reply)
+    }
+
+    /// Who wants what the store says now waits for a request that is begun after his own came;
+    /// all who come while one is under way share the next.
+    async fn page(&self, mount: &Arc<Mount>, request: ListRequest) -> Result<Listed> {
         let now = request.now;
         let wanted = if now || mount.asks_for_listings(request.current) {
             Wanted::Since(self.clock.elapsed())
@@ -54,12 +73,11 @@ impl Worker {
         let request = ListRequest { current: false, now: false, ..request };
         let key = (mount.generation.load(Ordering::SeqCst), request);
         let kept = self.listings.get(&key);
-        if let Some(listed) = kept.as_ref().filter(|listed| self.is_enough(&mount, listed, wanted))
-        {
-            return Ok(self.reply(listed));
+        if let Some(listed) = kept.as_ref().filter(|listed| self.is_enough(mount, listed, wanted)) {
+            return Ok(listed.clone());
         }
-        let stands_in = kept.filter(|listed| !now && self.bridged(&mount, listed));
-        let asked = self.asked_list(&mount, &key, wanted);
+        let stands_in = kept.filter(|listed| !now && self.bridged(mount, listed));
+        let asked = self.asked_list(mount, &key, wanted);
         let result = tokio::select! {
             biased;
             result = asked => result,
@@ -72,12 +90,12 @@ impl Worker {
             self.listings.drop_page(&key);
         }
         match (result, stands_in) {
-            (Ok(listed), _) => Ok(self.reply(&listed)),
+            (Ok(listed), _) => Ok(listed),
             (Err(error), Some(_))
                 if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted) =>
             {
                 // What was learnt since may have ended the page.
-                self.listings.get(&key).map(|listed| self.reply(&listed)).ok_or(error)
+                self.listings.get(&key).ok_or(error)
             }
             (Err(error), _) => Err(error),
         }

@@ -10,6 +10,7 @@ use crate::{Worker, mount::Mount};
 impl Worker {
     /// The store has another version than this, which was known and maybe listed.
     pub(crate) fn note_planned(&self, mount: &Mount, path: &Path, known: &Known) {
+        self.served.note_changed(path, self.clock.elapsed());
         let is_kept = mount.record.freshness != Freshness::Always && !mount.asks_for_listings(true);
         if !is_kept || known.is_doubted || !self.may_plan_by(mount, known.checked) {
             return;

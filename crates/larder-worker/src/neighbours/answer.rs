@@ -52,6 +52,7 @@ impl Answers for Worker {
             Question::List(request, age_max) => {
                 self.list_for_another(&mount, request, age_max).await
             }
+            Question::Announce(announced) => Ok(self.receive_announcement(&mount, announced)),
             Question::Free(request) => self.free_here(request).await.map(Answer::Freed),
             Question::Changed(keys) => {
                 keys.iter().for_each(|key| self.changed_here(&mount, key, Now::Unknown));

@@ -31,6 +31,7 @@ impl Worker {
         if is_news {
             self.listings.correct(path, now);
             if let Some(Fact::Present(old)) = before {
+                self.served.note_changed(path, self.clock.elapsed());
                 self.drop_replaced(path, old);
             }
         }

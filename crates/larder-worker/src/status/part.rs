@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The answer to who asks for a part of an object that was written in parts.
 
-use larder_core::{Path, Result, Untold, Version};
+use larder_core::{ErrorKind, Path, Result, Untold, Version};
 use larder_meta::Fact;
 use larder_protocol::wire::message::{PartReply, PartRequest};
 use larder_ufs::priority::Urgency;
@@ -31,7 +31,11 @@ impl Worker {
             }
         }
         let asked = self.clock.now();
-        let told = mount.note(mount.storage.foreground().part(&path.key, number).await)?;
+        let told = mount.note(mount.storage.foreground().part(&path.key, number).await);
+        if told.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            self.learn(&path, Fact::Absent, asked);
+        }
+        let told = told?;
         let (content, part) = match &told {
             Some((status, part)) => {
                 countable(&path, status)?;

@@ -100,6 +100,7 @@ impl Worker {
         self.news.note(path.key.as_str(), self.clock.now());
         self.listings.change(&path, told.as_ref());
         self.planned.forget(&path);
+        self.served.forget(&path.mount, [key]);
         let (fact, checked) = match now {
             Now::Unknown | Now::Labelled | Now::Gone => (None, time),
             Now::Is(status) => (Some(status), time),
