@@ -63,7 +63,8 @@ impl Filesystem {
     ///
     /// One listing of the directory answers for all of its names while it is fresh; in a directory
     /// of more than a thousand entries the page that has the name does, if it was shown lately.
-    /// Without one, what a listing once told of the name does, or it is asked for by itself.
+    /// Without one, what a listing once told of the name does, or it is asked for by itself. So it
+    /// is where the listing is slow or fails.
     ///
     /// # Errors
     /// `NotFound` when there is no such name; else what the store answered.
@@ -97,22 +98,7 @@ impl Filesystem {
             }
             return Ok(found);
         }
-        if let Some(found) = self.find_listed(directory, name, freshness).await? {
-            return Ok(found);
-        }
-        match self.leaf(directory, &wanted, Way::Alone).await? {
-            Some(found) => Ok(found),
-            None => {
-                let found = self.lookup_alone(directory, &wanted).await?;
-                if let Node::File(_) = found.node
-                    && let Some(start) = self.names.unlisted(directory)
-                {
-                    let reply = self.fetch_page(ListRequest::of_directory(directory, start)).await;
-                    self.names.goes_on(directory, reply.ok().and_then(|it| it.page.next.clone()));
-                }
-                Ok(found)
-            }
-        }
+        self.find_hedged(directory, name, freshness).await
     }
 
     /// A name in a mount whose store is always asked. What was a file, or a directory in which
@@ -124,20 +110,17 @@ impl Filesystem {
         self.names.way(directory, wanted, true);
         if self.names.knows(&child(directory, name, &Node::Directory)?) {
             let path = Path::new(directory.mount.clone(), Key::new(wanted)?);
-            let reply = self.fetch_page(ListRequest::below(&path)).await?;
-            if !reply.page.entries.is_empty() {
+            let reply = self.optional_page(ListRequest::below(&path)).await;
+            if let Some(reply) = reply.filter(|reply| !reply.page.entries.is_empty()) {
                 return Ok(Found { node: Node::Directory, age: reply.age });
             }
         }
-        match self.find_listed(directory, name, Freshness::Always).await? {
-            Some(found) => Ok(found),
-            None => self.lookup_alone(directory, wanted).await,
-        }
+        self.find_hedged(directory, name, Freshness::Always).await
     }
 
     /// What the directory's listing tells of a name; `None` where it lies behind the first page and
     /// on none that was shown lately.
-    async fn find_listed(
+    pub(crate) async fn find_listed(
         &self,
         directory: &Path,
         name: &str,
@@ -169,7 +152,12 @@ impl Filesystem {
     }
 
     /// A name that is known to be a file and no directory, without its directory's listing.
-    async fn leaf(&self, directory: &Path, wanted: &str, way: Way) -> Result<Option<Found>> {
+    pub(crate) async fn leaf(
+        &self,
+        directory: &Path,
+        wanted: &str,
+        way: Way,
+    ) -> Result<Option<Found>> {
         let Ok(key) = Key::new(wanted) else { return Ok(None) };
         let path = Path::new(directory.mount.clone(), key);
         let expired = match way {
@@ -286,19 +274,6 @@ impl Filesystem {
         });
         let entries = entries.buffered(STATUSES_AT_ONCE).filter_map(std::future::ready).collect();
         ListPage { entries: entries.await, ..page.clone() }
-    }
-
-    /// A name in a large directory: is there something below it, is there a file?
-    async fn lookup_alone(&self, directory: &Path, wanted: &str) -> Result<Found> {
-        let path = Path::new(directory.mount.clone(), Key::new(wanted)?);
-        let below = ListRequest::below(&path);
-        let stat = StatRequest::of(path);
-        let (below, file) = tokio::join!(self.fetch_page(below), self.fetch_status(stat));
-        let below = below?;
-        if !below.page.entries.is_empty() {
-            return Ok(Found { node: Node::Directory, age: below.age });
-        }
-        file.map(|reply| Found { node: Node::File(reply.status), age: reply.age })
     }
 }
 

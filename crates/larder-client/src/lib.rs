@@ -21,6 +21,7 @@ pub mod filesystem;
 pub mod handle;
 pub mod in_place;
 mod local;
+mod lookup;
 mod map;
 mod names;
 mod part;

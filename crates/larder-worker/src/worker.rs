@@ -235,6 +235,10 @@ impl Service for Worker {
         self.answer_list(request).await
     }
 
+    fn has_page(&self, request: ListRequest) -> bool {
+        self.mounts.get(&request.mount).is_ok_and(|it| self.fresh_page(&it, request).is_some())
+    }
+
     async fn check_listed(&self, path: &Path, status: &Status) -> Result<()> {
         self.check_against_listings(path, status).await
     }

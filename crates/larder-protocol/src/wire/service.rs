@@ -48,6 +48,10 @@ pub trait Service: Send + Sync + Debug {
     async fn count_whole(&self, request: WholeRequest) -> Result<()>;
     /// One page of a listing, by the mount's freshness rule.
     async fn list(&self, request: ListRequest) -> Result<ListReply>;
+    /// Whether [`Service::list`] would answer from the cache.
+    fn has_page(&self, _request: ListRequest) -> bool {
+        false
+    }
     /// Fails with `Stale` if a cached listing has shown a planner another version of this file than
     /// `status`, and none has shown this one since.
     async fn check_listed(&self, _path: &Path, _status: &Status) -> Result<()> {

@@ -168,9 +168,7 @@ impl Worker {
     /// Whether the store was asked what lies below this name, and there was nothing. Then the file
     /// is a leaf from now on.
     fn has_nothing_below(&self, mount: &Mount, path: &Path, known: &Known) -> bool {
-        let request = ListRequest::below(path);
-        let listed = self.listings.get(&(mount.generation.load(Ordering::SeqCst), request));
-        let listed = listed.filter(|listed| self.is_fresh(mount, listed));
+        let listed = self.fresh_page(mount, ListRequest::below(path));
         let nothing = listed.is_some_and(|listed| listed.page.entries.is_empty());
         // What is told here anew would count as confirmed.
         if nothing
@@ -189,9 +187,14 @@ impl Worker {
         let directory = directory.expect("the beginning of a legal key");
         let directory = Path::new(path.mount.clone(), directory);
         let request = ListRequest::of_directory(&directory, ListStart::Beginning);
-        let listed = self.listings.get(&(mount.generation.load(Ordering::SeqCst), request));
-        let listed = listed.filter(|listed| self.is_fresh(mount, listed));
+        let listed = self.fresh_page(mount, request);
         listed.is_some_and(|listed| listed.page.reaches(&format!("{key}/")))
+    }
+
+    /// The cached page of a request, unless it has expired.
+    pub(crate) fn fresh_page(&self, mount: &Mount, request: ListRequest) -> Option<Listed> {
+        let listed = self.listings.get(&(mount.generation.load(Ordering::SeqCst), request));
+        listed.filter(|listed| self.is_fresh(mount, listed))
     }
 
     fn reply(&self, listed: &Listed) -> ListReply {
