@@ -27,7 +27,7 @@ use std::{
 };
 
 use larder_client::directory;
-use larder_core::{Attributes, FileId, MemoryBudget, Path, Posix, Status, UnixMillis};
+use larder_core::{Attributes, Error, FileId, MemoryBudget, Path, Posix, Status, UnixMillis};
 use larder_staging::Draft;
 
 use crate::prune::Prune;
@@ -85,6 +85,11 @@ impl Inode {
         };
         number.max(ROOT + 1)
     }
+}
+
+/// The error for an inode whose draft was abandoned. The kernel then looks its name up again.
+pub(crate) fn abandoned() -> Error {
+    Error::stale("the file was kept aside, because its writer was killed")
 }
 
 /// Parts of the table. So many that asking for one of them takes no time worth a thread.

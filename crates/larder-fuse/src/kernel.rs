@@ -29,7 +29,7 @@ use crate::{
     attribute::{UNCHANGING, WRITTEN_BELIEVED},
     changes::{Namesake, NewLabels},
     fact::{PREFIX, sized},
-    inode::Inode,
+    inode::{Inode, abandoned},
     kernel_writes::{Room, WrittenBytes, empty, permissions},
     listing::Listing,
     program::Program,
@@ -94,8 +94,11 @@ impl Filesystem for Kernel {
         self.tree.forget(ino.0, nlookup);
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let attributes = self.tree.inode(ino.0).map(|inode| (believed(&inode), inode));
+    fn getattr(&self, _: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let attributes = self.tree.inode(ino.0).and_then(|inode| match &*inode {
+            Inode::Draft(draft) if fh.is_none() && draft.is_abandoned() => Err(abandoned()),
+            _ => Ok((believed(&inode), inode)),
+        });
         let attributes = attributes.map(|(ttl, inode)| (ttl, self.tree.show(ino.0, &inode)));
         match self.executor.conclude(GETATTR, attributes) {
             Ok((ttl, attributes)) => reply.attr(&ttl, &attributes),
@@ -178,11 +181,11 @@ impl Filesystem for Kernel {
     }
 
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        self.save(Program::of(req), fh, true, reply);
+        self.flush_written(Program::of(req), fh, reply);
     }
 
     fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.save(Program::of(req), fh, false, reply);
+        self.sync_written(Program::of(req), fh, reply);
     }
 
     fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -406,12 +409,13 @@ impl Filesystem for Kernel {
         fh: FileHandle,
         offset: u64,
         data: &[u8],
-        _write_flags: WriteFlags,
+        write_flags: WriteFlags,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.write_at(Program::of(req), fh, WrittenBytes { offset, data }, reply);
+        let is_writeback = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        self.write_at(Program::of(req), fh, WrittenBytes { offset, data, is_writeback }, reply);
     }
 
     fn create(
@@ -485,5 +489,9 @@ impl Filesystem for Kernel {
 
 /// How long the attributes of an inode hold.
 fn believed(inode: &Inode) -> Duration {
-    if matches!(inode, Inode::Draft(_)) { WRITTEN_BELIEVED } else { UNCHANGING }
+    match inode {
+        Inode::Draft(draft) if draft.is_abandoned() => Duration::ZERO,
+        Inode::Draft(_) => WRITTEN_BELIEVED,
+        _ => UNCHANGING,
+    }
 }

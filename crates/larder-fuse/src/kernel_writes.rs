@@ -53,6 +53,8 @@ pub(crate) type OwnName = (INodeNo, OsString);
 pub(crate) struct WrittenBytes<'a> {
     pub(crate) offset: u64,
     pub(crate) data: &'a [u8],
+    /// The kernel writes pages of a mapping back.
+    pub(crate) is_writeback: bool,
 }
 
 /// What fallocate(2) is asked for, in its numbers.
@@ -151,10 +153,14 @@ impl Kernel {
         piece: WrittenBytes<'_>,
         reply: ReplyWrite,
     ) {
-        let WrittenBytes { offset, data } = piece;
+        let WrittenBytes { offset, data, is_writeback } = piece;
         let Ok(writing) = self.tree.writings.get(fh.0) else {
             return reply.error(self.read_only());
         };
+        match is_writeback {
+            true => writing.note_writeback(),
+            false => writing.note_write(program),
+        }
         let length = u32::try_from(data.len()).expect("a request is short");
         let place = self.tree.disk.try_acquire();
         let written = match &place {
@@ -176,23 +182,24 @@ impl Kernel {
         }
     }
 
-    /// Has the store take what was written: when a program closes the file, or wants to be sure.
-    pub(crate) fn save(
-        &self,
-        program: Program,
-        fh: FileHandle,
-        is_closing: bool,
-        reply: ReplyEmpty,
-    ) {
+    /// A program closes a descriptor, which mostly has the store take what was written.
+    pub(crate) fn flush_written(&self, program: Program, fh: FileHandle, reply: ReplyEmpty) {
         let Ok(writing) = self.tree.writings.get(fh.0) else { return reply.ok() };
-        if is_closing && writing.goes_on(program) {
-            self.executor.count(FLUSH, "ok");
+        // Kernels before 5.16 flush for readers too.
+        if writing.access == OpenFor::Read {
             return reply.ok();
         }
         let tree = Arc::clone(&self.tree);
+        let work = async move { tree.flush(&writing, program).await };
+        self.executor.answer_change(FLUSH.by(program), work, empty(reply));
+    }
+
+    /// Has the store take what was written.
+    pub(crate) fn sync_written(&self, program: Program, fh: FileHandle, reply: ReplyEmpty) {
+        let Ok(writing) = self.tree.writings.get(fh.0) else { return reply.ok() };
+        let tree = Arc::clone(&self.tree);
         let work = async move { tree.save(&writing.draft, Whose::Programs).await };
-        let operation = if is_closing { FLUSH } else { FSYNC };
-        self.executor.answer_change(operation.by(program), work, empty(reply));
+        self.executor.answer_change(FSYNC.by(program), work, empty(reply));
     }
 
     pub(crate) fn release_written(&self, fh: FileHandle) {

@@ -42,8 +42,8 @@
 //! known of a store beside its listings).
 //!
 //! `attribute`, `fact` and `errno` are what replies are made of, `buffer` what reads are made into,
-//! `places` where they wait for a store; `program` knows who waits and whether he still does, and
-//! `release` says which Linux this is.
+//! `places` where they wait for a store; `program` knows who waits and whether he still does, by
+//! `process`, and `release` says which Linux this is.
 
 mod agreement;
 mod answer;
@@ -64,6 +64,7 @@ mod open_table;
 mod passthrough;
 mod permit;
 mod places;
+mod process;
 mod program;
 mod prune;
 mod release;

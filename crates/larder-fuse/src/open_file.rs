@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a program has open: a version of a file, or one that is being written.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, Mutex, OnceLock, PoisonError,
+    atomic::{AtomicBool, Ordering},
+};
 
 use larder_client::Handle;
 use larder_staging::{Draft, OpenFor, Staged, Stored};
 use tokio::sync::Semaphore;
 
-use crate::program::Program;
+use crate::{process::Task, program::Program};
 
 /// An open version.
 #[derive(Debug)]
@@ -35,23 +38,61 @@ impl OpenFile {
 pub(crate) struct Writing {
     pub(crate) draft: Arc<Draft>,
     pub(crate) access: OpenFor,
-    /// The thread that opened it.
-    pub(crate) opener: Program,
+    pub(crate) opening_thread: Task,
+    /// The process of that thread.
+    pub(crate) opener: Task,
+    /// The thread that wrote last, and its process.
+    writer: Mutex<Option<(Task, Task)>>,
+    has_writeback: AtomicBool,
+    /// The kernel wrote mapped pages back because the opener was killed.
+    is_opener_killed: AtomicBool,
 }
 
 impl Writing {
-    /// Whether the file is still open when `program` has closed it. The kernel tells of each
-    /// descriptor: of those that a shell moves about, and of those that a child inherits and drops
-    /// as it starts another program, while its parent is in the middle of writing.
-    pub(crate) fn goes_on(&self, program: Program) -> bool {
-        let Self { draft, access, opener } = self;
-        // Mostly a program closes what it has opened and written.
-        let is_usual = *opener == program && draft.look().length > 0;
-        if *access == OpenFor::Read || is_usual {
-            return false;
+    pub(crate) fn new(draft: Arc<Draft>, access: OpenFor, program: Program) -> Self {
+        let opening_thread = program.task();
+        let opener = match access {
+            OpenFor::Write => opening_thread.process(),
+            OpenFor::Read => opening_thread,
+        };
+        let (writer, has_writeback, is_opener_killed) = Default::default();
+        Self { draft, access, opening_thread, opener, writer, has_writeback, is_opener_killed }
+    }
+
+    /// `program` calls write(2). A thread's process is looked up once for a run of its writes.
+    pub(crate) fn note_write(&self, program: Program) {
+        let thread = program.task();
+        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        if writer.is_none_or(|(last, _)| last != thread) {
+            let process =
+                if thread == self.opening_thread { self.opener } else { thread.process() };
+            *writer = Some((thread, process));
         }
-        let Some(path) = draft.unsaved_by_one() else { return false };
-        let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
-        opener.writes(name, draft.number)
+    }
+
+    /// The kernel writes mapped pages back. A mapping may have outlived its descriptor; then no
+    /// flush follows, and this is the last request that a killed program waits for.
+    pub(crate) fn note_writeback(&self) {
+        self.has_writeback.store(true, Ordering::Relaxed);
+        if self.draft.is_rewrite() && self.opener.is_killed() {
+            self.is_opener_killed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it has been written through a mapping.
+    pub(crate) fn has_writeback(&self) -> bool {
+        self.has_writeback.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is a rewrite that was left to a mapping of a killed program.
+    pub(crate) fn was_killed_while_mapped(&self) -> bool {
+        self.access == OpenFor::Write
+            && self.draft.is_rewrite()
+            && (self.is_opener_killed.load(Ordering::Relaxed) || self.opener.is_killed())
+    }
+
+    /// The process that called write(2) last.
+    pub(crate) fn last_writer(&self) -> Option<Task> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner).map(|(_, process)| process)
     }
 }

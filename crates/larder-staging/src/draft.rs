@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::{
     claim::Claim,
     lack::Lack,
+    rewrite::RewriteMarks,
     staging::{Completeness, Record, Staged, Staging},
 };
 
@@ -128,6 +129,7 @@ pub(crate) struct State {
     /// What an upload has yet to read.
     pub(crate) sending: Range<u64>,
     pub(crate) lack: Lack,
+    pub(crate) rewrite: RewriteMarks,
     pub(crate) opens: u32,
     writers: u32,
     /// Somebody is about to open it.
@@ -219,6 +221,7 @@ impl Draft {
             recorded: None,
             sending: 0..0,
             lack: Lack::since(staging.now()),
+            rewrite: RewriteMarks::default(),
             opens: 0,
             writers: 0,
             is_awaited: false,
@@ -316,11 +319,11 @@ impl Draft {
     /// A program opens it.
     ///
     /// # Errors
-    /// `Stale` when it is a version by now, which is found by its name.
+    /// `Stale` when it is a version by now or was abandoned: its name leads elsewhere.
     pub fn open(&self, access: OpenFor) -> Result<()> {
         let mut state = self.lock();
-        if state.is_retired {
-            return Err(Error::stale("the file was written to its end meanwhile"));
+        if state.is_retired || state.is_abandoned() {
+            return Err(Error::stale("the file is not being written any more"));
         }
         state.is_awaited = false;
         state.opens += 1;

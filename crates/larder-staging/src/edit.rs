@@ -55,6 +55,7 @@ impl Draft {
         let Some(staged) = self.changeable(state, changed)? else { return Ok(None) };
         staged.set_length(length)?;
         state.bytes.made += 1;
+        state.note_cut(length);
         (state.look.length, state.look.modified) = (length, now);
         Ok(Some(()))
     }

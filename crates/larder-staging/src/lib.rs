@@ -17,7 +17,7 @@
 //! `staging` is the directory on local disk, `draft` one file, `claim` its right to a new name,
 //! `edit` what programs change in it, `save` its way to the store, `drafts` all of them by path,
 //! `moving` ends the rename of a directory, of which `journal` has a note, and `kept` has what is
-//! not to be uploaded.
+//! not to be uploaded, such as a `rewrite` whose program was killed.
 //!
 //! # Uploads in parts
 //! `uploads` keeps the parts for stores that know none, until the client completes the upload.
@@ -34,6 +34,7 @@ mod lack;
 mod moving;
 mod purge;
 mod recover;
+mod rewrite;
 mod save;
 mod staging;
 mod uploads;

@@ -104,6 +104,9 @@ impl Draft {
         self.note_whole(whose).await;
         let _turn = self.turn.lock().await;
         self.claim.may_save(&self.path())?;
+        if whose == Whose::Programs {
+            self.lock().check_not_abandoned()?;
+        }
         let mut wait = WAIT_FIRST;
         while let Some((unsaved, made)) = self.unsaved(whose) {
             let sent = self.send(caller, unsaved).await;

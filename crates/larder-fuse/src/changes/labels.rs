@@ -16,7 +16,12 @@ use larder_client::{Caller, write::CopyRequest};
 use larder_core::{Error, ErrorKind, Path, Posix, Result, Status, Version, link::NameCall};
 use larder_staging::{Draft, Look, OpenFor, Stored, Whose};
 
-use crate::{attribute::Keeps, inode::Inode, program::asker, tree::Tree};
+use crate::{
+    attribute::Keeps,
+    inode::{Inode, abandoned},
+    program::asker,
+    tree::Tree,
+};
 
 /// For so long after its bytes, permissions and times of a file wait for more.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
@@ -61,6 +66,7 @@ impl Tree {
                     continue;
                 }
                 Inode::File(path, status) => self.label(number, path, status, wish).await?,
+                Inode::Draft(draft) if draft.is_abandoned() => return Err(abandoned()),
                 // Who closed it last may be making a version of it at this moment.
                 Inode::Draft(draft) => {
                     if !self.set_held(draft, wish).await? {

@@ -49,7 +49,7 @@ impl Tree {
         opener: Program,
     ) -> Result<u64> {
         draft.open(access)?;
-        Ok(self.writings.insert(Writing { draft: Arc::clone(draft), access, opener }))
+        Ok(self.writings.insert(Writing::new(Arc::clone(draft), access, opener)))
     }
 
     /// Opens a version for writing; answers the number of the open file.
@@ -219,7 +219,18 @@ impl Tree {
         number: u64,
     ) -> Option<impl Future<Output = ()> + use<>> {
         let writing = self.writings.remove(number)?;
+        if writing.was_killed_while_mapped() {
+            writing.draft.interrupt();
+        }
+        // Before it counts as closed: from then on anything may upload it.
+        if writing.access == OpenFor::Write && writing.draft.unsaved_by_one().is_some() {
+            self.abandon(&writing.draft);
+        }
         let is_last = writing.draft.close(writing.access);
+        // Two writers may have been released at once.
+        if writing.draft.has_no_writer() {
+            self.abandon(&writing.draft);
+        }
         is_last.then(|| Arc::clone(self).settle(Arc::clone(&writing.draft)))
     }
 
