@@ -26,6 +26,14 @@ pub struct MountName(Arc<str>);
 /// Where a mount keeps its snapshots. No wider listing shows it, and no named key reaches it.
 pub const SNAPSHOTS: &str = ".snapshots-of-larder/";
 
+/// The snapshot folder that `key` lies in, at any depth: `key` up to the end of [`SNAPSHOTS`].
+#[must_use]
+pub fn snapshot_folder(key: &str) -> Option<&str> {
+    let mut starts = key.match_indices(SNAPSHOTS).map(|(start, _)| start);
+    let start = starts.find(|start| *start == 0 || key[..*start].ends_with('/'))?;
+    Some(&key[..start + SNAPSHOTS.len()])
+}
+
 impl MountName {
     /// As people write it: a snapshot is `lake@NAME`, which no bucket can be called.
     ///

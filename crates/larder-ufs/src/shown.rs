@@ -1,28 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Listings without what Larder keeps in a store: who empties a mount leaves its snapshots alone.
+//! Listings without the folders in which Larder keeps snapshots, so that emptying a directory
+//! leaves them alone. They are hidden at every depth, since a mount may lie within another one.
 
-use larder_core::{Result, path::SNAPSHOTS};
+use larder_core::{Result, path::snapshot_folder};
 
 use crate::{ListPage, ListRequest, ListStart, UnderStorage};
 
-/// A page without it, unless it is asked for.
+/// Lists a page without snapshot folders, unless the prefix lies in one.
 ///
 /// # Errors
 /// What the store answered.
 pub async fn list_shown(store: &dyn UnderStorage, mut request: ListRequest) -> Result<ListPage> {
-    let behind = ListStart::After(format!("{SNAPSHOTS}{}", char::MAX));
+    if snapshot_folder(&request.prefix).is_some() {
+        return store.list(&request).await;
+    }
+    let mut skipped = None;
     loop {
         let mut page = store.list(&request).await?;
-        let count = |page: &ListPage| page.entries.len() + page.prefixes.len();
-        if count(&page) == 0 || request.prefix.starts_with(SNAPSHOTS) {
-            return Ok(page);
-        }
-        page.entries.retain(|it| !it.key.as_str().starts_with(SNAPSHOTS));
-        page.prefixes.retain(|it| !it.starts_with(SNAPSHOTS));
-        match page.next.clone().filter(|_| count(&page) == 0) {
-            None => return Ok(page),
-            Some(token) if request.start == behind => request.start = ListStart::Token(token),
-            Some(_) => request.start = behind.clone(),
-        }
+        let last = page.entries.last().and_then(|entry| snapshot_folder(entry.key.as_str()));
+        let behind = last.map(|folder| format!("{folder}{}", char::MAX));
+        let was_empty = page.entries.is_empty() && page.prefixes.is_empty();
+        page.entries.retain(|entry| snapshot_folder(entry.key.as_str()).is_none());
+        page.prefixes.retain(|prefix| snapshot_folder(prefix).is_none());
+        let is_hidden = !was_empty && page.entries.is_empty() && page.prefixes.is_empty();
+        let Some(token) = page.next.clone().filter(|_| is_hidden) else { return Ok(page) };
+        // A store that ignores where to start is paged through instead.
+        request.start = match behind {
+            Some(behind) if skipped.as_ref() != Some(&behind) => {
+                ListStart::After(skipped.insert(behind).clone())
+            }
+            _ => ListStart::Token(token),
+        };
     }
 }
