@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What jobs ask for. It waits behind readers, and only loads leave something in the cache.
 
-use larder_core::{Path, Result, Status, Version};
+use larder_core::{
+    Error, MountName, Path, Result, Status, Version,
+    tree::{TreePage, TreeRequest},
+};
 use larder_protocol::wire::{
     message::{LoadPart, LoadReply, LoadRequest},
     write::{BulkCopy, FetchRequest, Fetched, UploadRequest},
@@ -70,6 +73,23 @@ impl Filesystem {
     pub async fn bulk_stat(&self, caller: &Caller, path: Path) -> Result<Status> {
         self.admit(caller, Action::Look, &path)?;
         self.worker.bulk_stat(path).await
+    }
+
+    /// Lists one page of a tree in a mount that is a directory.
+    ///
+    /// # Errors
+    /// `Unsupported` for other mounts; `Denied` for named keys, whose policies may hide names.
+    pub async fn list_tree(
+        &self,
+        caller: &Caller,
+        mount: &MountName,
+        request: TreeRequest,
+    ) -> Result<TreePage> {
+        let mut access = self.admit_listing(caller, mount, &request.prefix)?;
+        if self.holder(caller).is_some() {
+            return access.ended(Err(Error::denied("a named key can't list a tree for a job")));
+        }
+        access.ended(self.worker.list_tree(mount, request).await)
     }
 
     /// The tags of a file, as a write takes them.

@@ -30,6 +30,7 @@ mod range_header;
 pub mod size;
 pub mod status;
 mod store_kind;
+pub mod tree;
 pub mod version;
 
 pub use checksum::crc32c;

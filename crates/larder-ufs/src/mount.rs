@@ -12,6 +12,7 @@ use larder_core::{
     Attributes, Clock, Error, Key, MemoryBudget, Metrics, MountName, Random, Result, Status,
     Version,
     link::{Link, NameCall},
+    tree::{TreePage, TreeRequest},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -79,8 +80,8 @@ pub struct MountedStore {
     own: OwnDirectories,
     /// Where it speaks S3.
     s3: Option<Arc<S3Store>>,
-    /// Where it is a directory.
-    local: Option<LocalStore>,
+    /// Where it is a directory, with what counts its requests.
+    local: Option<(LocalStore, Meter)>,
     /// Where it is neither, with what counts its requests.
     remote: Option<(Arc<Rooted>, Meter)>,
     view: Option<View>,
@@ -265,12 +266,25 @@ impl MountedStore {
         if let (Some((remote, _)), NameCall::Rename { from, replaces }) = (&self.remote, &call) {
             return remote.rename(from, &key, *replaces).await.map(|()| Vec::new());
         }
-        let (Some(local), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
+        let (Some((local, _)), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
             return Err(Error::unsupported("the store of this mount has no links"));
         };
         share
             .admitted(&Priority::new(Urgency::Foreground), local.by_name(key, call), |_| false)
             .await
+    }
+
+    /// Lists one page of a directory tree for a job.
+    ///
+    /// # Errors
+    /// `Unsupported` where the store is not a directory; else what the file system answered.
+    pub async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {
+        let (Some((local, meter)), Layers::Budgeted { share, .. }) = (&self.local, &self.layers)
+        else {
+            return Err(Error::unsupported("the store of this mount is not a directory"));
+        };
+        let listing = meter.count("list", local.list_tree(request));
+        share.admitted(&Priority::new(Urgency::Foreground), listing, |_| false).await
     }
 
     fn s3(&self) -> Result<(&Arc<S3Store>, &Share)> {
@@ -427,7 +441,8 @@ pub fn open_in(
                 left_out: left_out.clone(),
                 own: own.clone(),
             };
-            let store = local.insert(LocalStore::new(directory, tools)).clone();
+            let store = LocalStore::new(directory, tools);
+            local = Some((store.clone(), meter.clone()));
             (address, Arc::new(Metered::new(store, meter)))
         }
     };

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use larder_core::{
     Clock, Extent, MemoryBudget, Metrics, MountName, Path, Random, Result, Status, Version,
     link::{Link, NameCall},
+    tree::{TreePage, TreeRequest},
 };
 use larder_meta::MetaStore;
 use larder_pages::PageStore;
@@ -297,6 +298,11 @@ impl Service for Worker {
 
     async fn bulk_stat(&self, path: Path) -> Result<Status> {
         self.answer_bulk_stat(path).await
+    }
+
+    async fn list_tree(&self, mount: &MountName, request: TreeRequest) -> Result<TreePage> {
+        let mount = self.mounts.get(mount)?;
+        mount.note(mount.storage.list_tree(request).await)
     }
 
     async fn bulk_tags(&self, path: Path) -> Result<Option<String>> {

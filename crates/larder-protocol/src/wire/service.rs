@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use larder_core::{
     Error, Extent, MountName, Path, Result, Status, Version,
     link::{Link, NameCall},
+    tree::{TreePage, TreeRequest},
 };
 
 use super::message::{
@@ -101,7 +102,11 @@ pub trait Service: Send + Sync + Debug {
     async fn bulk_stat(&self, _path: Path) -> Result<Status> {
         Err(reads_only())
     }
-    /// The same for its tags.
+    /// One page of a directory tree for a job: from the file system, and not cached.
+    async fn list_tree(&self, _mount: &MountName, _request: TreeRequest) -> Result<TreePage> {
+        Err(Error::unsupported("this worker has no directories"))
+    }
+    /// The tags of a file, for a job.
     async fn bulk_tags(&self, _path: Path) -> Result<Option<String>> {
         Err(reads_only())
     }

@@ -5,11 +5,10 @@
 use std::{
     ffi::OsString,
     os::{fd::OwnedFd, unix::ffi::OsStringExt},
-    time::UNIX_EPOCH,
 };
 
 use larder_core::{
-    Error, Key, Posix, Result, Status,
+    Error, Key, Result,
     link::{Link, NameCall},
 };
 use rustix::{
@@ -98,6 +97,5 @@ fn link_at(directory: &OwnedFd, key: &Key) -> Option<Link> {
     let name = split(key.as_str()).1;
     let target = OsString::from_vec(readlinkat(directory, name, Vec::new()).ok()?.into_bytes());
     let print = Print::of(&statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?);
-    let attributes = Some(Box::new(Posix::link(print.modified().unwrap_or(UNIX_EPOCH))));
-    Some(Link { key: key.clone(), target, status: Status { attributes, ..print.listed() } })
+    Some(Link { key: key.clone(), target, status: print.listed() })
 }

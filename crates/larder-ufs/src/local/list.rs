@@ -16,7 +16,6 @@ use larder_core::{Error, Key, Result};
 use crate::{ListEntry, ListPage, ListRequest, ListStart};
 
 use super::{
-    root::Root,
     top::Top,
     walk::{Depth, From, Item, Walk},
 };
@@ -49,20 +48,18 @@ struct Paused {
 }
 
 impl Lister {
-    pub(super) fn page(&self, root: &Root, request: &ListRequest) -> Result<ListPage> {
-        let directory = root.open()?;
-        root.check_mounted(&directory)?;
-        let root = directory;
+    pub(super) fn page(&self, root: &Top<'_>, request: &ListRequest) -> Result<ListPage> {
+        root.root.check_mounted(root)?;
         let delimiter = request.delimiter.clone().filter(|text| !text.is_empty());
         let mut roll = match self.resumed(request, &delimiter)? {
             Some(paused) => {
                 Roll { held: Some(paused.held), walk: paused.walk, group: paused.group }
             }
-            None => Roll::new(&root, request, &delimiter)?,
+            None => Roll::new(root, request, &delimiter)?,
         };
         let mut page = ListPage::default();
         let max = request.max.clamp(1, 1000) as usize;
-        while let Some(item) = roll.next(&root, &request.prefix, delimiter.as_deref())? {
+        while let Some(item) = roll.next(root, &request.prefix, delimiter.as_deref())? {
             if page.entries.len() + page.prefixes.len() == max {
                 let Roll { walk, group, .. } = roll;
                 let prefix = request.prefix.clone();

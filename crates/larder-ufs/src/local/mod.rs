@@ -21,7 +21,7 @@
 //! server yields an error. `store` holds the trait; `root` is the directory and `top` finds what
 //! lies below it, but for what is Larder's (`own`); `read`, `list` (over `walk` and `names`) and
 //! `write` are the calls, that with `place` and `former`; `thread_pool` has the threads for short
-//! ones.
+//! ones. `survey` is the listing for jobs.
 
 mod beside;
 mod directories;
@@ -35,6 +35,7 @@ mod print;
 mod read;
 mod root;
 mod store;
+mod survey;
 mod thread_pool;
 mod top;
 mod unfinished;

@@ -13,6 +13,7 @@ use crate::left_out::Why;
 
 use super::{
     own::{Id, look},
+    print::Print,
     top::Top,
     unfinished::HIDDEN,
 };
@@ -33,6 +34,8 @@ pub(super) enum Kind {
     LinkedFile,
     Directory,
     LinkedDirectory,
+    /// A symbolic link that is not resolved.
+    Link,
 }
 
 fn id_of(open: &OwnedFd) -> Result<Id> {
@@ -86,8 +89,14 @@ impl<'a> Names<'a> {
             return None;
         }
         let left_out = |why| {
-            let name = format!("{}{}", self.path, String::from_utf8_lossy(bytes));
-            self.root.root.left_out.note(why, &name);
+            let is_directory =
+                entry.file_type() == FileType::Directory || why == Why::LinkLeadsBack;
+            let end = if is_directory && self.root.survey.is_some() { "/" } else { "" };
+            let name = format!("{}{}{end}", self.path, String::from_utf8_lossy(bytes));
+            self.root.omit(why, &name, || {
+                let stat = statat(self.open.as_ref()?.0, bytes, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+                Some(Print::of(&stat).listed())
+            });
             None
         };
         let Ok(text) = str::from_utf8(bytes) else { return left_out(Why::NotUtf8) };
@@ -119,6 +128,7 @@ impl<'a> Names<'a> {
         Some(match kind {
             FileType::RegularFile => Ok(Kind::File),
             FileType::Directory => Ok(Kind::Directory),
+            FileType::Symlink if self.root.keeps_links() => Ok(Kind::Link),
             FileType::Symlink => self.target(text),
             _ => Err(Why::SpecialFile),
         })

@@ -23,14 +23,14 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use larder_core::{Status, UnixMillis, Version};
+use larder_core::{Posix, Status, UnixMillis, Version};
 use rustix::fs::{FileType, Stat, major, minor};
 
 /// The last second that HTTP can name, in milliseconds: the end of the year 9999.
 const TELLABLE_MAX: i64 = 253_402_300_799_000;
 
 /// What tells one content of a file from another.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Print {
     modified_ns: i128,
     pub(super) length: u64,
@@ -40,6 +40,8 @@ pub struct Print {
     changed_ns: Option<i128>,
     /// No part of the version: who changes them moves the change time.
     pub(super) permissions: u16,
+    /// Whether it describes a symbolic link itself. Not part of the version.
+    is_link: bool,
 }
 
 impl Print {
@@ -52,13 +54,15 @@ impl Print {
         let modified_ns = time(stat.st_mtime, stat.st_mtime_nsec as i64);
         let changed_ns = time(stat.st_ctime, stat.st_ctime_nsec as i64);
         // The marker of an empty directory has no bytes.
-        let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+        let file_type = FileType::from_raw_mode(stat.st_mode);
+        let is_directory = file_type == FileType::Directory;
         Self {
             modified_ns,
             length: if is_directory { 0 } else { stat.st_size.try_into().unwrap_or(0) },
             inode: if kind == Kind::Whole { stat.st_ino } else { 0 },
             changed_ns: Some(changed_ns).filter(|it| *it != modified_ns && kind != Kind::Dated),
             permissions: (stat.st_mode & 0o777) as u16,
+            is_link: file_type == FileType::Symlink,
         }
     }
 
@@ -71,7 +75,7 @@ impl Print {
         let changed_ns = next().transpose().ok()?.map(|changed| changed as i128);
         let (length, inode) = (length.try_into().ok()?, inode.try_into().ok()?);
         let modified_ns = modified as i128;
-        let print = Self { modified_ns, length, inode, changed_ns, permissions: 0 };
+        let print = Self { modified_ns, length, inode, changed_ns, ..Self::default() };
         (print.version() == *version).then_some(print)
     }
 
@@ -97,6 +101,12 @@ impl Print {
         UnixMillis(millis.try_into().unwrap_or(i64::MAX))
     }
 
+    /// Its inode number; `None` where the file system has no stable ones.
+    #[must_use]
+    pub fn inode(&self) -> Option<u64> {
+        Some(self.inode).filter(|inode| *inode != 0)
+    }
+
     /// Date and length, which stay when only its names or rights change.
     pub(super) fn of_bytes(&self) -> String {
         format!("{:x}-{:x}", self.modified_ns, self.length)
@@ -115,7 +125,8 @@ impl Print {
             length: self.length,
             version: self.version(),
             modified,
-            attributes: None,
+            attributes: (self.is_link)
+                .then(|| Box::new(Posix::link(self.modified().unwrap_or(UNIX_EPOCH)))),
             execute_bits: (0..3)
                 .map(|who| u8::from(self.permissions >> (3 * who) & 1 == 1) << who)
                 .sum(),
@@ -124,7 +135,8 @@ impl Print {
 
     /// Whether a read that began with `before` may go on: all is the same but the change time,
     /// which a `chmod` moves too.
-    pub(super) fn goes_on_from(&self, before: &Self) -> bool {
+    #[must_use]
+    pub fn goes_on_from(&self, before: &Self) -> bool {
         let inodes = [self.inode, before.inode];
         self.may_equal(before) && (inodes[0] == inodes[1] || inodes.contains(&0))
     }

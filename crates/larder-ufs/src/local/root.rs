@@ -72,7 +72,7 @@ impl Root {
     pub(super) fn open(&self) -> Result<Top<'_>> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = open(&self.path, flags, Mode::empty());
-        opened.map(|directory| Top { root: self, directory }).map_err(|errno| {
+        opened.map(|directory| Top { root: self, directory, survey: None }).map_err(|errno| {
             let path = self.path.display();
             match errno {
                 Errno::NOENT | Errno::NOTDIR => Error::not_found(format!(

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use larder_core::{
     Attributes, Clock, Error, Key, Random, Result, Span, Status,
     link::{Link, NameCall},
+    tree::{TreePage, TreeRequest},
 };
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -57,6 +58,12 @@ impl LocalStore {
     /// Does something with a name, and does not follow it.
     pub(crate) async fn by_name(&self, key: Key, call: NameCall) -> Result<Vec<Link>> {
         self.blocking(move |root| super::links::call(root, &key, &call)).await
+    }
+
+    /// Lists one page of a tree for a job.
+    pub(crate) async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {
+        let lister = Arc::clone(&self.lister);
+        self.blocking(move |root| super::survey::page(&lister, root, request)).await
     }
 
     /// Runs `work`, which is mostly short, where it may block.
@@ -117,7 +124,7 @@ impl UnderStorage for LocalStore {
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
         let (lister, request) = (Arc::clone(&self.lister), request.clone());
-        self.blocking(move |root| lister.page(root, &request)).await
+        self.blocking(move |root| lister.page(&root.open()?, &request)).await
     }
 
     async fn write(&self, key: &Key, file: NewFile<'_>) -> Result<Status> {

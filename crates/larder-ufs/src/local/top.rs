@@ -24,6 +24,7 @@ use rustix::{
 use super::{
     own::{Id, look, type_of},
     root::Root,
+    survey::Survey,
 };
 
 /// Tries of a resolution that a concurrent rename disturbed.
@@ -35,6 +36,8 @@ pub(super) const LINKS_MAX: u32 = 40;
 pub(super) struct Top<'a> {
     pub(super) root: &'a Root,
     pub(super) directory: OwnedFd,
+    /// Set while a job lists a tree.
+    pub(super) survey: Option<&'a Survey>,
 }
 
 impl Top<'_> {

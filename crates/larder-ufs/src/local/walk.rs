@@ -122,7 +122,7 @@ impl Walk {
             let full = format!("{}{}", level.path, name.text);
             let links = level.links + usize::from(name.kind == Kind::LinkedDirectory);
             match name.kind {
-                Kind::File | Kind::LinkedFile => {
+                Kind::File | Kind::LinkedFile | Kind::Link => {
                     if !self.wants_file(&full) {
                         continue;
                     }
@@ -131,6 +131,11 @@ impl Walk {
                     }
                 }
                 Kind::Directory | Kind::LinkedDirectory => match self.depth {
+                    Depth::All if root.skips(&full) => {
+                        if self.wants_file(&full) {
+                            return Ok(Some(Item::File { key: full, print: Print::default() }));
+                        }
+                    }
                     Depth::All if self.wants_inside(&full) => {
                         if let Some(marker) = self.enter(root, full, links)? {
                             return Ok(Some(marker));
@@ -201,13 +206,16 @@ impl Walk {
         };
         match stat {
             Ok(stat) => {
-                let regular = FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile;
-                Ok(regular.then(|| Print::of(&stat)))
+                let is_shown = match FileType::from_raw_mode(stat.st_mode) {
+                    FileType::Symlink => root.keeps_links(),
+                    kind => kind == FileType::RegularFile,
+                };
+                Ok(is_shown.then(|| Print::of(&stat)))
             }
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => Ok(None),
             // Who took it for gone would remove its copy.
             Err(_) => {
-                root.root.left_out.note(Why::NotReadable, full);
+                root.omit(Why::NotReadable, full, || None);
                 Ok(None)
             }
         }
@@ -244,7 +252,7 @@ impl Open {
         // The dot asks for the right to open what is in it, too.
         let opened = match root.resolve(format!("{path}."), flags) {
             Err(Errno::ACCESS | Errno::PERM) if !path.is_empty() => {
-                root.root.left_out.note(Why::NotReadable, path);
+                root.omit(Why::NotReadable, path, || None);
                 let closed = root.resolve(path, OFlags::PATH | OFlags::DIRECTORY);
                 closed.map(|directory| (directory, false))
             }
