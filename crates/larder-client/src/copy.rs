@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{Error, ErrorKind, MountName, Path, Result, Status};
+use larder_core::{Error, ErrorKind, Key, MountName, Path, Result, Status, StoreKind};
 use larder_protocol::wire::{
-    message::StatRequest,
+    message::{ListRequest, ListStart, StatRequest},
     write::{CopyRequest, WriteRequest},
 };
 
@@ -47,8 +47,68 @@ impl Filesystem {
                 "{from} was written while it was copied to {to}; it was not removed"
             )));
         }
+        if self.lists(caller, &to).await? == Some(false) {
+            return Err(Error::unsupported(format!(
+                "the store accepted {to} but does not list it under that name, so {from} was not \
+                 removed; choose another name"
+            )));
+        }
         self.remove(caller, from).await?;
         Ok(copied)
+    }
+
+    /// Whether the store lists a file under exactly this name now. Some stores accept a key and
+    /// then hide or rewrite it. `None`: the store refuses to list.
+    ///
+    /// # Errors
+    /// What else the store answered.
+    pub async fn lists(&self, caller: &Caller, path: &Path) -> Result<Option<bool>> {
+        // Names in a directory are exact, and listing one reads all of it.
+        if self.kind(&path.mount) == StoreKind::Directory {
+            return Ok(Some(true));
+        }
+        let key = path.key.as_str();
+        let Some(page) = self.first_keys(caller, &path.mount, key).await? else { return Ok(None) };
+        if !page.contains(&path.key) {
+            return Ok(Some(false));
+        }
+        // MinIO hides everything below an object, but not from a listing that begins further down.
+        for (slash, _) in key.match_indices('/').filter(|(slash, _)| *slash > 0) {
+            let above = Path::new(path.mount.clone(), Key::new(&key[..slash])?);
+            if self.bulk_stat(caller, above).await.is_ok() {
+                let below = self.first_keys(caller, &path.mount, &key[..=slash]).await?;
+                if below.is_some_and(|keys| keys.is_empty()) {
+                    return Ok(Some(false));
+                }
+            }
+        }
+        Ok(Some(true))
+    }
+
+    /// The first keys with a prefix, from the store; `None` if it refuses to list.
+    async fn first_keys(
+        &self,
+        caller: &Caller,
+        mount: &MountName,
+        prefix: &str,
+    ) -> Result<Option<Vec<Key>>> {
+        // MinIO answers a request for one key by looking it up, also where it hides it.
+        let request = ListRequest {
+            mount: mount.clone(),
+            prefix: prefix.to_owned(),
+            delimiter: None,
+            start: ListStart::Beginning,
+            max: 2,
+            current: false,
+            now: true,
+        };
+        match self.list(caller, request).await {
+            Ok(reply) => Ok(Some(reply.page.entries.iter().map(|it| it.key.clone()).collect())),
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Copies a file, attributes included. Within a mount its store does it; else the bytes come
