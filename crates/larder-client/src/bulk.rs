@@ -6,7 +6,7 @@ use larder_core::{
     tree::{TreePage, TreeRequest},
 };
 use larder_protocol::wire::{
-    message::{LoadPart, LoadReply, LoadRequest},
+    message::{LeftOutReport, LoadPart, LoadReply, LoadRequest},
     write::{BulkCopy, FetchRequest, Fetched, UploadRequest},
 };
 
@@ -90,6 +90,18 @@ impl Filesystem {
             return access.ended(Err(Error::denied("a named key can't list a tree for a job")));
         }
         access.ended(self.worker.list_tree(mount, request).await)
+    }
+
+    /// The names that the store of a mount could not list so far.
+    #[must_use]
+    pub fn left_out(&self, mount: &MountName) -> Vec<LeftOutReport> {
+        self.worker.left_out(mount)
+    }
+
+    /// The directories of the cache, which a job keeps out of.
+    #[must_use]
+    pub fn cache_directories(&self) -> Vec<std::path::PathBuf> {
+        self.worker.cache_directories()
     }
 
     /// The tags of a file, as a write takes them.

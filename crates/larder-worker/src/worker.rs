@@ -20,9 +20,9 @@ use larder_protocol::{
     wire::{
         message::{
             CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
-            LeaveReport, ListReply, ListRequest, LoadReply, LoadRequest, PartReply, PartRequest,
-            ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeRequest,
-            WorkerReport,
+            LeaveReport, LeftOutReport, ListReply, ListRequest, LoadReply, LoadRequest, PartReply,
+            PartRequest, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
+            WholeRequest, WorkerReport,
         },
         neighbour::Neighbours,
         service::{Service, Tell},
@@ -331,6 +331,14 @@ impl Service for Worker {
 
     async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
         self.answer_leave(is_watched)
+    }
+
+    fn left_out(&self, mount: &MountName) -> Vec<LeftOutReport> {
+        self.mounts.get(mount).map(|mount| mount.left_out()).unwrap_or_default()
+    }
+
+    fn cache_directories(&self) -> Vec<PathBuf> {
+        self.pages.usage().into_iter().map(|disk| disk.path).collect()
     }
 
     async fn report(&self) -> Result<WorkerReport> {

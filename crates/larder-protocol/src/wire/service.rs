@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The interface of a worker as its clients see it.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, path::PathBuf};
 
 use async_trait::async_trait;
 use larder_core::{
@@ -12,8 +12,8 @@ use larder_core::{
 
 use super::message::{
     CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
-    ListReply, ListRequest, LoadReply, LoadRequest, PartReply, PartRequest, ReadReply, ReadRequest,
-    RepeatedReads, StatReply, StatRequest, WholeRequest, WorkerReport,
+    LeftOutReport, ListReply, ListRequest, LoadReply, LoadRequest, PartReply, PartRequest,
+    ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeRequest, WorkerReport,
 };
 use super::write::{
     BulkCopy, CopyRequest, FetchRequest, Fetched, ForwardReply, ForwardRequest, UploadRequest,
@@ -134,6 +134,14 @@ pub trait Service: Send + Sync + Debug {
     /// how far that is. `is_watched`: somebody wants to hear that it is done, before the node ends.
     async fn leave(&self, _is_watched: bool) -> Result<LeaveReport> {
         Err(Error::unsupported("there is no other node to hand over to"))
+    }
+    /// The names that the store of a mount could not list so far. Much cheaper than a report.
+    fn left_out(&self, _mount: &MountName) -> Vec<LeftOutReport> {
+        Vec::new()
+    }
+    /// The cache directories. Much cheaper than a report.
+    fn cache_directories(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
     /// How the worker is doing.
     async fn report(&self) -> Result<WorkerReport>;

@@ -91,13 +91,6 @@ impl Worker {
             let prices = mount.record.prices?;
             Some(prices.cost(requests as f64, bytes as f64) + prices.cost_of_lists(lists as f64))
         };
-        let left_out = mount.storage.left_out().report().into_iter().map(|reason| LeftOutReport {
-            why: reason.why.as_str().to_owned(),
-            names: reason.names,
-            example: reason.example,
-            met: reason.met,
-            latest: reason.latest,
-        });
         MountReport {
             record: mount.record.clone(),
             store_requests: totals.requests,
@@ -111,7 +104,21 @@ impl Worker {
             cost: cost((totals.requests - totals.lists, totals.lists), totals.read_bytes),
             cost_avoided: cost((avoided_requests, 0), cache_read_bytes),
             last_error: mount.last_error(),
-            left_out: left_out.collect(),
+            left_out: mount.left_out(),
         }
+    }
+}
+
+impl Mount {
+    /// The names that its store could not list so far.
+    pub(crate) fn left_out(&self) -> Vec<LeftOutReport> {
+        let reports = self.storage.left_out().report().into_iter().map(|reason| LeftOutReport {
+            why: reason.why.as_str().to_owned(),
+            names: reason.names,
+            example: reason.example,
+            met: reason.met,
+            latest: reason.latest,
+        });
+        reports.collect()
     }
 }
