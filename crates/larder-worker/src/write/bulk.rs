@@ -19,7 +19,9 @@ impl Worker {
             let BulkCopy { from, status, to, attributes, only_if } = &request;
             let _place = mount.storage.place_for_change().await;
             // Many stores pass over the conditions of a copy.
-            worker.judge(&mount, to, only_if, Urgency::Bulk).await?;
+            if !mount.storage.is_directory() {
+                worker.judge(&mount, to, only_if, Urgency::Bulk).await?;
+            }
             let (began, over) = (worker.clock.now(), condition::over(Some(only_if), Urgency::Bulk));
             let from = Copied {
                 store: &source.storage,

@@ -53,7 +53,9 @@ impl Worker {
             let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
             let (store, began) = (mount.storage.with(&Priority::new(urgency)), worker.clock.now());
             let over = condition::over(only_if.as_ref(), urgency);
-            let looks = only_if.clone().filter(|it| !is_bulk || *it != Precondition::Absent);
+            // A directory checks a job's preconditions itself, and ignores changed link counts.
+            let is_checked = |it: &_| *it == Precondition::Absent || mount.storage.is_directory();
+            let looks = only_if.clone().filter(|it| !(is_bulk && is_checked(it)));
             let (body, turn) = worker.judged(&mount, &path, body, looks);
             let file = NewFile { length, body, attributes: &attributes, over };
             let written = mount.note(store.write(&path.key, file).await);
