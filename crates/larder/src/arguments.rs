@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::{choose::Choose, config::SetBy, exit::Exit};
+use crate::{choose::Choose, config::SetBy, exit::Exit, max_delete::MaxDelete};
 
 /// A decentralized cache and data access layer for object stores and file systems.
 ///
@@ -220,10 +220,10 @@ pub(crate) struct Sync {
     /// In the end remove the files that only the second directory has.
     #[arg(long)]
     pub(crate) delete: bool,
-    /// Remove nothing if that were more than so many percent of its files.
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, requires = "delete",
-          value_parser = percent)]
-    pub(crate) max_delete: u8,
+    /// Remove nothing if more files would go than this: a share of the destination such as 50%, or
+    /// a count such as 100files.
+    #[arg(long, value_name = "LIMIT", default_value = "50%", requires = "delete")]
+    pub(crate) max_delete: MaxDelete,
     /// Only begin; `larder jobs` says how far it is.
     #[arg(long)]
     pub(crate) detach: bool,
@@ -413,11 +413,6 @@ pub(crate) enum ConfigCommand {
     Show(Overrides),
     /// Print the reference of all settings as Markdown, with `--json` as data.
     Docs,
-}
-
-fn percent(text: &str) -> Result<u8, &'static str> {
-    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
-    number.filter(|number| *number <= 100).ok_or("write a number from 0 to 100")
 }
 
 /// The command with its exit codes in the help.

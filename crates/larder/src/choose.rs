@@ -13,9 +13,13 @@ use larder_control::job::{Choice, Line, Mark, Sameness};
 use larder_core::ByteSize;
 
 use crate::{
+    commands::backup_directory,
     config::HumanDuration,
     exit::{Exit, Failure},
 };
+
+/// Includes, and excludes, that the list of jobs shows at most.
+const PATTERNS_SHOWN: usize = 10;
 
 /// What a job leaves alone, and how it goes.
 #[derive(Debug, Clone, Default, Args)]
@@ -24,9 +28,13 @@ pub(crate) struct Choose {
     /// repeated.
     #[arg(long, value_name = "PATTERN")]
     include: Vec<String>,
-    /// No files that match. May be repeated; beside an include `*` says nothing.
+    /// No files or directories that match. May be repeated; beside an include `*` says nothing.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
+    /// Read patterns to exclude from this file, one a line; `-` is the standard input. May be
+    /// repeated.
+    #[arg(long, value_name = "FILE")]
+    exclude_from: Vec<PathBuf>,
     /// Only the files that this file names, one a line, from the directory on; `-` is the standard
     /// input. Nothing is listed.
     #[arg(long, value_name = "FILE")]
@@ -34,6 +42,12 @@ pub(crate) struct Choose {
     /// The place is one file and no directory.
     #[arg(skip)]
     pub(crate) is_one_file: bool,
+    /// Its patterns are a command's own.
+    #[arg(skip)]
+    pub(crate) is_internal: bool,
+    /// The count of `--max-delete`.
+    #[arg(skip)]
+    pub(crate) max_delete_files: Option<u64>,
     /// Only such a share of the files, other ones each time.
     #[arg(long, value_name = "PERCENT%", value_parser = share)]
     sample: Option<u32>,
@@ -67,6 +81,12 @@ pub(crate) struct Choose {
     /// For copies: what goes to another store beside types, encodings, user metadata and dates.
     #[arg(long, value_name = "WHAT", value_delimiter = ',')]
     metadata: Vec<Metadata>,
+    /// For copies: copy symbolic links as links instead of following them.
+    #[arg(long)]
+    links: bool,
+    /// For copies: save the files that are replaced or removed in this directory first.
+    #[arg(long, value_name = "DIR")]
+    backup_dir: Option<String>,
     /// Change nothing; say which files it would be, with how many requests and at what cost.
     #[arg(long, short = 'n')]
     pub(crate) dry_run: bool,
@@ -94,7 +114,7 @@ fn share(text: &str) -> Result<u32, &'static str> {
 impl Choose {
     /// All files but those that match, compared by their content.
     pub(crate) fn by_checksum(exclude: Vec<String>, dry_run: bool) -> Self {
-        Self { checksum: true, exclude, dry_run, ..Self::default() }
+        Self { checksum: true, exclude, dry_run, is_internal: true, ..Self::default() }
     }
 
     /// Nothing but a report.
@@ -110,7 +130,17 @@ impl Choose {
         }
     }
 
-    /// What the job's record has of it.
+    /// The options of the job, with the files and local paths that they name resolved.
+    pub(crate) fn resolved(&self) -> Result<Choice, Failure> {
+        let mut choice = self.choice();
+        for file in &self.exclude_from {
+            choice.exclude.extend(crate::file_list::read_patterns(file)?);
+        }
+        choice.backup_dir = self.backup_dir.as_deref().map(backup_directory).transpose()?;
+        Ok(choice)
+    }
+
+    /// The options as they were typed.
     pub(crate) fn choice(&self) -> Choice {
         let bytes = |size: Option<ByteSize>| size.map(|size| size.0);
         let seconds = |age: Option<HumanDuration>| age.map(|age| age.0.as_secs());
@@ -131,13 +161,17 @@ impl Choose {
                 .or(self.no_overwrite.then_some(Sameness::Name)),
             with_tags: self.metadata.contains(&Metadata::Tags),
             with_storage_class: self.metadata.contains(&Metadata::StorageClass),
+            links: self.links,
+            backup_dir: self.backup_dir.clone(),
+            max_delete_files: self.max_delete_files,
+            revision: None,
         }
     }
 
     /// Refuses any of it where it would not be heeded.
     pub(crate) fn check_unused(&self, why: &str) -> Result<(), Failure> {
-        if self.choice() == Choice::default() && self.report.is_none() && self.files_from.is_none()
-        {
+        let names_files = self.files_from.is_some() || !self.exclude_from.is_empty();
+        if self.choice() == Choice::default() && self.report.is_none() && !names_files {
             return Ok(());
         }
         Err(Failure::new(Exit::Usage, format!("--include, --dry-run and the like {why}")))
@@ -166,13 +200,19 @@ pub(crate) fn typed(choice: &Choice) -> String {
         ("sample", choice.sample.map(|it| format!("{}%", f64::from(it) / 1e4))),
         ("window", choice.window.clone()),
         ("files-from", choice.named_files.map(|count| format!("({count})"))),
+        ("backup-dir", choice.backup_dir.clone()),
+        ("max-delete", choice.max_delete_files.map(|count| format!("{count}files"))),
         ("metadata", choice.with_tags.then(|| "tags".to_owned())),
         ("metadata", choice.with_storage_class.then(|| "storage-class".to_owned())),
     ];
     let mut typed = String::new();
     let patterns = [("include", include), ("exclude", exclude)];
     for (name, patterns) in patterns {
-        patterns.iter().for_each(|it| typed.push_str(&format!(" --{name} '{it}'")));
+        let shown = patterns.iter().take(PATTERNS_SHOWN);
+        shown.for_each(|it| typed.push_str(&format!(" --{name} '{it}'")));
+        if patterns.len() > PATTERNS_SHOWN {
+            typed += &format!(" --{name} ({} more)", patterns.len() - PATTERNS_SHOWN);
+        }
     }
     for (name, value) in options {
         typed.extend(value.map(|value| format!(" --{name} {value}")));
@@ -183,6 +223,7 @@ pub(crate) fn typed(choice: &Choice) -> String {
         Some(Sameness::Name) => " --no-overwrite",
         None => "",
     };
+    typed += if choice.links { " --links" } else { "" };
     typed + if *is_dry_run { " --dry-run" } else { "" }
 }
 

@@ -15,6 +15,7 @@ mod file_list;
 mod key_arguments;
 mod logging;
 mod machine;
+mod max_delete;
 mod output;
 mod snapshot_arguments;
 mod state;

@@ -50,6 +50,62 @@ pub struct Choice {
     /// So does its storage class.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_storage_class: bool,
+    /// Symbolic links are copied and compared as links instead of being followed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub links: bool,
+    /// The directory that receives destination files before they are replaced or removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_dir: Option<String>,
+    /// Extra files are removed only if there are no more than this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_delete_files: Option<u64>,
+    /// The revision of the rules by which the job filters, copies and removes. The node sets it.
+    /// Nodes that lack this field refuse the job, and so can't apply older rules to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u8>,
+}
+
+/// Which patterns of a job have had an effect: a bit set, with two bits for each include and then
+/// for each exclude.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PatternHits(Vec<u64>);
+
+/// How far a pattern has had an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hit {
+    /// It matched a name.
+    Matched,
+    /// It is an include, and matched a name that no exclude matched.
+    Selected,
+}
+
+impl PatternHits {
+    /// Records a hit of the pattern with this index, includes first.
+    pub fn insert(&mut self, pattern: usize, hit: Hit) {
+        let bit = 2 * pattern + hit as usize;
+        self.0.resize(self.0.len().max(bit / 64 + 1), 0);
+        self.0[bit / 64] |= 1 << (bit % 64);
+    }
+
+    /// Whether such a hit was recorded.
+    #[must_use]
+    pub fn contains(&self, pattern: usize, hit: Hit) -> bool {
+        let bit = 2 * pattern + hit as usize;
+        self.0.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
+    }
+
+    /// Adds the hits of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word |= other);
+    }
+
+    /// Whether nothing was recorded.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// What shows that a file need not be copied.

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use larder_core::{ErrorKind, MountName, Result, UnixMillis, Version};
 use serde::{Deserialize, Serialize};
 
-pub use super::choice::{Choice, Sameness};
+pub use super::choice::{Choice, Hit, PatternHits, Sameness};
 use crate::member::WorkerId;
 
 /// Failures that are told by name for each job at most; all are counted.
@@ -128,7 +128,7 @@ pub struct Copy {
     /// What was copied is removed where it was.
     #[serde(default)]
     pub moves: bool,
-    /// A file that was written later than its source, with as many bytes, is taken for a copy.
+    /// A large file that has its source's length and date is taken for a copy.
     #[serde(default)]
     pub by_date: bool,
     /// In the end files are removed that only the other directory has, unless these are more than
@@ -265,6 +265,13 @@ pub struct Tally {
     pub evicted_pages: u64,
     /// Files that the job leaves alone, since it is not about them.
     pub excluded_files: u64,
+    /// Files that are never removed because an exclude matches them as other tools read it.
+    pub spared_files: u64,
+    /// Files whose copy was put off until what was in their way had been dealt with.
+    pub deferred_files: u64,
+    /// Which patterns have matched.
+    #[serde(skip_serializing_if = "PatternHits::is_empty")]
+    pub pattern_hits: PatternHits,
     /// Requests that a dry run foresees, beside those that list.
     pub requests: u64,
     /// What those and their bytes cost, by the prices of the mounts.
@@ -383,6 +390,9 @@ impl Tally {
         self.not_kept_bytes += other.not_kept_bytes;
         self.evicted_pages += other.evicted_pages;
         self.excluded_files += other.excluded_files;
+        self.spared_files += other.spared_files;
+        self.deferred_files += other.deferred_files;
+        self.pattern_hits.add(&other.pattern_hits);
         self.requests += other.requests;
         self.cost += other.cost;
         self.failed_files += other.failed_files;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar};
 use larder_control::{
     Control, JobBody, Refusal, RetryBody, Seen,
-    job::{Course, Fault, JobReport, Line, LoadProgress, Mark, Work},
+    job::{Choice, Course, Fault, JobReport, Line, LoadProgress, Mark, Work},
 };
 use larder_core::Clock;
 use serde::Serialize;
 use tokio::signal::ctrl_c;
 
-use super::shown;
+use super::{filter_warnings, shown};
 use crate::{
     choose::{Choose, Report},
     exit::{Exit, Failure},
@@ -49,9 +49,9 @@ struct Told<'a> {
 impl Begin<'_> {
     /// Begins the job and watches it, if that is wished.
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let files = self.choose.files()?;
+        let (choice, files) = (self.choose.resolved()?, self.choose.files()?);
         let report = self.choose.report()?;
-        self.end(self.begin(files).await?, report).await
+        self.end(self.begin(choice, files).await?, report).await
     }
 
     /// The same for what failed in the job `id`.
@@ -87,10 +87,13 @@ impl Begin<'_> {
         self.tells_files() || self.choose.report.is_some()
     }
 
-    pub(super) async fn begin(&self, files: Option<Vec<String>>) -> Result<JobReport, Refusal> {
+    pub(super) async fn begin(
+        &self,
+        choice: Choice,
+        files: Option<Vec<String>>,
+    ) -> Result<JobReport, Refusal> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
-        let (names_files, choice) = (self.names_files(), self.choose.choice());
-        let body = JobBody { work, seen, names_files, choice, files };
+        let body = JobBody { work, seen, names_files: self.names_files(), choice, files };
         Control::connect(self.state).await?.post("/v1/jobs", &body).await
     }
 
@@ -128,6 +131,9 @@ impl Begin<'_> {
         }
         if self.choose.dry_run && format == Format::Json {
             telling.json(&last);
+        }
+        for warning in filter_warnings::of(&last).iter().filter(|_| !self.choose.is_internal) {
+            output::say(&format!("larder: warning: {warning}"));
         }
         conclude(&last, missing, format)?;
         telling.end()

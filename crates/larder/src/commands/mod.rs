@@ -9,6 +9,7 @@ mod config;
 mod cp;
 mod doctor;
 mod explain;
+mod filter_warnings;
 mod follow;
 mod forget;
 mod free;
@@ -47,6 +48,7 @@ use crate::{
 };
 use cp::Original;
 use one_file::Verb;
+pub(crate) use places::backup_directory;
 
 /// Runs the command.
 pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure> {

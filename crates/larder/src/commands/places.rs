@@ -92,6 +92,11 @@ pub(super) fn is_surely_local(text: &str) -> bool {
     text.starts_with(FILE) || matches!(text.split('/').next(), Some("." | ".."))
 }
 
+/// The directory of `--backup-dir` as a job has it. It need not exist yet.
+pub(crate) fn backup_directory(text: &str) -> Result<String, Failure> {
+    place(text, Kind::Directory).map(|(directory, _)| directory)
+}
+
 /// A place that has to be there.
 pub(super) fn source(text: &str, kind: Kind) -> Result<(String, Option<Seen>), Failure> {
     local(text).map(Local::metadata).transpose().map_err(|error| unusable(text, &error))?;

@@ -83,7 +83,7 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Res
     if found.iter().any(|(upload, is_directory)| !is_directory || job(state, upload).is_none()) {
         choose.check_unused(SEEN_ONLY)?;
     }
-    let files = choose.files()?;
+    let (choice, files) = (choose.resolved()?, choose.files()?);
     let mut report = choose.report()?;
     let (mut here, mut outcome) = (Vec::new(), Ok(()));
     for (upload, is_directory) in found {
@@ -93,7 +93,7 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Res
         };
         let (seen, missing) = (Some(seen), "there are no files");
         let job = Begin { state, work, seen, choose, missing, detach: *detach, format };
-        let done = match job.begin(files.clone()).await {
+        let done = match job.begin(choice.clone(), files.clone()).await {
             // It has other directories, as in a container.
             Err(Refusal::Error(error)) if error.kind() == ErrorKind::Unsupported => {
                 choose.check_unused(SEEN_ONLY)?;

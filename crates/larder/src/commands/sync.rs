@@ -13,16 +13,20 @@ use super::{
 use crate::{
     arguments::{Load, Sync, Verify},
     exit::Failure,
-    output::Format,
+    output::{self, Format},
 };
 
 pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> Result<(), Failure> {
     let Sync { from, to, delete, max_delete, detach, choose } = options;
     let (kind, missing) = (Kind::of(state, from).await?, &nothing(from));
     let Places { from, to, seen } = Places::of(from, to, kind)?;
-    let removes_extra = delete.then_some(*max_delete);
+    let removes_extra = delete.then_some(max_delete.percent());
+    if let Some(warning) = max_delete.warning() {
+        output::say(&format!("larder: warning: {warning}"));
+    }
     let work = Work::Copy(Copy { from, to, moves: false, by_date: true, removes_extra });
-    let choose = &kind.chosen(choose);
+    let choose = &mut kind.chosen(choose);
+    choose.max_delete_files = max_delete.files();
     Begin { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 

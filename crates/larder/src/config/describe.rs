@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use super::value::{
     Authorize, HumanDuration, Listen, LogFormat, LogLevel, Named, Prefix, Price, Rule,
 };
+use crate::max_delete::MaxDelete;
 
 /// One setting.
 #[derive(Debug, Clone, Copy)]
@@ -155,6 +156,7 @@ written! {
     HumanDuration => "duration",
     Authorize => "`policy` or `store`",
     Price => "price",
+    MaxDelete => "share or count",
     Named => "mount name",
     Prefix => "path",
     Priority => "`low`, `normal` or `high`",

@@ -289,8 +289,13 @@ settings! {
         every: HumanDuration,
         /// Remove the files that only `to` has.
         delete: bool = false,
-        /// Remove nothing if that were more than so many percent of its files.
-        max_delete: u32 = 50,
+        /// Remove nothing if more files would go than this: a share of `to` such as `"50%"`, or a
+        /// count such as `"100files"`. A bare number is a share.
+        max_delete: crate::max_delete::MaxDelete = 50,
+        /// Copy symbolic links as links instead of following them.
+        links: bool = false,
+        /// Where files of `to` are saved before they are replaced or removed, written as `to` is.
+        backup_dir: Option<String>,
         /// Only files that match one of these patterns.
         include: Option<Vec<String>>,
         /// No files that match one of these.

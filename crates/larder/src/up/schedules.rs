@@ -51,8 +51,6 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
     if sync.every.0 < EVERY_MIN {
         return Err(Error::invalid("every must be at least 1s"));
     }
-    let most = u8::try_from(sync.max_delete).ok().filter(|most| *most <= 100);
-    let most = most.ok_or_else(|| Error::invalid("max_delete is a number from 0 to 100"))?;
     let ((from, _), (to, is_writable)) = (place(&sync.from, config)?, place(&sync.to, config)?);
     if to.starts_with(&from) {
         return Err(Error::invalid(format!("{to} lies at or in {from}; name another place")));
@@ -60,13 +58,17 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
     if !is_writable {
         return Err(Error::invalid(format!("{to} is read-only; set writable = true in its mount")));
     }
-    let removes_extra = sync.delete.then_some(most);
+    let removes_extra = sync.delete.then_some(sync.max_delete.percent());
+    let backup = sync.backup_dir.as_deref().map(|text| place(text, config)).transpose()?;
     let work = Work::Copy(Copy { from, to, moves: false, by_date: true, removes_extra });
     let choice = Choice {
         include: sync.include.clone().unwrap_or_default(),
         exclude: sync.exclude.clone().unwrap_or_default(),
         bytes_per_second: sync.bwlimit.map(|limit| limit.0),
         window: sync.window.clone(),
+        links: sync.links,
+        backup_dir: backup.map(|(directory, _)| directory),
+        max_delete_files: sync.max_delete.files().filter(|_| sync.delete),
         ..Choice::default()
     };
     let wish = Wish { choice, ..Wish::of(work) };

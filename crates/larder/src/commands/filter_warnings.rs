@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Warnings about patterns that did not do what they were probably meant to.
+
+use larder_control::job::{Hit, JobReport, Work};
+
+/// Patterns that are named at most; a file of excludes may hold thousands.
+const NAMED_MAX: usize = 5;
+
+/// What to say about the filters of a job that has ended.
+pub(super) fn of(JobReport { job, tally, is_listed, files_found, .. }: &JobReport) -> Vec<String> {
+    let is_complete = *is_listed && tally.files_done() + tally.deferred_files >= *files_found;
+    if !is_complete || job.choice.revision.is_none() {
+        return Vec::new();
+    }
+    let (include, exclude, hits) = (&job.choice.include, &job.choice.exclude, &tally.pattern_hits);
+    let mut warnings = Vec::new();
+    for (at, pattern) in include.iter().enumerate() {
+        if hits.contains(at, Hit::Selected) {
+            continue;
+        }
+        warnings.push(if hits.contains(at, Hit::Matched) {
+            format!("--include '{pattern}' had no effect: an --exclude matches its files, and wins")
+        } else if exclude.is_empty() {
+            format!("--include '{pattern}' matched nothing; a directory is written 'NAME/'")
+        } else {
+            format!("--include '{pattern}' matched nothing outside of excluded directories")
+        });
+    }
+    let unmatched =
+        exclude.iter().zip(include.len()..).filter(|it| !hits.contains(it.1, Hit::Matched));
+    warnings.extend(unmatched.map(|(pattern, _)| format!("--exclude '{pattern}' matched nothing")));
+    if warnings.len() > NAMED_MAX + 1 {
+        let more = warnings.split_off(NAMED_MAX).len();
+        warnings.push(format!("{more} more patterns had no effect"));
+    }
+    if tally.spared_files > 0 {
+        let outcome = match &job.work {
+            Work::Copy(copy) if !copy.moves => "they are copied, but never removed",
+            _ => "they were left alone",
+        };
+        warnings.push(format!(
+            "{} files match an --exclude only as the AWS CLI or rsync read it: {outcome}; to \
+             exclude a whole directory, write its path below the job's directory, such as 'uploads/'",
+            tally.spared_files
+        ));
+    }
+    warnings
+}

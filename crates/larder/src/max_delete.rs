@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The value of `--max-delete` and of the setting `max_delete`.
+
+use std::{fmt, str::FromStr};
+
+use larder_core::Error;
+use serde::{Deserialize, Deserializer, de};
+
+/// How many extra files a sync may remove.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MaxDelete {
+    /// A share of the destination: `50%`.
+    Percent(u8),
+    /// The same without its sign, which rsync and rclone read as a count.
+    Bare(u8),
+    /// A count: `100files`.
+    Files(u64),
+}
+
+impl MaxDelete {
+    /// The share of the destination that may go.
+    pub(crate) fn percent(self) -> u8 {
+        match self {
+            Self::Percent(percent) | Self::Bare(percent) => percent,
+            Self::Files(_) => 100,
+        }
+    }
+
+    /// The number of files that may go, if that is the limit.
+    pub(crate) fn files(self) -> Option<u64> {
+        match self {
+            Self::Files(files) => Some(files),
+            Self::Percent(_) | Self::Bare(_) => None,
+        }
+    }
+
+    /// What to say about a value that may have been meant as a count.
+    pub(crate) fn warning(self) -> Option<String> {
+        let Self::Bare(number @ 1..) = self else { return None };
+        Some(format!(
+            "--max-delete {number} means {number} % of the destination, not {number} files as in \
+             rsync and rclone; write {number}% or {number}files"
+        ))
+    }
+}
+
+impl FromStr for MaxDelete {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let text = text.trim();
+        let (digits, unit) =
+            text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+        let percent = digits.parse().ok().filter(|percent| *percent <= 100);
+        let parsed = match unit.trim().to_lowercase().as_str() {
+            "" => percent.map(Self::Bare),
+            "%" => percent.map(Self::Percent),
+            "file" | "files" => digits.parse().ok().map(Self::Files),
+            _ => None,
+        };
+        parsed.ok_or_else(|| {
+            Error::invalid("write a share from 0% to 100%, or a count such as 500files")
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for MaxDelete {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(NumberOrText)
+    }
+}
+
+struct NumberOrText;
+
+impl de::Visitor<'_> for NumberOrText {
+    type Value = MaxDelete;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a share such as \"50%\", or a count such as \"500files\"")
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<MaxDelete, E> {
+        self.visit_str(&number.to_string())
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<MaxDelete, E> {
+        text.parse().map_err(|error: Error| E::custom(error.message()))
+    }
+}
