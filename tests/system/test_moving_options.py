@@ -97,9 +97,8 @@ def test_markers_are_directories_and_nothing_is_removed_behind_a_link(one, old, 
         one.cli(command, "/old/d", f"file://{here}")
     assert (here / "empty").is_dir()
     (here / "link").symlink_to("full")
-    told = one.cli("sync", "--delete", "/old/d", f"file://{here}", check=False)
-    assert told.returncode == 1 and "behind the link" in told.stderr
-    assert (here / "full" / "a").exists()
+    one.cli("sync", "--delete", "/old/d", f"file://{here}")
+    assert (here / "full" / "a").exists() and not (here / "link").is_symlink()
 
 
 def test_a_job_waits_for_its_window(one, old, new):

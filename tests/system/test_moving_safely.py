@@ -64,14 +64,17 @@ def test_a_source_without_files_removes_nothing(plain, tmp_path, inside):
 def test_nothing_is_removed_behind_a_link_in_a_mount(plain, tmp_path):
     lake = tmp_path / "lake"
     fill(lake, "precious/a", "d/b", "d/c", "src/b", "src/c", "venv/lib/e")
-    (lake / "d" / "link").symlink_to("../precious")
     for command in ["sync --delete /lake/src /lake/d", "mv -r /lake/d /lake/moved", "rm -r /lake/d"]:
-        told = plain.cli(*command.split(), check=False)
-        assert told.returncode == 1 and "behind the link" in told.stderr, command
-        assert names(lake / "precious") == ["a"]
+        (lake / "d").mkdir(exist_ok=True)
+        (lake / "d" / "link").symlink_to("../precious")
+        plain.cli(*command.split())
+        assert names(lake / "precious") == ["a"] and not (lake / "d" / "link").is_symlink(), command
     (lake / "venv" / "lib64").symlink_to("lib")
-    told = plain.cli("rm", "-r", "--include", "lib64/", "/lake/venv", check=False)
+    plain.cli("rm", "-r", "--include", "lib64/", "/lake/venv")
+    (tmp_path / "list").write_text("lib64/e")
+    told = plain.cli("rm", "-r", "--files-from", tmp_path / "list", "/lake/venv", check=False)
     assert told.returncode == 1 and "behind the link" in told.stderr
+    assert names(lake / "venv") == ["lib/e"]
     plain.cli("rm", "-r", "/lake/venv")
     assert not (lake / "venv" / "lib" / "e").exists()
 
@@ -107,7 +110,8 @@ def test_a_move_to_another_address_of_the_same_bucket_loses_nothing(make_nodes, 
     time.sleep(1.05 - time.time() % 1)
     bodies = old.fill(1)
     told = larder.cli(*command.split(), check=False)
-    assert old.all() == bodies and "it was not removed" in told.stderr
+    assert old.all() == bodies and told.returncode
+    assert ("lies at or in" if "-r" in command else "it was not removed") in told.stderr
 
 
 def test_a_removal_takes_nothing_that_was_written_since_it_began(one, old):

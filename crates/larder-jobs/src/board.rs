@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Error, ErrorKind, MountName, Result, UnixMillis};
+use larder_core::{Error, MountName, Result, UnixMillis};
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        job::{Copy, Course, Fault, Job, JobReport, KeyRange, News, Order, Tally, Work},
+        job::{Course, Fault, Job, JobReport, KeyRange, News, Order, Work},
         job_health::JobOutcome,
     },
 };
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use crate::{
     health::Schedules,
+    rounds::REMOVE_SOURCES,
     speed::Speed,
     table::{Place, Reach, Table, place},
 };
@@ -167,57 +168,6 @@ impl Known {
         self.is_unwritten = true;
     }
 
-    /// The round that is under way: one behind the last when all are done.
-    pub(crate) fn round(&self) -> u8 {
-        let rounds = self.rounds();
-        (0..rounds).find(|round| self.table.reach(*round, true) != Reach::End).unwrap_or(rounds)
-    }
-
-    /// Whether nothing is left to be done.
-    pub(crate) fn is_over(&self) -> bool {
-        self.round() == self.rounds()
-    }
-
-    /// How often all keys are gone through. What a load made resident may be gone at its end: then
-    /// it is counted.
-    fn rounds(&self) -> u8 {
-        match self.job.work {
-            Work::Load { .. } if self.table.sum(0).2.evicted_pages > 0 => 2,
-            Work::Copy(Copy { removes_extra: Some(_), .. })
-                if self.table.sum(0).2.extra_files > 0 =>
-            {
-                2
-            }
-            _ => 1,
-        }
-    }
-
-    /// Why the extra files of the other place are not removed after all.
-    pub(crate) fn objection(&self) -> Option<Fault> {
-        let Work::Copy(Copy { removes_extra: Some(most), from, to, .. }) = &self.job.work else {
-            return None;
-        };
-        if self.round() == 0 {
-            return None;
-        }
-        let (files, _, Tally { extra_files, there_files, failed_files, .. }) = self.table.sum(0);
-        let why = if extra_files == 0 {
-            return None;
-        } else if files == 0 {
-            format!("{from} is empty, so nothing was removed from {to}")
-        } else if failed_files > 0 {
-            format!("{failed_files} files failed, so nothing was removed from {to}")
-        } else if extra_files * 100 > there_files * u64::from(*most) {
-            format!(
-                "{extra_files} of the {there_files} files in {to} are not in {from}, more than \
-                 {most} %: nothing was removed; allow it with --max-delete"
-            )
-        } else {
-            return None;
-        };
-        Some(Fault { path: String::new(), kind: ErrorKind::Invalid, why })
-    }
-
     pub(crate) fn report(&self) -> JobReport {
         let (files_found, bytes_found, mut tally) = self.table.sum(0);
         let last = self.table.sum(1).2;
@@ -226,7 +176,7 @@ impl Known {
                 tally.not_kept_bytes = last.not_kept_bytes;
             }
             Work::Load { .. } => {}
-            _ => tally.add(&last),
+            _ => (1..=REMOVE_SOURCES).for_each(|round| tally.add(&self.table.sum(round).2)),
         }
         let mut report = JobReport {
             rate: None,

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What is wrong with a job from the beginning, so that it is refused at once.
 
-use larder_client::{Caller, Filesystem, MountRecord, message::ListStart};
-use larder_core::{Clock, Error, Path, Result, StoreKind, UnixMillis};
-use larder_protocol::wire::job::{Compare, Copy, Sameness, Work};
+use larder_client::{Caller, Filesystem, MountRecord};
+use larder_core::{Clock, Error, Path, Result, StoreKind, UnixMillis, path::snapshot_folder};
+use larder_protocol::wire::job::{Compare, Copy, Job, Sameness, Work};
 
 use crate::{
     filter::Filter,
@@ -17,7 +17,7 @@ use crate::{
 
 /// Options that are wrong by themselves, or for the work.
 pub(crate) fn check_choice(Wish { work, choice, files, .. }: &Wish) -> Result<()> {
-    Filter::new(choice, UnixMillis(0))?;
+    Filter::new(choice, UnixMillis(0), &[])?;
     Pace::of(choice, &Clock::system())?;
     choice.window.as_deref().map(str::parse::<Window>).transpose()?;
     let guesses = matches!(choice.same_by, Some(Sameness::Name | Sameness::Length));
@@ -28,7 +28,13 @@ pub(crate) fn check_choice(Wish { work, choice, files, .. }: &Wish) -> Result<()
         Work::Copy(Copy { removes_extra: Some(_), .. }) if files.is_some() => {
             "--delete compares whole directories; leave it out where files are named"
         }
+        Work::Copy(Copy { removes_extra: Some(_), .. }) => return Ok(()),
+        _ if choice.max_delete_files.is_some() => "--max-delete is for sync --delete; leave it out",
         Work::Copy(_) => return Ok(()),
+        _ if choice.backup_dir.is_some() => "--backup-dir is for copies; leave it out",
+        _ if choice.links && !matches!(work, Work::Verify(_)) => {
+            "--links is for copies and for verify with two places; leave it out"
+        }
         _ if choice.same_by.is_some() || choice.with_tags || choice.with_storage_class => {
             "--checksum, --size-only, --no-overwrite and --metadata are for copies; leave them out"
         }
@@ -54,7 +60,8 @@ async fn place(name: &str, room: &Room) -> Result<(Option<String>, String)> {
         let path: Path = name.parse()?;
         let record = room.filesystem.mount(&path.mount)?;
         let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
-        let endpoint = apart.or_else(|| record.endpoint.clone());
+        let endpoint =
+            apart.or_else(|| Some(record.endpoint.as_ref()?.trim_end_matches('/').to_lowercase()));
         (endpoint, MountRecord { endpoint: None, ..record }.file_uri(&path.key))
     };
     let Some(directory) = uri.strip_prefix(FILE) else { return Ok((endpoint, uri)) };
@@ -80,45 +87,98 @@ pub(crate) async fn discover(work: &Work, filesystem: &Filesystem) -> Result<()>
     Ok(())
 }
 
-pub(crate) async fn check(work: &Work, room: &Room, caller: &Caller) -> Result<()> {
+/// How a place lies relative to another one.
+pub(crate) enum Nesting {
+    /// It is that place, or lies within it.
+    Inside,
+    /// It holds that place, at this path.
+    Around(String),
+}
+
+impl Nesting {
+    /// Of `second` relative to `first`, as far as their spelling shows it.
+    fn of(first: &(Option<String>, String), second: &(Option<String>, String)) -> Option<Self> {
+        if first.0 != second.0 {
+            return None;
+        }
+        let around = first.1.strip_prefix(&second.1).map(|within| Self::Around(within.to_owned()));
+        second.1.starts_with(&first.1).then_some(Self::Inside).or(around)
+    }
+}
+
+pub(crate) async fn check(job: &Job, room: &Room, caller: &Caller) -> Result<()> {
     let (filesystem, seams) = (&room.filesystem, &room.seams);
     let writable = |place: &str| match is_local(place) {
         true => Ok(()),
         false => filesystem.check_writable(&place.parse::<Path>()?.mount),
     };
-    match work {
+    match &job.work {
         Work::Load { path } => {
             let path: Path = path.parse()?;
             filesystem.mount(&path.mount).map(drop)
         }
         Work::Scan { .. } | Work::Check { .. } | Work::Verify(_) => Ok(()),
-        Work::Remove { path } => writable(path),
+        Work::Remove { path } => {
+            writable(path)?;
+            refuse_snapshot_folder(path, &place(path, room).await?.1)
+        }
         Work::Leave => filesystem.leave(false).await.map(drop),
         Work::Copy(Copy { from, to, moves, removes_extra, .. }) => {
             let (source, target) = (place(from, room).await?, place(to, room).await?);
-            let is_one_store = source.0 == target.0;
-            if is_one_store && target.1.starts_with(&source.1) {
-                let sentence = format!("{to} lies at or in {from}; name another place");
-                return Err(Error::invalid(sentence));
-            }
-            if is_one_store && removes_extra.is_some() && source.1.starts_with(&target.1) {
-                let sentence = format!("{from} lies in {to}, where it would be removed");
-                return Err(Error::invalid(sentence));
+            if let Some(nesting) = Nesting::of(&source, &target) {
+                let open = |place| Place::open(place, filesystem, caller, seams);
+                refuse_nesting(&nesting, &open(from)?, &open(to)?, removes_extra.is_some()).await?;
             }
             writable(to)?;
+            if removes_extra.is_some() {
+                refuse_snapshot_folder(to, &target.1)?;
+            }
             if *moves {
                 writable(from)?;
+                refuse_snapshot_folder(from, &source.1)?;
             }
-            if let Some(rest) = source.1.strip_prefix(&target.1).filter(|_| is_one_store) {
-                let inner = format!("{from}{rest}");
-                let place = Place::open(&inner, filesystem, caller, seams)?;
-                if !place.list(&ListStart::Beginning).await?.entries.is_empty() {
-                    return Err(Error::invalid(format!(
-                        "files of {inner} would come to lie in {from}; move them first"
-                    )));
+            let Some(name) = &job.choice.backup_dir else { return Ok(()) };
+            let backup = place(name, room).await?;
+            for (other, lies) in [(from, &source), (to, &target)] {
+                if Nesting::of(lies, &backup).is_some() {
+                    return Err(refuse_backup_nesting(name, other));
                 }
             }
-            Ok(())
+            refuse_snapshot_folder(name, &backup.1)?;
+            writable(name)
         }
+    }
+}
+
+/// Refuses a copy whose destination overlaps its source, unless no file of the source can be harmed.
+pub(crate) async fn refuse_nesting(
+    nesting: &Nesting,
+    source: &Place,
+    destination: &Place,
+    removes_extra: bool,
+) -> Result<()> {
+    let (from, to) = (source.name(""), destination.name(""));
+    Err(Error::invalid(match nesting {
+        Nesting::Inside => format!("{to} lies at or in {from}; name another place"),
+        Nesting::Around(_) if removes_extra => {
+            format!("{from} lies in {to}, where it would be removed; name another place")
+        }
+        Nesting::Around(within) if source.has_below(within).await? => {
+            format!("files of {from}{within} would come to lie in {from}; move them first")
+        }
+        Nesting::Around(_) => return Ok(()),
+    }))
+}
+
+pub(crate) fn refuse_backup_nesting(backup: &str, other: &str) -> Error {
+    Error::invalid(format!("--backup-dir {backup} overlaps {other}; name a directory beside it"))
+}
+
+fn refuse_snapshot_folder(name: &str, uri: &str) -> Result<()> {
+    match snapshot_folder(uri) {
+        None => Ok(()),
+        Some(_) => Err(Error::invalid(format!(
+            "{name} holds the files of snapshots, which no job removes; use `larder snapshot remove`"
+        ))),
     }
 }

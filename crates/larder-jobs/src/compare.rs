@@ -3,6 +3,7 @@
 //! checksum of. Dates, and what was copied before, say nothing here.
 
 use futures::TryStreamExt;
+use larder_client::write::Fetched;
 use larder_core::{Error, Result};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -28,6 +29,13 @@ pub(crate) async fn compare(
     let (length, other) = (file.status.length, copy.status.length);
     if length != other {
         return Err(Error::corrupt(format!("it has {length} bytes, and {other} in {at}")));
+    }
+    let has_link = file.status.is_link() || copy.status.is_link();
+    if has_link && errand.choice.links {
+        let (one, other) = tokio::try_join!(errand.from.described(file), to.described(copy))?;
+        if one.is_link() != other.is_link() {
+            return Err(Error::corrupt(format!("only one of it and its copy in {at} is a link")));
+        }
     }
     let reads = matches!(errand.what, What::Verify { reads: true, .. });
     if !reads && sums::have_one_tag(&file.status, &copy.status) {
@@ -66,18 +74,38 @@ async fn hash(errand: &Errand, place: &Place, file: &Entry) -> Result<u128> {
     Ok(hash.digest128())
 }
 
+/// Whether the file of a place has the checksum that `summer` expects.
+pub(crate) async fn has_checksum(
+    errand: &Errand,
+    place: &Place,
+    file: &Entry,
+    summer: Summer,
+) -> Result<bool> {
+    let _turn = errand.turn().await;
+    sum_up(errand.paced(place.read(file).await?), Some(summer)).await.map(|it| it == Some(true))
+}
+
 /// Reads a file to its end; answers whether its store tells a checksum.
 ///
 /// # Errors
 /// `Corrupt` where that is not the checksum of the bytes.
 pub(crate) async fn scan(errand: &Errand, file: &Entry) -> Result<bool> {
     let _turn = errand.turn().await;
-    let mut file = errand.paced(errand.from.read(file).await?);
-    let mut summer = Summer::of(&file.status);
+    let file = errand.paced(errand.from.read(file).await?);
+    let summer = Summer::of(&file.status);
+    let kind = summer.as_ref().map_or("", |summer| summer.kind);
+    match sum_up(file, summer).await? {
+        Some(false) => {
+            Err(Error::corrupt(format!("its bytes do not have the {kind} that its store tells")))
+        }
+        is_right => Ok(is_right.is_some()),
+    }
+}
+
+/// Reads a file to its end; whether it has the expected checksum, if there is one.
+async fn sum_up(mut file: Fetched, mut summer: Option<Summer>) -> Result<Option<bool>> {
     while let Some(bytes) = file.body.try_next().await? {
         summer.iter_mut().for_each(|summer| summer.add(&bytes));
     }
-    let Some(summer) = summer else { return Ok(false) };
-    let sentence = format!("its bytes do not have the {} that its store tells", summer.kind);
-    if summer.ends_as_told() { Ok(true) } else { Err(Error::corrupt(sentence)) }
+    Ok(summer.map(Summer::ends_as_told))
 }

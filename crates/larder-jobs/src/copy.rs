@@ -10,8 +10,7 @@ use larder_core::{Error, ErrorKind, Result, Status};
 use crate::{
     compare::compare,
     large::Notes,
-    ledger::{Print, print},
-    metadata::dated,
+    metadata::with_posix,
     place::{Entry, Place, seen},
     same::kept,
     step::Errand,
@@ -24,20 +23,18 @@ const CHANGES_MAX: u32 = 3;
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) place: &'a Place,
+    /// The key of the copy.
+    pub(crate) key: &'a str,
     /// What was listed there.
     pub(crate) there: Option<&'a Entry>,
     /// What is known of large files of the range.
-    pub(crate) notes: &'a Notes,
+    pub(crate) notes: Option<&'a Notes>,
 }
 
 impl Errand {
-    /// Copies one version of a file whole; where it changes meanwhile, the next.
-    pub(crate) async fn copy(
-        &self,
-        to: Target<'_>,
-        from: &Entry,
-        moves: bool,
-    ) -> Result<(u64, Option<Print>)> {
+    /// Copies one version of a file whole; where it changes meanwhile, the next. Answers the
+    /// status of what was copied, and that of the copy.
+    pub(crate) async fn copy(&self, to: Target<'_>, from: &Entry) -> Result<(Status, Status)> {
         let mut from = from.clone();
         for _ in 0..=CHANGES_MAX {
             let copied = match Box::pin(self.send(to, &from)).await {
@@ -54,10 +51,7 @@ impl Errand {
                 }
                 copied => copied?,
             };
-            if moves {
-                self.from.remove_unchanged(&from).await?;
-            }
-            return Ok((copied.length, print(&from.status.version, &copied.version)));
+            return Ok((from.status, copied));
         }
         Err(Error::stale("it changed each time it was copied; try again when it is at rest"))
     }
@@ -76,7 +70,16 @@ impl Errand {
     }
 
     async fn send(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
-        if !self.store_copies.load(Ordering::Relaxed) {
+        match self.involves_link(to, from).await? {
+            true => Box::pin(self.send_and_rename(to, from)).await,
+            false => Box::pin(self.send_directly(to, from)).await,
+        }
+    }
+
+    /// Writes the copy under its own name.
+    pub(crate) async fn send_directly(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
+        let is_local_link = from.status.is_link() && self.from.is_directory();
+        if is_local_link || !self.store_copies.load(Ordering::Relaxed) {
             return self.pass(to, from).await;
         }
         match self.copy_at_store(to, from).await {
@@ -100,8 +103,8 @@ impl Errand {
         let status = self.from.described(from).await?;
         let request = BulkCopy {
             from: self.from.path(&from.key)?,
-            to: to.place.path(&from.key)?,
-            attributes: dated(&status),
+            to: to.place.path(to.key)?,
+            attributes: with_posix(&status),
             status,
             only_if: seen(to.there),
         };
@@ -111,13 +114,19 @@ impl Errand {
     /// Copies through this node.
     async fn pass(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
         let _turn = self.turn().await;
-        if to.place.takes_parts(from.status.length) && from.status.version.is_told() {
-            return self.send_parts(to, from).await;
+        if let Some(notes) = to.notes
+            && to.place.takes_parts(from.status.length)
+            && from.status.version.is_told()
+        {
+            return self.send_parts(to, from, notes).await;
         }
         let tags = self.tags(&from.key).await?;
         let mut file = self.paced(self.from.read(from).await?);
         file.status.modified = from.status.modified;
+        if self.choice.links && file.status.is_link() && to.place.is_directory() {
+            return to.place.make_link(to.key, file).await;
+        }
         file.status.attributes = Some(Box::new(self.carried(&file.status, tags, to.place)));
-        to.place.write(&from.key, file, to.there).await
+        to.place.write(to.key, file, to.there).await
     }
 }

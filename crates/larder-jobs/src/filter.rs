@@ -1,137 +1,211 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which files a job is about.
 //!
-//! A file is taken if it matches an include, or there is none, and matches no exclude. So the order
-//! does not matter, and who is used to the first filter that matches, or to the last, gets the same
-//! as long as he excludes all but what he includes.
-//!
-//! A pattern is about the end of a path, from a slash on: `*.png` about names in any directory.
-//! One that begins with a slash is about all of the path, one that ends with a slash about all
-//! files in such directories.
+//! A file is selected if it matches an include, or there is none, and neither it nor a directory
+//! above it matches an exclude. So the order of patterns does not matter. A wrong guess at what an
+//! exclude means must not cost data, so removals also spare what other tools would exclude.
 
-use globset::{GlobBuilder, GlobMatcher};
-use larder_core::{ByteSize, Error, Result, Status, UnixMillis};
-use larder_protocol::wire::job::Choice;
+use std::{
+    ops::RangeInclusive,
+    sync::{Mutex, PoisonError},
+};
+
+use globset::{Glob, GlobSet, GlobSetBuilder};
+use larder_core::{ByteSize, Error, Result, Status, UnixMillis, path::snapshot_folder};
+use larder_protocol::wire::job::{Choice, Hit, PatternHits};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Patterns of a job at most: each file is compared with each.
-const PATTERNS_MAX: usize = 1_000;
+use crate::pattern::Pattern;
 
-/// A job's choice, ready to be asked.
-#[derive(Debug, Clone)]
+/// Patterns of a job at most, and their bytes: they travel in each message about it.
+const PATTERNS_MAX: usize = 10_000;
+const PATTERN_BYTES_MAX: usize = 256 << 10;
+
+/// What a job may do with a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Selection {
+    /// Nothing.
+    Excluded,
+    /// Read it, but not remove it: it belongs to a snapshot.
+    Protected,
+    /// Read it, but not remove it: another tool would exclude it.
+    Spared,
+    /// Everything.
+    Selected,
+}
+
+/// A job's compiled filters.
+#[derive(Debug)]
 pub(crate) struct Filter {
-    include: Vec<GlobMatcher>,
-    exclude: Vec<GlobMatcher>,
-    sizes: std::ops::RangeInclusive<u64>,
+    include: GlobSet,
+    /// What the paths of each include begin with.
+    include_prefixes: Vec<String>,
+    exclude: GlobSet,
+    /// One for each glob of `exclude`.
+    rules: Vec<Rule>,
+    sizes: RangeInclusive<u64>,
     /// When a file was written.
-    dates: std::ops::RangeInclusive<i64>,
+    dates: RangeInclusive<i64>,
     /// Millionths of the files, and what chooses them.
     sample: Option<(u32, u64)>,
+    hits: Mutex<PatternHits>,
+}
+
+/// What it means that a glob of an exclude matches.
+#[derive(Debug, Clone, Copy)]
+struct Rule {
+    /// The index of its pattern, counting the includes first.
+    pattern: usize,
+    /// For a file that it matches.
+    file: Selection,
+    /// For the files below a directory that it matches.
+    directory: Selection,
 }
 
 impl Filter {
-    /// The choice of a job that began at a time; `Invalid` says what is wrong with it.
-    pub(crate) fn new(choice: &Choice, began: UnixMillis) -> Result<Self> {
-        let Choice { include, exclude, min_size, max_size, .. } = choice;
-        if include.len() + exclude.len() > PATTERNS_MAX {
-            let sentence = format!("a job has {PATTERNS_MAX} patterns at most; join some: {{a,b}}");
-            return Err(Error::invalid(sentence));
+    /// Compiles the filters of a job that began at `began`. `roots` are the paths of its
+    /// directories. `Invalid` says what is wrong with them.
+    pub(crate) fn new(choice: &Choice, began: UnixMillis, roots: &[String]) -> Result<Self> {
+        let patterns = || choice.include.iter().chain(&choice.exclude);
+        let bytes: usize = patterns().map(String::len).sum();
+        if patterns().count() > PATTERNS_MAX || bytes > PATTERN_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "a job takes {PATTERNS_MAX} patterns and {} of them at most; use wildcards, or \
+                 name the wanted files with --files-from",
+                ByteSize(PATTERN_BYTES_MAX as u64)
+            )));
         }
-        let sizes = min_size.unwrap_or(0)..=max_size.unwrap_or(u64::MAX);
-        if sizes.is_empty() {
-            let (least, most) = (ByteSize(*sizes.start()), ByteSize(*sizes.end()));
-            let sentence = format!("no file has at least {least} and at most {most}");
-            return Err(Error::invalid(sentence));
+        let parsed = patterns().map(|text| Pattern::parse(text)).collect::<Result<Vec<_>>>()?;
+        let (include, exclude) = parsed.split_at(choice.include.len());
+        let (mut globs, mut rules, mut hits) = (Vec::new(), Vec::new(), PatternHits::default());
+        for (exclude, pattern) in exclude.iter().zip(include.len()..) {
+            // Beside an include it only says that there are no other files.
+            if exclude.is_all() && !include.is_empty() {
+                hits.insert(pattern, Hit::Matched);
+                continue;
+            }
+            let of_file = |it| if exclude.is_directory { Selection::Selected } else { it };
+            let directory =
+                if exclude.is_shallow() { Selection::Spared } else { Selection::Excluded };
+            globs.push(exclude.names()?);
+            rules.push(Rule { pattern, file: of_file(Selection::Excluded), directory });
+            globs.extend(exclude.other_readings(roots)?);
+            let directory = Selection::Spared;
+            rules.resize(globs.len(), Rule { pattern, file: of_file(directory), directory });
         }
-        let before = |seconds: u64| {
-            let millis = i64::try_from(seconds.saturating_mul(1_000)).unwrap_or(i64::MAX);
-            began.0.saturating_sub(millis)
-        };
-        let dates = choice.max_age_seconds.map_or(i64::MIN, before)
-            ..=choice.min_age_seconds.map_or(i64::MAX, before);
-        if dates.is_empty() {
-            return Err(Error::invalid(
-                "no file is older than the least age and younger than the \
-                                       greatest",
-            ));
-        }
-        // Beside an include that says which files there are, this says that there are no others.
-        let exclude = exclude.iter().filter(|it| include.is_empty() || !is_all(it));
-        let include = include.iter().map(|it| compile(it)).collect::<Result<_>>()?;
-        let exclude = exclude.map(|it| compile(it)).collect::<Result<_>>()?;
         Ok(Self {
-            include,
-            exclude,
-            sizes,
-            dates,
+            include: glob_set(include.iter().map(Pattern::files).collect::<Result<_>>()?)?,
+            include_prefixes: include.iter().map(|it| it.literal_prefix().to_owned()).collect(),
+            exclude: glob_set(globs)?,
+            rules,
+            sizes: sizes(choice)?,
+            dates: dates(choice, began)?,
             sample: choice.sample.zip(Some(began.0.cast_unsigned())),
+            hits: Mutex::new(hits),
         })
     }
 
-    /// Whether the job is about a file. `path`: below the directory that the job is about.
-    pub(crate) fn takes(&self, path: &str, status: &Status) -> bool {
-        let matches = |patterns: &[GlobMatcher]| patterns.iter().any(|it| it.is_match(path));
-        self.sizes.contains(&status.length)
-            && self.dates.contains(&status.modified.0)
-            && (self.include.is_empty() || matches(&self.include))
-            && !matches(&self.exclude)
-            && self.sample.is_none_or(|(share, seed)| {
-                xxh3_64_with_seed(path.as_bytes(), seed) % 1_000_000 < share.into()
-            })
-    }
-
-    /// Whether a name is excluded of which nothing else is known. It may be a directory, and is one
-    /// if it ends with a slash.
-    pub(crate) fn excludes(&self, path: &str) -> bool {
-        let matches = |path: &str| self.exclude.iter().any(|it| it.is_match(path));
-        // Only a pattern for all that lies in a directory matches this.
-        let deep_inside = format!("{}/\0/\0", path.trim_end_matches('/'));
-        (!path.ends_with('/') && matches(path)) || matches(&deep_inside)
-    }
-}
-
-/// Whether a pattern is one for all files.
-fn is_all(pattern: &str) -> bool {
-    matches!(pattern, "*" | "**" | "/**" | "**/*")
-}
-
-fn compile(pattern: &str) -> Result<GlobMatcher> {
-    let path = pattern.strip_prefix('/').unwrap_or(pattern);
-    if path.is_empty() {
-        let sentence = format!("the pattern '{pattern}' matches no file; '*' matches all");
-        return Err(Error::invalid(sentence));
-    }
-    let start = if path.len() < pattern.len() { "" } else { "**/" };
-    let end = if path.ends_with('/') { "**" } else { "" };
-    let glob = format!("{start}{}{end}", spread(path));
-    let built = GlobBuilder::new(&glob).literal_separator(true).build();
-    let built = built.map_err(|error| {
-        Error::invalid(format!("the pattern '{pattern}' is wrong: {}", error.kind()))
-    })?;
-    Ok(built.compile_matcher())
-}
-
-/// Has `**` stand for slashes too where it is not all between two of them, as the library wants it.
-fn spread(path: &str) -> String {
-    let mut spread = String::with_capacity(path.len());
-    let (mut letters, mut before, mut in_class) = (path.chars().peekable(), None, false);
-    while let Some(letter) = letters.next() {
-        if letter == '*' && !in_class && letters.peek() == Some(&'*') {
-            while letters.next_if_eq(&'*').is_some() {}
-            let is_whole = matches!((before, letters.peek()), (None | Some('/'), None | Some('/')));
-            spread.push_str(if is_whole { "**" } else { "{*,*/**/*}" });
-        } else {
-            spread.push(letter);
-            match letter {
-                '\\' => spread.extend(letters.next()),
-                '[' => in_class = true,
-                ']' => in_class = false,
-                _ => {}
+    /// What the job may do with the file at `path` below its directory. Without a status, sizes and
+    /// ages do not count.
+    pub(crate) fn select(&self, path: &str, status: Option<&Status>) -> Selection {
+        let (by_excludes, includes) = (self.by_excludes(path), self.include.matches(path));
+        for &pattern in &includes {
+            self.record(pattern, Hit::Matched);
+            if by_excludes != Selection::Excluded {
+                self.record(pattern, Hit::Selected);
             }
         }
-        before = Some(letter);
+        let is_selected = (self.include.is_empty() || !includes.is_empty())
+            && status.is_none_or(|status| {
+                self.sizes.contains(&status.length) && self.dates.contains(&status.modified.0)
+            })
+            && self.sample.is_none_or(|(share, seed)| {
+                xxh3_64_with_seed(path.as_bytes(), seed) % 1_000_000 < share.into()
+            });
+        match snapshot_folder(path) {
+            _ if !is_selected => Selection::Excluded,
+            Some(_) => by_excludes.min(Selection::Protected),
+            None => by_excludes,
+        }
     }
-    spread
+
+    /// Whether no file below `directory`, which ends with a slash, can be selected.
+    pub(crate) fn excludes_directory(&self, directory: &str) -> bool {
+        let may_match =
+            |prefix: &String| prefix.starts_with(directory) || directory.starts_with(prefix);
+        self.by_directories(directory) == Selection::Excluded
+            || !(self.include.is_empty() || self.include_prefixes.iter().any(may_match))
+    }
+
+    /// Whether an exclude would match `path` if it were a directory.
+    pub(crate) fn names_directory(&self, path: &str) -> bool {
+        self.apply(path, |rule| rule.directory) == Selection::Excluded
+    }
+
+    /// Which patterns have matched at this node so far.
+    pub(crate) fn hits(&self) -> PatternHits {
+        self.hits.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn by_excludes(&self, path: &str) -> Selection {
+        self.apply(path, |rule| rule.file).min(self.by_directories(path))
+    }
+
+    fn by_directories(&self, path: &str) -> Selection {
+        let directories = path.match_indices('/').map(|(slash, _)| &path[..slash]);
+        let each = directories.map(|directory| self.apply(directory, |rule| rule.directory));
+        each.min().unwrap_or(Selection::Selected)
+    }
+
+    /// The strictest outcome of the rules that match `path`.
+    fn apply(&self, path: &str, outcome: impl Fn(&Rule) -> Selection) -> Selection {
+        let mut strictest = Selection::Selected;
+        for rule in self.exclude.matches(path).into_iter().map(|at| &self.rules[at]) {
+            if outcome(rule) != Selection::Selected {
+                self.record(rule.pattern, Hit::Matched);
+                strictest = strictest.min(outcome(rule));
+            }
+        }
+        strictest
+    }
+
+    fn record(&self, pattern: usize, hit: Hit) {
+        self.hits.lock().unwrap_or_else(PoisonError::into_inner).insert(pattern, hit);
+    }
+}
+
+fn glob_set(globs: Vec<Glob>) -> Result<GlobSet> {
+    let mut builder = GlobSetBuilder::new();
+    for glob in globs {
+        builder.add(glob);
+    }
+    builder.build().map_err(|error| {
+        Error::invalid("the patterns are too complex together; use fewer wildcards")
+            .with_source(error)
+    })
+}
+
+fn sizes(choice: &Choice) -> Result<RangeInclusive<u64>> {
+    let sizes = choice.min_size.unwrap_or(0)..=choice.max_size.unwrap_or(u64::MAX);
+    if sizes.is_empty() {
+        let (least, most) = (ByteSize(*sizes.start()), ByteSize(*sizes.end()));
+        return Err(Error::invalid(format!("no file has at least {least} and at most {most}")));
+    }
+    Ok(sizes)
+}
+
+fn dates(choice: &Choice, began: UnixMillis) -> Result<RangeInclusive<i64>> {
+    let before = |seconds: u64| {
+        let millis = i64::try_from(seconds.saturating_mul(1_000)).unwrap_or(i64::MAX);
+        began.0.saturating_sub(millis)
+    };
+    let dates = choice.max_age_seconds.map_or(i64::MIN, before)
+        ..=choice.min_age_seconds.map_or(i64::MAX, before);
+    if dates.is_empty() {
+        let sentence = "no file is older than the least age and younger than the greatest";
+        return Err(Error::invalid(sentence));
+    }
+    Ok(dates)
 }
 
 #[cfg(test)]
@@ -145,6 +219,12 @@ mod tests {
     fn file(length: u64, age_seconds: i64) -> Status {
         let (version, modified) = (Version::new("v"), UnixMillis(BEGAN.0 - age_seconds * 1_000));
         Status { length, version, modified, attributes: None, execute_bits: 0 }
+    }
+
+    impl Filter {
+        fn takes(&self, path: &str, status: &Status) -> bool {
+            self.select(path, Some(status)) != Selection::Excluded
+        }
     }
 
     fn patterns(include: &[&str], exclude: &[&str]) -> Choice {
@@ -172,9 +252,11 @@ mod tests {
             ("a?[0-9]", &["ab1"], &["a/1", "a1", "abc"]),
             ("{a,b*}.t", &["a.t", "x/bcd.t"], &["c.t", "ab.t"]),
             (r"\*\**", &["**", "**a"], &["a", "*/a"]),
+            ("./x/", &["x/a", "x/y/a"], &["y/x/a", "x"]),
+            ("a.", &["a.", "x/a."], &["a"]),
             ("é*", &["é", "x/éa"], &["e"]),
         ] {
-            let filter = Filter::new(&patterns(&[pattern], &[]), BEGAN).expect(pattern);
+            let filter = Filter::new(&patterns(&[pattern], &[]), BEGAN, &[]).expect(pattern);
             for (paths, expected) in [(matching, true), (others, false)] {
                 for path in paths {
                     assert_eq!(filter.takes(path, &file(1, 1)), expected, "{pattern} {path}");
@@ -195,10 +277,42 @@ mod tests {
             (&["*.png"], &["**"], &["a.png", "x/c.png"]),
             (&[], &["*"], &[]),
         ] {
-            let filter = Filter::new(&patterns(include, exclude), BEGAN).expect("right patterns");
+            let filter =
+                Filter::new(&patterns(include, exclude), BEGAN, &[]).expect("right patterns");
             let found = all.into_iter().filter(|path| filter.takes(path, &file(1, 1)));
             assert_eq!(found.collect::<Vec<_>>(), taken, "{include:?} {exclude:?}");
         }
+    }
+
+    #[test]
+    fn removals_spare_what_other_tools_exclude() {
+        use Selection::{Excluded, Protected, Selected, Spared};
+        let paths = ["up/a.jpg", "up/2026/b.jpg", "x/up/c", "up", "upper/d"];
+        for (pattern, expected) in [
+            ("up", [Excluded, Excluded, Excluded, Excluded, Selected]),
+            ("up/", [Excluded, Excluded, Excluded, Selected, Selected]),
+            ("./up/", [Excluded, Excluded, Selected, Selected, Selected]),
+            (".//up/**", [Excluded, Excluded, Selected, Selected, Selected]),
+            ("up/*", [Excluded, Spared, Excluded, Selected, Selected]),
+            ("up/*.jpg", [Excluded, Spared, Selected, Selected, Selected]),
+            ("*/up/*", [Selected, Selected, Excluded, Selected, Selected]),
+            ("site/up", [Spared, Spared, Selected, Spared, Selected]),
+            ("/lake/site/up/", [Spared, Spared, Selected, Selected, Selected]),
+        ] {
+            let roots = ["/lake/site/".to_owned()];
+            let filter = Filter::new(&patterns(&[], &[pattern]), BEGAN, &roots).expect(pattern);
+            assert_eq!(paths.map(|path| filter.select(path, None)), expected, "{pattern}");
+            assert_eq!(filter.select("y/.snapshots-of-larder/kept/1", None), Protected);
+        }
+    }
+
+    #[test]
+    fn directories_without_a_chance_are_not_entered() {
+        let choice = patterns(&["/in/sub/*.png", "/top*"], &["tmp", "/in/*"]);
+        let filter = Filter::new(&choice, BEGAN, &[]).expect("right patterns");
+        let directories = ["in/", "in/sub/", "in/other/", "top/tmp/", "top1/", "lost+found/"];
+        let skipped = directories.map(|it| filter.excludes_directory(it));
+        assert_eq!(skipped, [false, false, true, true, false, true]);
     }
 
     #[test]
@@ -207,7 +321,7 @@ mod tests {
         let ages =
             Choice { min_age_seconds: Some(10), max_age_seconds: Some(20), ..Choice::default() };
         let (sizes, ages) =
-            (Filter::new(&sizes, BEGAN).unwrap(), Filter::new(&ages, BEGAN).unwrap());
+            (Filter::new(&sizes, BEGAN, &[]).unwrap(), Filter::new(&ages, BEGAN, &[]).unwrap());
         for (value, expected) in [(9, false), (10, true), (20, true), (21, false)] {
             assert_eq!(sizes.takes("a", &file(value, 0)), expected, "{value} bytes");
             assert_eq!(ages.takes("a", &file(0, value as i64)), expected, "{value} seconds");
@@ -223,14 +337,14 @@ mod tests {
         for (choice, part) in [
             (few, "at least 2 B and at most 1 B"),
             (aged, "no file is older"),
-            (many, "1000 patterns at most"),
+            (many, "10000 patterns"),
             (patterns(&["[a"], &[]), "'[a' is wrong: unclosed character class"),
             (patterns(&[], &["{a"]), "'{a' is wrong"),
             (patterns(&[], &["a\\"]), r"'a\' is wrong"),
             (patterns(&[], &[""]), "matches no file"),
             (patterns(&["/"], &[]), "matches no file"),
         ] {
-            let error = Filter::new(&choice, BEGAN).expect_err(part);
+            let error = Filter::new(&choice, BEGAN, &[]).expect_err(part);
             assert!(error.message().contains(part), "{}", error.message());
             assert!(!error.message().contains('\n'));
         }

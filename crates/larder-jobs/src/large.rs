@@ -113,8 +113,13 @@ impl Place {
 
 impl Errand {
     /// Copies a large file through this node.
-    pub(crate) async fn send_parts(&self, to: Target<'_>, from: &Entry) -> Result<Status> {
-        let Target { place: to, there, notes } = to;
+    pub(crate) async fn send_parts(
+        &self,
+        to: Target<'_>,
+        from: &Entry,
+        notes: &Notes,
+    ) -> Result<Status> {
+        let Target { place: to, there, .. } = to;
         let Place::Mount { filesystem, caller, .. } = to else {
             return Err(Error::internal("a directory takes whole files"));
         };

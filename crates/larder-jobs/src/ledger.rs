@@ -14,7 +14,7 @@ use std::{
 };
 
 use heed::{Database, Env, EnvOpenOptions, WithoutTls, types::Bytes};
-use larder_core::Version;
+use larder_core::{Status, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// Length of the map, of which the file takes what it needs: some hundred million files.
@@ -57,6 +57,18 @@ impl Pair {
 pub(crate) fn print(from: &Version, to: &Version) -> Option<Print> {
     let is_told = from.is_told() && to.is_told();
     is_told.then(|| xxh3_128(format!("{from}\0{to}").as_bytes()).to_be_bytes())
+}
+
+/// Like [`print`], with the date of the source, which moves when an object only gets other metadata.
+pub(crate) fn dated_print(from: &Status, to: &Version) -> Option<Print> {
+    let dated = Version::new(format!("{}\0{}", from.version, from.modified.0));
+    print(&dated, to).filter(|_| from.version.is_told())
+}
+
+/// Whether `known` was noted of these two files. Uploads and earlier releases note no date.
+pub(crate) fn confirms(known: Option<Print>, from: &Status, to: &Status) -> bool {
+    known.is_some()
+        && (known == dated_print(from, &to.version) || known == print(&from.version, &to.version))
 }
 
 impl Ledger {

@@ -1,70 +1,70 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Names that a store holds and can't show: who goes through a directory is told of each.
+//! Names that a store holds and can't list. Each is a failure of the job, unless its filters leave
+//! the name out anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use larder_core::ErrorKind;
-use larder_protocol::wire::job::Fault;
-use larder_ufs::left_out::{Reason, Why};
+use larder_core::{ErrorKind, Status};
+use larder_protocol::wire::job::{FAULTS_MAX, Fault};
 
-use crate::{filter::Filter, place::Place};
+use crate::{
+    filter::{Filter, Selection},
+    listing::Page,
+    place::Place,
+};
 
 /// How often a name was met, and the last ones, by the reason.
 pub(crate) type Met = BTreeMap<String, (u64, Vec<String>)>;
 
 impl Place {
-    /// Names that its store could not show so far, a fault each, and how many there were.
-    pub(crate) async fn left_out(&self) -> Met {
-        match self {
-            Self::Mount { filesystem, directory, .. } => {
-                let Ok(report) = filesystem.report().await else { return Met::new() };
-                let mount =
-                    report.mounts.into_iter().filter(|mount| mount.record.name == directory.mount);
-                let reasons = mount.flat_map(|mount| mount.left_out);
-                reasons.map(|reason| (reason.why, (reason.met, reason.latest))).collect()
-            }
-            Self::Local { store, .. } => {
-                let reasons = store.left_out().report().into_iter();
-                let told = |reason: Reason| {
-                    let why = match reason.why {
-                        // No link leads out of the root.
-                        Why::LinkLeadsOut => "are links that lead nowhere",
-                        why => why.as_str(),
-                    };
-                    (why.to_owned(), (reason.met, reason.latest))
-                };
-                reasons.map(told).collect()
-            }
+    /// What its store has left out so far. A directory reports that with each page instead.
+    pub(crate) fn left_out(&self) -> Met {
+        let Self::Mount { filesystem, directory, .. } = self else { return Met::new() };
+        if self.is_directory() {
+            return Met::new();
         }
+        let reasons = filesystem.left_out(&directory.mount).into_iter();
+        reasons.map(|reason| (reason.why, (reason.met, reason.latest))).collect()
     }
 
-    /// What was left out since, a fault for each name that is not excluded anyway.
-    pub(crate) async fn left_out_since(&self, before: &Met, filter: &Filter) -> Vec<Fault> {
-        let (prefix, shown) = match self {
-            Self::Mount { directory, .. } => {
-                (directory.key.to_string(), format!("/{}/", directory.mount))
-            }
-            Self::Local { prefix, .. } => (prefix.clone(), "/".to_owned()),
+    /// A fault for each name that was left out while `page` was listed.
+    pub(crate) fn left_out_since(&self, before: &Met, page: &Page, filter: &Filter) -> Vec<Fault> {
+        let prefix = self.prefix();
+        let shown = self.mount().map_or("/".to_owned(), |mount| format!("/{mount}/"));
+        let fault = |why: &str, name: &str| Fault {
+            path: String::new(),
+            kind: ErrorKind::Unsupported,
+            why: format!("names that {why} are left out: {name}"),
         };
-        let mut faults = Vec::new();
-        for (why, (met, latest)) in self.left_out().await {
-            let met = met.saturating_sub(before.get(&why).map_or(0, |(met, _)| *met));
-            let new = latest.iter().take(usize::try_from(met).unwrap_or(usize::MAX));
+        let is_missed = |name: &str, status| {
             // A store may have a prefix before the key.
-            let is_missed = |name: &&String| {
-                name.split_once(prefix.as_str()).is_some_and(|(_, path)| !filter.excludes(path))
-            };
-            let below: BTreeSet<&String> = new.filter(is_missed).collect();
-            let fault = |name: String| Fault {
-                path: String::new(),
-                kind: ErrorKind::Unsupported,
-                why: format!("names that {why} are left out: {name}"),
-            };
-            faults.extend(below.iter().map(|n| fault(format!("{shown}{}", n.escape_debug()))));
+            name.split_once(prefix).is_some_and(|(_, path)| !is_filtered(filter, path, status))
+        };
+        let omitted = page.omitted.iter().filter(|it| is_missed(&it.name, it.status.as_ref()));
+        let mut names: BTreeSet<(&str, &str)> = omitted.map(|it| (it.why, &*it.name)).collect();
+        let (now, mut faults) = (self.left_out(), Vec::new());
+        for (why, (met, latest)) in &now {
+            let met = met.saturating_sub(before.get(why).map_or(0, |(met, _)| *met));
+            let new = latest.iter().take(usize::try_from(met).unwrap_or(usize::MAX));
+            names.extend(new.filter(|name| is_missed(name, None)).map(|name| (&**why, &**name)));
             if met > latest.len() as u64 {
-                faults.push(fault("more than can be told".to_owned()));
+                faults.push(fault(why, "more than can be told"));
             }
         }
+        faults.extend(names.iter().nth(FAULTS_MAX).map(|it| fault(it.0, "more than can be told")));
+        let named = names.into_iter().take(FAULTS_MAX);
+        faults.extend(
+            named.map(|(why, name)| fault(why, &format!("{shown}{}", name.escape_debug()))),
+        );
         faults
+    }
+}
+
+/// Whether the filters leave out a name that can't be listed. That of a directory ends with a
+/// slash; a link that leads nowhere may have been one.
+fn is_filtered(filter: &Filter, path: &str, status: Option<&Status>) -> bool {
+    match path.ends_with('/') {
+        true => filter.excludes_directory(path),
+        false => filter.select(path, status) == Selection::Excluded || filter.names_directory(path),
     }
 }

@@ -7,13 +7,14 @@
 //!
 //! | | |
 //! |---|---|
-//! | beginning | `start`, `schedule`; `check` refuses what can't be done |
-//! | which files | `plan` lists a `place` and cuts ranges; `filter`, `named`, `merge` |
-//! | when | `run` takes one `range` after another; `pace`, `window` |
-//! | each file | `step`, which may happen twice; `foresee` in a dry run |
+//! | beginning | `start`, `schedule`; `check` refuses what can't be done; `errand` opens it |
+//! | which files | `plan` lists a `place` (`listing`) and cuts ranges; `filter`, `pattern`, `named` |
+//! | when | `rounds`; `run` takes one `range` after another; `pace`, `window` |
+//! | each file | `step`, which may happen twice, gets it from `merge`; `foresee` in a dry run |
 //! | is it there? | `same`, by the `ledger`, `sums` and `compare` |
-//! | copying it | `copy`, `metadata`; `large` goes on after a break |
-//! | removing it | `remove`; `local` knows second names of a file |
+//! | may it go there? | `overlap` between places, `clash` between names |
+//! | copying it | `transfer`, `copy`, `metadata`, `links`; `large` goes on after a break |
+//! | removing it | `remove`, `moves`; `local` and `hard_links` know second names of a file |
 //! | what is known | `board` and `speed`; `book` on disk; `share` tells the other nodes |
 //!
 //! To add a kind of job: a variant of [`Work`], its line in `step`, and a command that asks for it.
@@ -23,20 +24,28 @@
 mod board;
 mod book;
 mod check;
+mod clash;
 mod compare;
 mod copy;
+mod errand;
 mod filter;
 mod foresee;
 mod health;
+mod hard_links;
 mod large;
 mod leave;
 mod ledger;
 mod left_out;
+mod links;
+mod listing;
 mod local;
 mod merge;
 mod metadata;
+mod moves;
 mod named;
+mod overlap;
 mod pace;
+mod pattern;
 mod place;
 mod plan;
 mod quality;
@@ -44,9 +53,11 @@ mod range;
 mod remove;
 mod restore;
 mod room;
+mod rounds;
 mod run;
 mod same;
 mod schedule;
+mod scratch;
 mod share;
 #[cfg(test)]
 mod simulation;
@@ -55,6 +66,7 @@ mod start;
 mod step;
 mod sums;
 mod table;
+mod transfer;
 mod window;
 
 pub use larder_ufs::mount::Seams;

@@ -5,15 +5,16 @@
 use std::{
     io::ErrorKind::{InvalidFilename, NotADirectory, NotFound},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use larder_core::{Error, Result, StoreKind};
-use tokio::fs::{canonicalize, read_link, symlink_metadata};
+use larder_core::{Error, Result, tree::Symlinks};
+use tokio::fs::{canonicalize, metadata, read_link, symlink_metadata};
 
 use crate::{
     place::{FILE, Place},
     room::{Jobs, Room},
-    step::{Errand, What},
+    step::Errand,
 };
 
 /// A path without links, as far as it exists.
@@ -46,16 +47,12 @@ impl Room {
     /// Keeps the mount point, the state and the caches out of the local directories of a job, as
     /// they are kept out of mounts. A job that names a place in one of them means it.
     pub(crate) async fn withhold_own(&self, errand: &Errand) -> Result<()> {
-        let to = match &errand.what {
-            What::Copy { to, .. } | What::Verify { to, .. } => Some(to),
-            What::Load { .. } | What::Remove | What::Scan | What::Check(_) => None,
-        };
-        for place in [Some(&errand.from), to].into_iter().flatten() {
+        let backup = errand.backup.as_ref().and_then(|backup| backup.destination());
+        for place in [Some(&errand.from), errand.destination(), backup].into_iter().flatten() {
             let Place::Local { store, prefix, .. } = place else { continue };
             let mut own: Vec<PathBuf> = self.mountpoint.get().into_iter().cloned().collect();
             own.push(self.state.clone());
-            let disks = self.filesystem.report().await?.disks;
-            own.extend(disks.into_iter().map(|disk| PathBuf::from(disk.directory)));
+            own.extend(self.filesystem.cache_directories());
             let directory = real(&Path::new("/").join(prefix)).await;
             for own in own {
                 if !directory.starts_with(real(&own).await) {
@@ -69,58 +66,109 @@ impl Room {
     }
 }
 
+/// What lies at a key of a local directory, without following links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Found {
+    /// Nothing, or the place is no directory.
+    Nothing,
+    File,
+    Link,
+    Directory,
+    /// This key on the way to it is a file.
+    FileAbove(String),
+    /// This key on the way to it is a link.
+    LinkAbove(String),
+}
+
 impl Place {
-    /// Where it lies on this machine, if it does.
-    fn directory(&self) -> Option<PathBuf> {
-        match self {
-            Self::Local { prefix, .. } => Some(Path::new("/").join(prefix)),
-            // It has the URI of its mount, and other files.
-            Self::Mount { filesystem, directory, .. }
-                if filesystem.kind(&directory.mount) == StoreKind::Snapshot =>
-            {
-                None
-            }
-            Self::Mount { filesystem, directory, .. } => {
-                let uri = filesystem.mount(&directory.mount).ok()?.file_uri(&directory.key);
-                uri.strip_prefix(FILE).map(PathBuf::from)
-            }
-        }
+    /// Where a key lies on this machine, if it does.
+    fn local_path(&self, key: &str) -> Option<PathBuf> {
+        let key = key.strip_suffix('/').unwrap_or(key);
+        let is_path = key.is_empty() || key.split('/').all(|name| !matches!(name, "" | "." | ".."));
+        let uri = (is_path && self.is_directory()).then(|| format!("{}{key}", self.uri()))?;
+        // With a slash at its end, the link that a single file's place is would be followed.
+        let is_file = key.is_empty() && !self.name("").ends_with('/');
+        Some(if is_file { uri.trim_end_matches('/') } else { &uri }.strip_prefix(FILE)?.into())
     }
 
-    /// The first link on the way from here to a file.
-    pub(crate) async fn link_above(&self, key: &str) -> Option<PathBuf> {
-        let mut above = self.directory()?;
-        for name in key.trim_end_matches('/').rsplit_once('/')?.0.split('/') {
-            above.push(name);
-            if read_link(&above).await.is_ok() {
-                return Some(above);
+    /// Looks at a key that is about to be written or removed, and at the way to it.
+    pub(crate) async fn inspect(&self, key: &str) -> Found {
+        let (Some(top), Some(path)) = (self.local_path(""), self.local_path(key)) else {
+            return Found::Nothing;
+        };
+        let (key, hard_links) = (key.to_owned(), Arc::clone(&self.view().hard_links));
+        let look = move || {
+            for (slash, _) in key.match_indices('/') {
+                let above = key[..slash].to_owned();
+                match std::fs::symlink_metadata(top.join(&above)) {
+                    Ok(found) if found.is_dir() => {}
+                    Ok(found) if found.is_symlink() => return Found::LinkAbove(above),
+                    Ok(_) => return Found::FileAbove(above),
+                    Err(_) => return Found::Nothing,
+                }
             }
-        }
-        None
+            match std::fs::symlink_metadata(path) {
+                Ok(found) if found.is_dir() => Found::Directory,
+                Ok(found) => {
+                    hard_links.insert(&found);
+                    if found.is_symlink() { Found::Link } else { Found::File }
+                }
+                Err(_) => Found::Nothing,
+            }
+        };
+        tokio::task::spawn_blocking(look).await.unwrap_or(Found::Nothing)
     }
 
     /// Whether a file that was not listed here may be there all the same: among Larder's own, in a
     /// directory that can't be read, or behind a link that leads nowhere for now.
     pub(crate) async fn may_hide(&self, key: &str) -> bool {
-        let is_path = key.split('/').all(|name| !matches!(name, "" | "." | ".."));
-        let Some(top) = self.directory().filter(|_| is_path) else { return false };
-        match symlink_metadata(top.join(key)).await {
-            Ok(found) => !found.is_dir(),
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory | InvalidFilename) => {
-                let Some(link) = self.link_above(key).await else { return false };
-                canonicalize(link).await.is_err()
+        let Some(path) = self.local_path(key) else { return false };
+        if let Found::LinkAbove(link) = self.inspect(key).await {
+            let Some(link) = self.local_path(&link) else { return false };
+            if self.view().symlinks == Symlinks::Keep {
+                return false;
+            } else if canonicalize(link).await.is_err() {
+                return true;
             }
-            Err(_) => true,
+        }
+        match symlink_metadata(&path).await {
+            _ if key.ends_with('/') => false,
+            Ok(_) => !metadata(&path).await.is_ok_and(|found| found.is_dir()),
+            Err(error) => !matches!(error.kind(), NotFound | NotADirectory | InvalidFilename),
         }
     }
 
-    /// Whether a file lies behind a link that leads to another directory below this place, or
-    /// nowhere any more.
-    pub(crate) async fn is_second_name(&self, key: &str) -> bool {
-        let (Some(link), Some(top)) = (self.link_above(key).await, self.directory()) else {
+    /// Whether the target of a link lies, or lay, below this place.
+    pub(crate) async fn leads_inside(&self, key: &str) -> bool {
+        let (Some(top), Some(link)) = (self.local_path(""), self.local_path(key)) else {
             return false;
         };
-        let top = real(&top).await;
-        canonicalize(link).await.ok().is_none_or(|target| target.starts_with(top))
+        let (Ok(target), Some(parent)) = (read_link(&link).await, link.parent()) else {
+            return false;
+        };
+        real(&parent.join(target)).await.starts_with(real(&top).await)
+    }
+
+    /// Whether the local directory that `marker` stands for is empty, or does not exist.
+    pub(crate) async fn is_empty_or_gone(&self, marker: &str) -> bool {
+        let Some(path) = self.local_path(marker) else { return false };
+        // Without a slash at its end, so that a link is not followed.
+        let path: PathBuf = path.components().collect();
+        let look = move || match std::fs::symlink_metadata(&path) {
+            Ok(found) => {
+                found.is_dir() && std::fs::read_dir(&path).is_ok_and(|mut it| it.next().is_none())
+            }
+            Err(error) => error.kind() == NotFound,
+        };
+        tokio::task::spawn_blocking(look).await.unwrap_or(false)
+    }
+
+    /// Whether it lies on a FUSE file system.
+    pub(crate) async fn is_fuse(&self) -> bool {
+        const FUSE_SUPER_MAGIC: rustix::fs::FsWord = 0x6573_5546;
+        let Some(path) = self.local_path("") else { return false };
+        let look = move || path.ancestors().find_map(|it| rustix::fs::statfs(it).ok());
+        let found = tokio::task::spawn_blocking(look).await;
+        found.is_ok_and(|found| found.is_some_and(|it| it.f_type == FUSE_SUPER_MAGIC))
     }
 }

@@ -27,6 +27,11 @@ impl Named {
         Ok(Self(keys.into()))
     }
 
+    /// Whether the job's places are single files.
+    pub(crate) fn is_one_file(&self) -> bool {
+        matches!(&*self.0, [key] if key.is_empty())
+    }
+
     /// Those behind one key and up to another; the empty one stands for the beginning.
     pub(crate) fn between(&self, after: &str, end: Option<&str>) -> &[String] {
         let rest = &self.0[self.0.partition_point(|key| !after.is_empty() && **key <= *after)..];

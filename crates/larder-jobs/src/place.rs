@@ -1,29 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The directories that a job goes through: of a mount, or of this machine.
 //!
-//! Both are listed in the order of their keys as their stores have them now, and read past the
-//! cache: what is moved through a node is not what its readers want. Keys are relative to the
-//! directory.
+//! Both are read past the cache: what is moved through a node is not what its readers want. Keys
+//! are relative to the directory.
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream::BoxStream};
+use futures::StreamExt;
 use larder_client::{
-    Caller, Filesystem,
-    message::{ListEntry, ListRequest, ListStart, StatRequest},
+    Caller, Filesystem, MountRecord,
+    message::StatRequest,
     write::{FetchRequest, Fetched, Precondition, WriteRequest},
 };
 use larder_core::{
-    ByteRange, Error, ErrorKind, Key, MountName, Path, Result, Span, Status, Version,
+    Attributes, ByteRange, Error, ErrorKind, Key, MountName, Path, Result, Span, Status, StoreKind,
+    UnixMillis, Version, tree::Symlinks,
 };
 use larder_ufs::{
-    Condition, NewFile, Over, ReadOutcome,
+    Condition, NewFile, Over, Print, ReadOutcome,
     mount::{MountedStore, Seams, StoreConfig, open},
     priority::{Priority, Urgency},
 };
 
-/// Keys that one request lists.
-const PAGE: u32 = 1_000;
+use crate::{filter::Filter, hard_links::HardLinks, local::Found};
+
 /// How local directories are written.
 pub(crate) const FILE: &str = "file://";
 
@@ -39,9 +39,23 @@ pub(crate) enum Place {
         with_file: bool,
         /// The store is asked in any case: files are changed by the answer.
         now: bool,
+        view: View,
     },
     /// The store is the whole machine, so that links may lead anywhere.
-    Local { store: MountedStore, prefix: String, with_file: bool },
+    Local { store: MountedStore, prefix: String, with_file: bool, view: View },
+}
+
+/// How a job sees a place.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct View {
+    /// Whether the symbolic links of a local directory are followed.
+    pub(crate) symlinks: Symlinks,
+    /// Local directories that it excludes are not entered.
+    pub(crate) filter: Option<Arc<Filter>>,
+    /// When the job began.
+    pub(crate) began: UnixMillis,
+    /// Shared by all places of the job.
+    pub(crate) hard_links: Arc<HardLinks>,
 }
 
 /// A file in it.
@@ -57,12 +71,6 @@ impl Entry {
     pub(crate) fn is_marker(&self) -> bool {
         self.status.length == 0 && (self.key.is_empty() || self.key.ends_with('/'))
     }
-}
-
-/// What a page of a listing has.
-pub(crate) struct Page {
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) next: Option<ListStart>,
 }
 
 /// Whether a job's place lies on the machine of the node that is asked.
@@ -83,7 +91,8 @@ impl Place {
             let store = open(&config, &MountName::new("local")?, seams.clone())?;
             let directory = place[FILE.len()..].trim_matches('/');
             let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
-            return Ok(Self::Local { store, prefix, with_file: !place.ends_with('/') });
+            let (with_file, view) = (!place.ends_with('/'), View::default());
+            return Ok(Self::Local { store, prefix, with_file, view });
         }
         let mut directory: Path = place.parse()?;
         filesystem.mount(&directory.mount)?;
@@ -93,7 +102,31 @@ impl Place {
             directory.key = Key::new(&format!("{key}/"))?;
         }
         let (filesystem, caller) = (Arc::clone(filesystem), caller.clone());
-        Ok(Self::Mount { filesystem, caller, directory, with_file, now: true })
+        Ok(Self::Mount {
+            filesystem,
+            caller,
+            directory,
+            with_file,
+            now: true,
+            view: View::default(),
+        })
+    }
+
+    /// The same place, seen in another way.
+    pub(crate) fn with_view(mut self, new: View) -> Self {
+        let (Self::Mount { view, .. } | Self::Local { view, .. }) = &mut self;
+        *view = new;
+        self
+    }
+
+    pub(crate) fn view(&self) -> &View {
+        let (Self::Mount { view, .. } | Self::Local { view, .. }) = self;
+        view
+    }
+
+    /// The same place with its symbolic links as files of their own.
+    pub(crate) fn keeping_links(&self) -> Self {
+        self.clone().with_view(View { symlinks: Symlinks::Keep, ..self.view().clone() })
     }
 
     /// The same for who only reads: what is known will do while it is fresh.
@@ -123,121 +156,65 @@ impl Place {
         matches!(self, Self::Mount { directory, .. } if directory.key.is_root())
     }
 
-    /// The page that follows the key `after`, in order. Ranges and comparisons rest on that order:
-    /// without it files would be skipped, or taken for extra ones and removed.
-    pub(crate) async fn list_after(&self, start: &ListStart, after: &str) -> Result<Page> {
-        let mut page = self.list(start).await?;
-        page.entries.sort_by(|one, other| one.key.cmp(&other.key));
-        match page.entries.first() {
-            Some(first) if !after.is_empty() && *first.key <= *after => {
-                Err(Error::unsupported(format!(
-                    "the store lists {} after {}; a job needs keys in the order of their bytes, \
-                     or a list of them with --files-from",
-                    self.name(&first.key),
-                    self.name(after)
-                )))
-            }
-            _ => Ok(page),
-        }
-    }
-
-    /// Files behind a key, as the store lists them.
-    pub(crate) async fn list(&self, start: &ListStart) -> Result<Page> {
+    /// The mount that it lies in.
+    pub(crate) fn mount(&self) -> Option<&MountName> {
         match self {
-            Self::Mount { filesystem, caller, directory, with_file, now } => {
-                let prefix = directory.key.as_str();
-                let mut entries = Vec::new();
-                if *with_file && *start == ListStart::Beginning {
-                    let request = StatRequest { now: *now, ..StatRequest::of(self.path("")?) };
-                    match filesystem.stat(caller, request).await {
-                        Ok(found) => {
-                            entries.push(Entry { key: String::new(), status: found.status })
-                        }
-                        Err(error) if error.kind() == ErrorKind::NotFound => {}
-                        Err(error) => return Err(error),
-                    }
-                }
-                let start = match start {
-                    ListStart::After(key) => ListStart::After(format!("{prefix}{key}")),
-                    start => start.clone(),
-                };
-                let request = ListRequest {
-                    mount: directory.mount.clone(),
-                    prefix: prefix.to_owned(),
-                    delimiter: None,
-                    start,
-                    max: PAGE,
-                    current: false,
-                    now: *now,
-                };
-                let page = filesystem.list(caller, request).await?.page;
-                let entry = |entry: &ListEntry| Entry {
-                    key: entry.key.as_str()[prefix.len()..].to_owned(),
-                    status: entry.status.clone(),
-                };
-                entries.extend(page.entries.iter().map(entry));
-                Ok(Page { entries, next: page.next.clone().map(ListStart::Token) })
-            }
-            Self::Local { store, prefix, .. } => {
-                let start = match start.clone() {
-                    ListStart::Beginning => larder_ufs::ListStart::Beginning,
-                    ListStart::After(key) => larder_ufs::ListStart::After(format!("{prefix}{key}")),
-                    ListStart::Token(token) => larder_ufs::ListStart::Token(token),
-                };
-                let prefix = prefix.clone();
-                let request = larder_ufs::ListRequest {
-                    prefix: prefix.clone(),
-                    delimiter: None,
-                    start,
-                    max: PAGE,
-                };
-                let page = bulk(store).list(&request).await?;
-                let entry = |entry: larder_ufs::ListEntry| Entry {
-                    key: entry.key.as_str()[prefix.len()..].to_owned(),
-                    status: entry.status,
-                };
-                let entries = page.entries.into_iter().map(entry).collect();
-                Ok(Page { entries, next: page.next.map(ListStart::Token) })
-            }
+            Self::Mount { directory, .. } => Some(&directory.mount),
+            Self::Local { .. } => None,
         }
     }
 
-    /// All files behind one key and up to another.
-    pub(crate) fn entries(
-        &self,
-        after: &str,
-        end: Option<String>,
-    ) -> BoxStream<'static, Result<Entry>> {
-        let start = match after {
-            "" => ListStart::Beginning,
-            after => ListStart::After(after.to_owned()),
-        };
-        let place = self.clone();
-        let first = Some((start, after.to_owned()));
-        let pages = futures::stream::try_unfold(first, move |start| {
-            let (place, end) = (place.clone(), end.clone());
-            async move {
-                let Some((start, after)) = start else { return Ok(None) };
-                let Page { mut entries, next } = place.list_after(&start, &after).await?;
-                let mut next = next.zip(Some(entries.last().map_or(after, |it| it.key.clone())));
-                if let Some(end) = end {
-                    if entries.last().is_some_and(|last| last.key >= end) {
-                        next = None;
-                    }
-                    entries.retain(|entry| entry.key <= end);
-                }
-                Ok::<_, Error>(Some((entries, next)))
+    pub(crate) fn kind(&self) -> StoreKind {
+        match self {
+            Self::Mount { filesystem, directory, .. } => filesystem.kind(&directory.mount),
+            Self::Local { .. } => StoreKind::Directory,
+        }
+    }
+
+    /// Whether it is a directory of this machine, in a mount or not.
+    pub(crate) fn is_directory(&self) -> bool {
+        self.kind() == StoreKind::Directory
+    }
+
+    /// What its keys begin with at its store.
+    pub(crate) fn prefix(&self) -> &str {
+        match self {
+            Self::Mount { directory, .. } => directory.key.as_str(),
+            Self::Local { prefix, .. } => prefix,
+        }
+    }
+
+    /// Its URI without the store's address; ends with a slash.
+    pub(crate) fn uri(&self) -> String {
+        match self {
+            Self::Mount { filesystem, directory, .. } => {
+                let uri =
+                    |record| MountRecord { endpoint: None, ..record }.file_uri(&directory.key);
+                filesystem.mount(&directory.mount).map_or_else(|_| directory.to_string(), uri)
             }
-        });
-        let entries = pages.map(|page| match page {
-            Ok(entries) => entries.into_iter().map(Ok).collect(),
-            Err(error) => vec![Err(error)],
-        });
-        entries.flat_map(futures::stream::iter).boxed()
+            Self::Local { prefix, .. } => format!("{FILE}/{prefix}"),
+        }
+    }
+
+    /// The directory that holds it, and its name there.
+    pub(crate) fn parent(&self) -> Result<(Self, String)> {
+        let path = self.prefix().strip_suffix('/').unwrap_or_default();
+        let (above, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let mut parent = self.clone();
+        match &mut parent {
+            Self::Mount { directory, with_file, .. } => {
+                (directory.key, *with_file) = (Key::new(above)?, false);
+            }
+            Self::Local { prefix, with_file, .. } => (*prefix, *with_file) = (above.into(), false),
+        }
+        Ok((parent, name.to_owned()))
     }
 
     /// The bytes of a file as it was listed, or `Stale`.
     pub(crate) async fn read(&self, entry: &Entry) -> Result<Fetched> {
+        if entry.status.is_link() && self.is_directory() {
+            return Box::pin(self.read_link(entry)).await;
+        }
         self.read_span(entry, Span::All).await
     }
 
@@ -255,7 +232,7 @@ impl Place {
             }
             Self::Local { store, .. } => {
                 let condition = version.map_or(Condition::None, Condition::Match);
-                let key = self.local_key(&entry.key)?;
+                let key = self.store_key(&entry.key)?;
                 match bulk(store).read(&key, span, &condition).await? {
                     ReadOutcome::Content(content) => {
                         Ok(Fetched { status: content.status, body: content.body })
@@ -292,20 +269,26 @@ impl Place {
             Self::Local { store, .. } => {
                 let over = over.map_or(Over::Nothing, |it| Over::Version(&it.status.version));
                 let file = NewFile { length: status.length, body, attributes: &attributes, over };
-                bulk(store).write(&self.local_key(key)?, file).await
+                bulk(store).write(&self.store_key(key)?, file).await
             }
         }
     }
 
-    /// Whether this is a marker, and files here lie in the directory that it stands for.
-    pub(crate) async fn has_directory(&self, marker: &Entry) -> Result<bool> {
-        if !marker.is_marker() {
-            return Ok(false);
+    /// Makes the local directory that a marker stands for, or marks it to stay when it is empty.
+    pub(crate) async fn make_directory(&self, marker: &Entry) -> Result<()> {
+        let (body, attributes) = (futures::stream::empty().boxed(), Attributes::default());
+        match self {
+            Self::Mount { filesystem, caller, .. } => {
+                let (path, only_if) = (self.path(&marker.key)?, None);
+                let request =
+                    WriteRequest { path, length: 0, body, attributes, only_if, is_bulk: true };
+                filesystem.write(caller, request).await.map(drop)
+            }
+            Self::Local { store, .. } => {
+                let file = NewFile::new(0, body, &attributes);
+                bulk(store).write(&self.store_key(&marker.key)?, file).await.map(drop)
+            }
         }
-        let next = self.entries(&marker.key, None).next().await.transpose()?;
-        // An empty directory of this machine shows itself, and is what the job is about.
-        let is_top = self.name(&marker.key).ends_with('/') && marker.key.is_empty();
-        Ok(is_top || next.is_some_and(|next| next.key.starts_with(&marker.key)))
     }
 
     /// Whether both lie in one store, which then copies by itself.
@@ -320,34 +303,46 @@ impl Place {
         })
     }
 
-    /// Removes a file; where a version is named and the store can judge, only that.
-    pub(crate) async fn remove(&self, key: &str, version: Option<Version>) -> Result<()> {
-        // Links are followed, and what lies behind one has another name too.
-        if let Some(link) = self.link_above(key).await {
-            let link = link.display();
-            return Err(Error::denied(format!(
-                "nothing is removed behind the link {link}; remove the link, or exclude it"
-            )));
+    /// Removes a file or a link; where a version is named and the store can judge, only that.
+    pub(crate) async fn remove(&self, file: &Entry, version: Option<Version>) -> Result<()> {
+        match self.inspect(&file.key).await {
+            Found::LinkAbove(link) => Err(Error::denied(format!(
+                "nothing is removed behind the link {}; remove the link, or exclude it",
+                self.name(&link)
+            ))),
+            Found::Link => Box::pin(self.remove_link(&file.key)).await,
+            _ => self.delete(&file.key, version).await,
         }
+    }
+
+    /// Has the store remove a key.
+    pub(crate) async fn delete(&self, key: &str, version: Option<Version>) -> Result<()> {
         match self {
             Self::Mount { filesystem, caller, .. } => {
                 filesystem.bulk_remove(caller, self.path(key)?, version).await
             }
-            Self::Local { store, .. } => bulk(store).delete(&self.local_key(key)?).await,
+            Self::Local { store, .. } => bulk(store).delete(&self.store_key(key)?).await,
         }
     }
 
-    /// Removes a file as it was listed; `Stale` where somebody wrote it since. That is also what a
-    /// copy onto itself looks like.
+    /// Removes a file as it was listed; `Stale` where somebody wrote it since.
     pub(crate) async fn remove_unchanged(&self, listed: &Entry) -> Result<()> {
-        let Some(Entry { status: now, .. }) = self.look(&listed.key).await? else { return Ok(()) };
-        let before = &listed.status;
-        // Some answers of a store have whole seconds only.
-        let [one, other] = [&now, before].map(|status| status.modified.0.div_euclid(1_000));
-        if one != other || (before.version.is_told() && now.version != before.version) {
+        let Some(now) = self.look(&listed.key).await? else { return Ok(()) };
+        // A directory changes when the job removes files from it.
+        let is_directory = listed.is_marker() && self.is_directory();
+        if !is_directory && !self.is_unchanged(&listed.status, &now.status) {
             return Err(Error::stale("it was written meanwhile; it was not removed"));
         }
-        self.remove(&listed.key, Some(now.version)).await
+        self.remove(&now, Some(now.status.version.clone())).await
+    }
+
+    /// Whether nobody but this job has touched a file between two looks at it.
+    pub(crate) fn is_unchanged(&self, before: &Status, now: &Status) -> bool {
+        // Some answers of a store have whole seconds only.
+        let [one, other] = [now, before].map(|status| status.modified.0.div_euclid(1_000));
+        let is_relinked = || self.view().hard_links.contains(now) && has_same_content(before, now);
+        one == other
+            && (!before.version.is_told() || now.version == before.version || is_relinked())
     }
 
     /// The same file with its attributes, or `Stale`.
@@ -356,20 +351,34 @@ impl Place {
             return Ok(listed.status.clone());
         }
         let (now, version) = (self.look(&listed.key).await?, &listed.status.version);
-        let now = now.filter(|now| now.status.version == *version || !version.is_told());
+        let now = now.filter(|Entry { status, .. }| {
+            status.version == *version
+                || !version.is_told()
+                || has_same_content(&listed.status, status)
+        });
         let stale = || Error::stale(format!("{} was changed meanwhile", self.name(&listed.key)));
         // A listing's date is the more exact one.
         Ok(Status { modified: listed.status.modified, ..now.ok_or_else(stale)?.status })
     }
 
-    fn local_key(&self, key: &str) -> Result<Key> {
-        Key::new(&self.name(key)[FILE.len() + 1..])
+    /// The key of a file at its store.
+    pub(crate) fn store_key(&self, key: &str) -> Result<Key> {
+        match self {
+            Self::Mount { .. } => Ok(self.path(key)?.key),
+            Self::Local { .. } => Key::new(&self.name(key)[FILE.len() + 1..]),
+        }
     }
 
     /// A file of a mount.
     pub(crate) fn path(&self, key: &str) -> Result<Path> {
         self.name(key).parse()
     }
+}
+
+/// Whether two versions of a local file differ in their change time at most.
+fn has_same_content(before: &Status, now: &Status) -> bool {
+    let prints = Print::parse(&before.version).zip(Print::parse(&now.version));
+    prints.is_some_and(|(before, now)| now.goes_on_from(&before))
 }
 
 fn bulk(store: &MountedStore) -> Arc<dyn larder_ufs::UnderStorage> {
@@ -390,6 +399,13 @@ pub(crate) fn seen(over: Option<&Entry>) -> Precondition {
 impl Place {
     /// A file as its store has it now.
     pub(crate) async fn look(&self, key: &str) -> Result<Option<Entry>> {
+        if self.view().symlinks == Symlinks::Keep
+            && self.is_directory()
+            && !self.name(key).ends_with('/')
+            && let Some(link) = Box::pin(self.link(key)).await?
+        {
+            return Ok(Some(Entry { key: key.to_owned(), status: link.status }));
+        }
         let found = match self {
             Self::Mount { filesystem, caller, now: true, .. } => {
                 filesystem.bulk_stat(caller, self.path(key)?).await
@@ -399,7 +415,7 @@ impl Place {
                 let request = StatRequest { now: true, ..StatRequest::of(self.path(key)?) };
                 filesystem.stat(caller, request).await.map(|found| found.status)
             }
-            Self::Local { store, .. } => bulk(store).stat(&self.local_key(key)?).await,
+            Self::Local { store, .. } => bulk(store).stat(&self.store_key(key)?).await,
         };
         match found {
             Ok(status) => Ok(Some(Entry { key: key.to_owned(), status })),

@@ -12,9 +12,10 @@ use larder_core::{Error, Result};
 use larder_protocol::wire::job::{Course, KeyRange};
 
 use crate::{
-    board::{Board, Known},
+    board::Board,
     named::Named,
     place::{Entry, Place},
+    rounds::SECOND,
     step::{Errand, What},
     table::{self, Reach, place},
 };
@@ -57,8 +58,10 @@ pub(crate) async fn plan(
     listed: &Listed,
 ) -> Result<()> {
     if let (1.., What::Copy { to, .. }) = (round, &errand.what) {
-        check_filled(&errand.from, to).await?;
-        board.change(id, plan_removals);
+        if round == SECOND {
+            check_filled(&errand.from, to).await?;
+        }
+        board.change(id, |known| known.plan_again(round));
         return Ok(());
     }
     // Looking files up again costs a request each.
@@ -87,9 +90,9 @@ pub(crate) async fn plan(
                 "" => ListStart::Beginning,
                 after => ListStart::After(after.to_owned()),
             });
-            let before = errand.from.left_out().await;
+            let before = errand.from.left_out();
             let page = errand.from.list_after(&start, &after).await?;
-            left_out.extend(errand.from.left_out_since(&before, &errand.filter).await);
+            left_out.extend(errand.from.left_out_since(&before, &page, &errand.filter));
             token = page.next.zip(Some(page.entries.last().map_or(&after, |it| &it.key).clone()));
             let takes = |entry: &Entry| errand.takes(entry);
             let mut ranges = cut(page.entries, after, token.is_none(), takes);
@@ -123,17 +126,6 @@ async fn check_filled(from: &Place, to: &Place) -> Result<()> {
     }
     let (from, to) = (from.name(""), to.name(""));
     Err(Error::invalid(format!("{from} is empty, so nothing was removed from {to}")))
-}
-
-/// Files are removed only in ranges where extra ones were counted, and no more than were: a source
-/// that vanishes now can't empty the other place.
-fn plan_removals(known: &mut Known) {
-    let counted: Vec<KeyRange> = known.table.all().filter(|it| it.round == 0).cloned().collect();
-    for KeyRange { level, number, after, end, tally, .. } in counted {
-        let (removes_max, is_done) = (Some(tally.extra_files), tally.extra_files == 0);
-        let range = KeyRange { level, number, after, end, ..KeyRange::default() };
-        known.say(KeyRange { round: 1, removes_max, is_done, ..range });
-    }
 }
 
 /// The next range of files that are named.

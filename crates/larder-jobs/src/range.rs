@@ -2,7 +2,7 @@
 //! Doing one range of a job: many files at once, and twice a second a word on how far it is.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     mem::take,
     pin::pin,
     sync::{Arc, atomic::Ordering},
@@ -18,10 +18,13 @@ use tokio::{
 };
 
 use crate::{
+    board::Known,
+    filter::Selection,
     large::Notes,
     ledger::{KNOWN_MAX, Print, print},
     merge::Item,
     place::Entry,
+    rounds::{FIRST, REMOVE_SOURCES},
     run::Run,
     step::{Done, What},
     table::{Reach, place},
@@ -64,7 +67,8 @@ impl Run {
         let (room, id) = (Arc::clone(&self.room), self.job.id.clone());
         let notes = Notes { room, id, range: place(&range), moving: Arc::default() };
         let (mut recalled, mut present) = (None, HashSet::new());
-        let items = self.errand.items(&range.after, range.end.clone(), files);
+        let failed = self.failed_before(range.round);
+        let items = self.errand.items(&range, files);
         let mut items = pin!(items.and_then(|item| self.admit(item, places)));
         let (mut steps, mut unnoted) = (JoinSet::<Done>::new(), Unnoted::default());
         range.left_out.iter().for_each(|it| self.gather(Done::failed(it.clone()), &mut unnoted));
@@ -83,6 +87,7 @@ impl Run {
                 }
                 Some(done) = steps.join_next() => {
                     let done = done.map_err(abandoned)?;
+                    self.errand.overlap.verdict()?;
                     range.tally.add(&done.tally);
                     self.gather(done, &mut unnoted);
                 }
@@ -96,6 +101,7 @@ impl Run {
                     }
                     present.extend(item.from.as_ref().map(|it| it.key.clone()));
                     item.known = self.known(&item, &range, &mut recalled).await;
+                    item.has_failed = self.has_failed(&item, &failed);
                     let refusal = self.count_removal(&item, &mut removals);
                     let (run, round, notes) = (Arc::clone(self), range.round, notes.clone());
                     steps.spawn(async move {
@@ -110,6 +116,7 @@ impl Run {
         }
         self.note(unnoted).await;
         self.prune_ledger(&range, present).await;
+        range.tally.pattern_hits = self.errand.filter.hits();
         range.tally.evicted_pages = self.room.evicted_pages().saturating_sub(evicted);
         self.give_up_of(notes.all()).await;
         (range.is_done, range.tally.moving_bytes) = (true, 0);
@@ -137,7 +144,10 @@ impl Run {
         else {
             return None;
         };
-        if !self.errand.takes(extra) || self.errand.is_recent(&extra.status) || extra.is_marker() {
+        if self.errand.select(extra) != Selection::Selected
+            || self.errand.is_recent(to, &extra.status)
+            || extra.is_marker()
+        {
             return None;
         }
         if *left == 0 {
@@ -146,6 +156,24 @@ impl Run {
         }
         *left -= 1;
         None
+    }
+
+    /// The files that have failed in the rounds before this one, as far as they are named.
+    fn failed_before(&self, round: u8) -> BTreeSet<String> {
+        let faults =
+            |known: &Known| (FIRST..round).flat_map(|it| known.table.sum(it).2.faults).collect();
+        let faults: Vec<Fault> = self.room.board.look(&self.job.id, faults).unwrap_or_default();
+        faults.into_iter().map(|fault| fault.path).collect()
+    }
+
+    /// Whether a file, or one behind a link, is among those.
+    fn has_failed(&self, item: &Item, failed: &BTreeSet<String>) -> bool {
+        let Some(from) = item.from.as_ref().filter(|_| !failed.is_empty()) else { return false };
+        let name = self.errand.from.name(&from.key);
+        let below = format!("{name}/");
+        let is_below =
+            || failed.range(below.clone()..).next().is_some_and(|it| it.starts_with(&below));
+        failed.contains(&name) || (from.status.is_link() && is_below())
     }
 
     fn gather(&self, done: Done, unnoted: &mut Unnoted) {
@@ -177,7 +205,9 @@ impl Run {
 
     /// The versions in which a file was the same the last time. Keys are asked for in order.
     async fn known(&self, item: &Item, range: &KeyRange, recalled: &mut Recalled) -> Option<Print> {
-        let key = &item.from.as_ref().filter(|_| item.to.is_some() && range.round == 0)?.key;
+        let is_needed =
+            range.round == REMOVE_SOURCES || (range.round == FIRST && item.to.is_some());
+        let key = &item.from.as_ref().filter(|_| is_needed)?.key;
         let upload = range.uploads.iter().find(|upload| upload.key == *key);
         if let Some(copied) = upload.and_then(|it| print(&it.version, it.copy.as_ref()?)) {
             return Some(copied);

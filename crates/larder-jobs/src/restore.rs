@@ -5,8 +5,7 @@
 //! A snapshot has the bytes that a link led to, and not the link. Where that leads elsewhere by
 //! now, a write or a removal would hit other files.
 
-use futures::{StreamExt, stream};
-use larder_client::write::{CopyRequest, Precondition, WriteRequest};
+use larder_client::write::{CopyRequest, Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, Key, Path, Posix, Result, Status, StoreKind, link::NameCall,
 };
@@ -19,18 +18,18 @@ use crate::{
     step::Errand,
 };
 
+/// Whether `from` is `to` as a snapshot shows it.
+pub(crate) fn is_snapshot_of(from: &Place, to: &Place) -> bool {
+    let mount = from.mount().and_then(|mount| mount.as_str().rsplit_once("--")).map(|it| it.0);
+    from.kind() == StoreKind::Snapshot
+        && mount == to.mount().map(|mount| mount.as_str())
+        && from.prefix() == to.prefix()
+}
+
 impl Errand {
     /// The kind of `to`'s store, if the job copies a snapshot of `to` back onto it.
     fn restored_store(&self, to: &Place) -> Option<StoreKind> {
-        let (Place::Mount { directory: from, .. }, Place::Mount { filesystem, directory, .. }) =
-            (&self.from, to)
-        else {
-            return None;
-        };
-        let is_restore = filesystem.kind(&from.mount) == StoreKind::Snapshot
-            && from.mount.as_str().rsplit_once("--").unzip().0 == Some(directory.mount.as_str())
-            && from.key == directory.key;
-        is_restore.then(|| filesystem.kind(&directory.mount))
+        is_snapshot_of(&self.from, to).then(|| to.kind())
     }
 
     /// Whether the job is a restore that compares metadata: `snapshot restore`, or `--checksum`.
@@ -55,7 +54,7 @@ impl Errand {
         let (then, now) = tokio::try_join!(self.from.described(from), to.described(there))?;
         if differences(&to.name(&from.key), &then, &now).is_empty() {
             Ok(verdict)
-        } else if self.is_recent(&there.status) && !there.is_marker() {
+        } else if self.is_recent(to, &there.status) && !there.is_marker() {
             Err(kept(to, &from.key))
         } else {
             Ok(Verdict::Differs)
@@ -79,14 +78,11 @@ impl Errand {
         }
         let path = to.path(&from.key)?;
         let Some(Entry { status: now, .. }) = to.look(&from.key).await? else {
-            if path.key.as_str().ends_with('/') {
-                let (body, attributes, only_if) =
-                    (stream::empty().boxed(), Attributes::default(), None);
-                let request =
-                    WriteRequest { path, length: 0, body, attributes, only_if, is_bulk: true };
-                filesystem.write(caller, request).await?;
-            }
-            return Ok(());
+            return if path.key.as_str().ends_with('/') {
+                to.make_directory(from).await
+            } else {
+                Ok(())
+            };
         };
         let then = self.from.described(from).await?;
         let has_date =

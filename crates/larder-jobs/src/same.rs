@@ -8,23 +8,28 @@ use larder_core::{Error, Result, Status, UnixMillis};
 use larder_protocol::wire::job::Sameness;
 
 use crate::{
-    compare::same_bytes,
-    ledger::{Print, print},
-    metadata::{date, written},
+    compare::{has_checksum, same_bytes},
+    ledger::{Print, confirms},
+    metadata::{date, permissions, written},
     place::{Entry, Place},
     step::Errand,
-    sums,
+    sums::{self, Summer},
 };
 
-/// A copy is later than its source by so much at least where the clocks of two stores differ.
+/// How far the clocks of a store and of this machine may differ.
 pub(crate) const CLOCKS: Duration = Duration::from_secs(2);
+/// Files up to this length are compared by content. Two of them can be written within one tick of a
+/// clock, so their dates prove little.
+const COMPARED_MAX: u64 = 8 << 20;
+/// 1990. Reproducible builds give all files one earlier date, such as 1970, 1980 or 1985.
+const REAL_DATES_FROM: UnixMillis = UnixMillis(631_152_000_000);
 
 /// What a file at the destination is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Another one.
     Differs,
-    /// A copy, by what the next listings tell again, or by dates, which prove nothing.
+    /// A copy, by what the next listings tell again.
     Same,
     /// A copy; the ledger saves the next run finding that out.
     FoundSame,
@@ -38,9 +43,12 @@ pub(crate) struct Proof {
 }
 
 impl Proof {
-    /// Where the ledger knows other versions, one of the two has changed whatever its date is.
-    fn believes_dates(self, known: Option<Print>) -> bool {
-        self.by_date && self.chosen.is_none() && known.is_none()
+    /// Whether `to` carries the date of `from`, and that counts. Where the ledger knows other
+    /// versions, one of the two has changed whatever its date is.
+    fn by_dates(self, from: &Status, to: &Status, known: Option<Print>) -> bool {
+        let [one, other] = [from, to].map(|status| UnixMillis::from_system_time(date(status)));
+        let counts = self.by_date && self.chosen.is_none() && known.is_none();
+        counts && from.length > COMPARED_MAX && one == other && one >= REAL_DATES_FROM
     }
 
     /// What listings tell; `None`: they leave it open.
@@ -51,15 +59,13 @@ impl Proof {
         if from.length != to.length {
             return Some(Verdict::Differs);
         }
-        let is_known = known.is_some() && known == print(&from.version, &to.version);
-        // Two MD5s that differ leave it to a look: the tag of an encrypted object is no MD5.
-        let are_md5 = sums::is_md5(from.version.as_str()) && sums::is_md5(to.version.as_str());
-        let is_later = !are_md5 && to.modified.since(written(from)) > CLOCKS;
-        let is_same = self.chosen == Some(Sameness::Length)
-            || from.length == 0
+        let is_known = confirms(known, from, to);
+        // A file that has changed and kept its content may have another mode.
+        let has_changed = known.is_some() && !is_known;
+        let has_link = from.is_link() || to.is_link();
+        let is_same = (self.chosen == Some(Sameness::Length) && !has_link)
             || (is_known && self.chosen.is_none())
-            || sums::have_one_tag(from, to)
-            || (is_later && self.believes_dates(known));
+            || (sums::have_one_tag(from, to) && !has_changed);
         is_same.then_some(Verdict::Same)
     }
 }
@@ -77,23 +83,17 @@ impl Errand {
         known: Option<Print>,
     ) -> Result<Verdict> {
         // Another node may have copied it, or this one before a crash.
-        let is_recent = self.is_recent(&to.status) && written(&to.status) > written(&from.status);
+        let is_recent =
+            self.is_recent(place, &to.status) && written(&to.status) > written(&from.status);
         let verdict = match self.proof.by_listings(&from.status, &to.status, known) {
+            _ if from.is_marker() && to.is_marker() && self.named.is_none() => Verdict::Same,
             Some(verdict) => verdict,
             None => {
-                let (one, other) =
-                    tokio::try_join!(self.from.described(from), place.described(to))?;
-                let reads = is_recent || self.proof.chosen == Some(Sameness::Checksum);
-                let by_date = self.proof.believes_dates(known);
-                let is_same = match sums::agree(&one, &other) {
-                    Some(agree) => agree,
-                    None if by_date && have_one_date(&one, &other) => true,
-                    None if by_date && other.modified.since(written(&one)) > CLOCKS => {
-                        return Ok(Verdict::Same);
-                    }
-                    None => reads && same_bytes(self, from, place, to).await?,
-                };
-                if is_same { Verdict::FoundSame } else { Verdict::Differs }
+                let must_read = is_recent || self.proof.chosen == Some(Sameness::Checksum);
+                match self.is_copy(from, (place, to), known, must_read).await? {
+                    true => Verdict::FoundSame,
+                    false => Verdict::Differs,
+                }
             }
         };
         if verdict == Verdict::Differs && is_recent {
@@ -102,21 +102,75 @@ impl Errand {
         Ok(verdict)
     }
 
-    /// Whether a file was written since the job began.
-    pub(crate) fn is_recent(&self, status: &Status) -> bool {
-        written(status) > self.began
+    /// Compares two files of one length by their metadata, and then by their content if that costs
+    /// less than a copy or `must_read` is set.
+    async fn is_copy(
+        &self,
+        from: &Entry,
+        (place, to): (&Place, &Entry),
+        known: Option<Print>,
+        must_read: bool,
+    ) -> Result<bool> {
+        let (one, other) = tokio::try_join!(self.from.described(from), place.described(to))?;
+        if self.modes_differ(&one, place, &other) {
+            return Ok(false);
+        }
+        if let Some(agree) = sums::agree(&one, &other) {
+            return Ok(agree);
+        }
+        if one.length == 0
+            || sums::have_one_tag(&one, &other)
+            || self.proof.by_dates(&one, &other, known)
+        {
+            return Ok(true);
+        }
+        let by_checksum = match (Summer::of(&one), Summer::of(&other)) {
+            (_, Some(sum)) if self.from.is_directory() => Some((&self.from, from, sum)),
+            (Some(sum), _) if place.is_directory() => Some((place, to, sum)),
+            _ => None,
+        };
+        match by_checksum {
+            Some((local, file, sum)) => has_checksum(self, local, file, sum).await,
+            None if must_read || one.length <= COMPARED_MAX => {
+                same_bytes(self, from, place, to).await
+            }
+            None => Ok(false),
+        }
     }
+
+    /// Whether copying a file again would change the type or the permissions of its copy.
+    fn modes_differ(&self, from: &Status, place: &Place, to: &Status) -> bool {
+        // In a directory, an object that stands for a link becomes one only on request.
+        if to.is_link() != (from.is_link() && (self.choice.links || !place.is_directory())) {
+            return true;
+        }
+        match (permissions(from), permissions(to)) {
+            // A file in a directory only loses rights when it is replaced, or becomes a program.
+            (Some(from), Some(to)) if place.is_directory() => {
+                to & !from & 0o755 != 0 || from & !to & 0o100 != 0
+            }
+            (Some(from), Some(to)) => from != to,
+            (Some(from), None) => from & 0o100 != 0,
+            (None, _) => false,
+        }
+    }
+
+    /// Whether somebody has written a file of `place` since the job began.
+    pub(crate) fn is_recent(&self, place: &Place, status: &Status) -> bool {
+        written(status) > self.began && !place.view().hard_links.contains(status)
+    }
+}
+
+/// Whether two names lead to one file of this machine.
+pub(crate) fn is_one_file(one: &Status, other: &Status) -> bool {
+    let has_inode = larder_ufs::Print::parse(&one.version).is_some_and(|it| it.inode().is_some());
+    has_inode && one.version == other.version
 }
 
 /// Says that a file of somebody else stays.
 pub(crate) fn kept(place: &Place, key: &str) -> Error {
     let name = place.name(key);
     Error::stale(format!("somebody wrote {name} during the job; it stays until the next run"))
-}
-
-fn have_one_date(one: &Status, other: &Status) -> bool {
-    let [one, other] = [one, other].map(|status| UnixMillis::from_system_time(date(status)));
-    one == other
 }
 
 #[cfg(test)]
@@ -127,6 +181,7 @@ mod tests {
         Verdict::{Differs, Same},
         *,
     };
+    use crate::ledger::print;
 
     const SUM: &str = "9e107d9d372bb6826bd81d3542a419d6";
     const OTHER_SUM: &str = "0e107d9d372bb6826bd81d3542a419d6";
@@ -137,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_then_the_ledger_then_checksums_then_dates() {
+    fn lengths_then_the_ledger_then_checksums_and_never_a_later_date() {
         let (sync, source) = (Proof { by_date: true, chosen: None }, file(5, SUM, 100_000));
         let (copy, by) =
             (Proof { by_date: false, ..sync }, |it| Proof { chosen: Some(it), ..sync });
@@ -146,7 +201,7 @@ mod tests {
             (sync, file(6, SUM, 200_000), None, Some(Differs)),
             (copy, file(5, SUM, 0), None, Some(Same)),
             (copy, file(5, "noted", 0), noted, Some(Same)),
-            (sync, file(5, "other", 103_000), None, Some(Same)),
+            (sync, file(5, "other", 103_000), None, None),
             (sync, file(5, "other", 103_000), noted, None),
             (sync, file(5, "other", 102_000), None, None),
             (copy, file(5, "other", 103_000), None, None),
@@ -160,11 +215,20 @@ mod tests {
     }
 
     #[test]
-    fn an_old_date_on_a_new_local_file_fools_nobody() {
-        // Dated a second after 1970, changed after 200.
-        let source = file(5, "3b9aca00-5-10-2e90edd000", 1_000);
+    fn only_the_real_date_of_a_large_file_counts() {
+        const DATE: i64 = 1_700_000_000_123;
         let sync = Proof { by_date: true, chosen: None };
-        assert_eq!(sync.by_listings(&source, &file(5, SUM, 100_000), None), None);
-        assert_eq!(sync.by_listings(&source, &file(5, SUM, 300_000), None), Some(Same));
+        let noted = print(&Version::new("a"), &Version::new("b"));
+        for (proof, length, dates, known, expected) in [
+            (sync, COMPARED_MAX + 1, [DATE, DATE], None, true),
+            (sync, COMPARED_MAX + 1, [DATE, DATE + 5_000], None, false),
+            (sync, COMPARED_MAX + 1, [DATE, DATE], noted, false),
+            (sync, COMPARED_MAX + 1, [1_000, 1_000], None, false),
+            (sync, COMPARED_MAX, [DATE, DATE], None, false),
+            (Proof { by_date: false, ..sync }, COMPARED_MAX + 1, [DATE, DATE], None, false),
+        ] {
+            let [from, to] = dates.map(|date| file(length, "v", date));
+            assert_eq!(proof.by_dates(&from, &to, known), expected, "{length} {dates:?}");
+        }
     }
 }

@@ -52,7 +52,7 @@ impl Jobs {
     async fn start_next(&self, uid: u32, schedule: &Schedule, key: &str) -> Result<()> {
         let (room, Schedule { wish, every }) = (&self.0, schedule);
         discover(&wish.work, &room.filesystem).await?;
-        let (places, is_alone) = room.places(&wish.work)?;
+        let (places, is_alone) = room.places(&wish.work, &wish.choice)?;
         let all = (&wish.work, &wish.choice, places, is_alone.then_some(room.id));
         let name = format!("{:016x}", xxh3_64(&serde_json::to_vec(&all).expect("plain values")));
         room.board.schedules.register(&name);

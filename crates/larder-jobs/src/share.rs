@@ -10,13 +10,14 @@ use larder_client::MountRecord;
 use larder_core::{Error, MountName, Path, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Compare, Copy, Hears, Job, KeyRange, News, Others, Work},
+    wire::job::{Choice, Hears, Job, KeyRange, News, Others, Work},
 };
 
 use crate::{
     board::Known,
     place::{FILE, is_local},
     room::{Jobs, Room},
+    rounds::REVISION,
 };
 
 /// Between two words to the others lies so much time for each of them, and at most so much.
@@ -159,7 +160,8 @@ impl Room {
                 .mount(name)
                 .is_ok_and(|mount| mount.is_shared && mount.place() == *place)
         };
-        job.node == self.id || (!job.is_local && job.places.iter().all(is_same))
+        let is_understood = job.choice.revision.is_none_or(|revision| revision <= REVISION);
+        job.node == self.id || (!job.is_local && is_understood && job.places.iter().all(is_same))
     }
 
     /// Refuses a job whose mount has got another store since it began, and kept its name.
@@ -175,17 +177,15 @@ impl Room {
     }
 
     /// What the mounts of some work stand for, and whether only this node can do it.
-    pub(crate) fn places(&self, work: &Work) -> Result<(BTreeMap<MountName, String>, bool)> {
-        let names: Vec<&String> = match work {
-            Work::Load { path }
-            | Work::Remove { path }
-            | Work::Scan { path }
-            | Work::Check { path } => vec![path],
-            Work::Copy(Copy { from, to, .. }) | Work::Verify(Compare { from, to, .. }) => {
-                vec![from, to]
-            }
-            Work::Leave => return Ok((BTreeMap::new(), true)),
-        };
+    pub(crate) fn places(
+        &self,
+        work: &Work,
+        choice: &Choice,
+    ) -> Result<(BTreeMap<MountName, String>, bool)> {
+        if *work == Work::Leave {
+            return Ok((BTreeMap::new(), true));
+        }
+        let names = work.words().1.into_iter().chain(choice.backup_dir.as_deref());
         let (mut places, mut is_alone) = (BTreeMap::new(), false);
         for name in names {
             if is_local(name) {

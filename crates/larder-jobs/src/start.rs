@@ -10,6 +10,7 @@ use crate::{
     check::{check, check_choice, discover},
     named::Named,
     room::{Jobs, Room, caller},
+    rounds::REVISION,
     step::Errand,
 };
 
@@ -65,7 +66,11 @@ impl Jobs {
         let (room, Wish { work, choice, files, names_files }) = (&self.0, wish);
         let named = files.map(Named::new).transpose()?;
         discover(&work, &room.filesystem).await?;
-        let (places, is_alone) = room.places(&work)?;
+        let (places, is_alone) = room.places(&work, &choice)?;
+        let named_files = named.as_ref().map(|it| it.0.len() as u64);
+        let has_patterns = !choice.include.is_empty() || !choice.exclude.is_empty();
+        let changes_files = matches!(work, Work::Copy(_) | Work::Remove { .. });
+        let revision = (changes_files || has_patterns || choice.links).then_some(REVISION);
         let job = Job {
             id: room.new_name(),
             // Lists of files lie at one node.
@@ -76,11 +81,11 @@ impl Jobs {
             began: room.clock().now(),
             node: room.id,
             names_files,
-            choice: Choice { named_files: named.as_ref().map(|it| it.0.len() as u64), ..choice },
+            choice: Choice { named_files, revision, ..choice },
             schedule,
         };
         Errand::of(&job, None, &room.filesystem, &caller(&job), &room.seams)?;
-        check(&job.work, room, &caller(&job)).await?;
+        check(&job, room, &caller(&job)).await?;
         let id = job.id.clone();
         if let Some(named) = named {
             let id = id.clone();

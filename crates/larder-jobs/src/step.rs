@@ -13,24 +13,25 @@ use futures::{
     stream::{self, BoxStream},
 };
 use larder_client::{Caller, Filesystem, message::Explanation, write::Fetched};
-use larder_core::{Clock, Error, ErrorKind, Result, UnixMillis};
-use larder_protocol::wire::job::{Choice, Compare, Copy, Fault, Job, Line, Mark, Tally, Work};
-use larder_ufs::mount::Seams;
+use larder_core::{Clock, Error, ErrorKind, Random, Result, UnixMillis};
+use larder_protocol::wire::job::{Choice, Fault, KeyRange, Line, Mark, Tally};
 use tokio::sync::SemaphorePermit;
 
 use crate::{
     compare::{compare, scan},
-    copy::Target,
-    filter::Filter,
+    filter::{Filter, Selection},
     large::Notes,
-    ledger::{Pair, Print, print},
+    ledger::{Pair, Print},
     merge::{Item, merge},
     named::Named,
+    overlap::OverlapGuard,
     pace::Pace,
     place::{Entry, Place},
     quality::Neighbours,
+    rounds::{COPY_DEFERRED, FIRST, REMOVE_SOURCES},
     run::may_pass,
-    same::{Proof, Verdict, kept},
+    same::Proof,
+    transfer::{Transfer, Transferred},
     window::Window,
 };
 
@@ -45,16 +46,12 @@ const WAITS: [Duration; 4] = [
 /// No try begins later: a large file has had tries of its own by then.
 const TRYING_MAX: Duration = Duration::from_secs(50);
 
-/// A file that is written so much later has another date, also where dates are whole seconds. By
-/// that a move sees that it has written over its source.
-const NEXT_DATE: Duration = Duration::from_secs(1);
-
 /// What is done with the files of a place.
 #[derive(Debug, Clone)]
 pub(crate) struct Errand {
     pub(crate) from: Place,
     pub(crate) what: What,
-    pub(crate) filter: Filter,
+    pub(crate) filter: Arc<Filter>,
     pub(crate) pace: Option<Arc<Pace>>,
     pub(crate) window: Option<Window>,
     pub(crate) named: Option<Named>,
@@ -63,7 +60,15 @@ pub(crate) struct Errand {
     pub(crate) began: UnixMillis,
     /// Both places lie in one store, which has not refused to copy between them.
     pub(crate) store_copies: Arc<AtomicBool>,
+    /// Files that only the destination has are removed.
+    pub(crate) removes_extra: bool,
+    /// See [`crate::rounds::has_late_rounds`].
+    pub(crate) has_late_rounds: bool,
+    /// The copy from the destination to `--backup-dir`.
+    pub(crate) backup: Option<Arc<Errand>>,
+    pub(crate) overlap: Arc<OverlapGuard>,
     pub(crate) clock: Clock,
+    pub(crate) random: Arc<Random>,
 }
 
 #[derive(Debug, Clone)]
@@ -87,6 +92,10 @@ pub(crate) struct Done {
 }
 
 impl Done {
+    pub(crate) fn of(tally: Tally) -> Self {
+        Self { tally, ..Self::default() }
+    }
+
     pub(crate) fn failed(fault: Fault) -> Self {
         let (path, why, mut tally) =
             (fault.path.clone(), Some(fault.why.clone()), Tally::default());
@@ -96,49 +105,6 @@ impl Done {
 }
 
 impl Errand {
-    /// `None` for a job that is not about files of a place.
-    pub(crate) fn of(
-        job: &Job,
-        named: Option<Named>,
-        filesystem: &Arc<Filesystem>,
-        caller: &Caller,
-        seams: &Seams,
-    ) -> Result<Option<Self>> {
-        let open = |place: &str| Place::open(place, filesystem, caller, seams);
-        let (from, what) = match &job.work {
-            Work::Load { path } => {
-                let (filesystem, caller) = (Arc::clone(filesystem), caller.clone());
-                (open(path)?.by_freshness(), What::Load { filesystem, caller })
-            }
-            Work::Remove { path } => (open(path)?, What::Remove),
-            Work::Copy(Copy { from, to, moves, .. }) => {
-                (open(from)?, What::Copy { to: open(to)?, moves: *moves })
-            }
-            Work::Verify(Compare { from, to, reads }) => {
-                (open(from)?, What::Verify { to: open(to)?, reads: *reads })
-            }
-            Work::Scan { path } => (open(path)?, What::Scan),
-            Work::Check { path } => (open(path)?, What::Check(job.names_files.then(Arc::default))),
-            Work::Leave => return Ok(None),
-        };
-        let (choice, clock) = (job.choice.clone(), filesystem.clock().clone());
-        let by_date = matches!(job.work, Work::Copy(Copy { by_date: true, .. }));
-        let store_copies = matches!(&what, What::Copy { to, .. } if from.is_in_store_of(to));
-        Ok(Some(Self {
-            from,
-            what,
-            filter: Filter::new(&choice, job.began)?,
-            pace: Pace::of(&choice, &clock)?,
-            window: choice.window.as_deref().map(str::parse).transpose()?,
-            named,
-            proof: Proof { by_date, chosen: choice.same_by },
-            choice,
-            began: job.began,
-            store_copies: Arc::new(store_copies.into()),
-            clock,
-        }))
-    }
-
     /// To be held while the bytes of a file move.
     pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         Some(self.pace.as_ref()?.turn(0).await)
@@ -152,31 +118,52 @@ impl Errand {
         }
     }
 
-    /// Whether the job is about a file.
+    /// The place that files are copied to, or compared with.
+    pub(crate) fn destination(&self) -> Option<&Place> {
+        match &self.what {
+            What::Copy { to, .. } | What::Verify { to, .. } => Some(to),
+            What::Load { .. } | What::Remove | What::Scan | What::Check(_) => None,
+        }
+    }
+
+    /// The path that patterns are matched against. A single file has no key of its own.
+    pub(crate) fn filter_path(&self, key: &str) -> String {
+        match key {
+            "" => self.from.name("").rsplit('/').next().unwrap_or_default().to_owned(),
+            key => key.to_owned(),
+        }
+    }
+
+    /// What the filters say about a file.
+    pub(crate) fn select(&self, entry: &Entry) -> Selection {
+        self.filter.select(&self.filter_path(&entry.key), Some(&entry.status))
+    }
+
+    /// Whether the job is about a file of its source.
     pub(crate) fn takes(&self, entry: &Entry) -> bool {
-        let name = self.from.name(&entry.key);
-        // The file beside a directory has no key of its own.
-        let path = match entry.key.as_str() {
-            "" => name.rsplit('/').next().unwrap_or_default(),
-            key => key,
-        };
-        self.filter.takes(path, &entry.status)
+        match self.what {
+            What::Remove | What::Copy { moves: true, .. } => {
+                self.select(entry) == Selection::Selected
+            }
+            _ => self.select(entry) != Selection::Excluded,
+        }
     }
 
     /// The places, where files are copied from one to another.
     pub(crate) fn pair(&self) -> Option<Pair> {
         let What::Copy { to, .. } = &self.what else { return None };
-        Some(Pair::of(&self.from.name(""), &to.name("")))
+        // What is a copy with --links is none without.
+        let links = if self.choice.links { "\0links" } else { "" };
+        Some(Pair::of(&self.from.name(""), &(to.name("") + links)))
     }
 
-    /// What there is to do behind one key and up to another. `listed`: the files there, where they
-    /// are known.
+    /// What there is to do in a range. `listed`: the files there, where they are known.
     pub(crate) fn items(
         &self,
-        after: &str,
-        end: Option<String>,
+        range: &KeyRange,
         listed: Option<Vec<Entry>>,
     ) -> BoxStream<'static, Result<Item>> {
+        let KeyRange { after, end, round, .. } = range;
         let entries = |place: &Place| {
             let Some(named) = &self.named else { return place.entries(after, end.clone()) };
             let (place, keys) = (place.clone(), named.between(after, end.as_deref()).to_vec());
@@ -185,41 +172,56 @@ impl Errand {
         };
         let from = match listed {
             Some(listed) => stream::iter(listed).map(Ok).boxed(),
+            None if *round == REMOVE_SOURCES => entries(&self.from.keeping_links()),
             None => entries(&self.from),
         };
-        match &self.what {
-            What::Copy { to, .. } | What::Verify { to, .. } => merge(from, entries(to)),
-            What::Load { .. } | What::Remove | What::Scan | What::Check(_) => {
-                merge(from, stream::empty().boxed())
-            }
-        }
+        let to = self.destination().map_or_else(|| stream::empty().boxed(), entries);
+        merge(from, to, end.clone())
     }
 
     /// Deals with one key, in this round.
     pub(crate) async fn step(&self, item: Item, round: u8, notes: &Notes) -> Done {
-        // What is only where files are copied to is nobody's business either.
-        if !item.from.as_ref().or(item.to.as_ref()).is_some_and(|entry| self.takes(entry)) {
-            let excluded_files = u64::from(item.from.is_some() && round == 0);
-            let tally = Tally { excluded_files, ..Tally::default() };
-            return Done { tally, ..Done::default() };
-        }
-        let from = match (&item.from, &item.to) {
-            (None, Some(extra)) => return self.extra(extra, round).await,
-            (Some(from), _) if round == 0 || matches!(self.what, What::Load { .. }) => from,
+        let from = match (&item.from, &item.to, self.destination()) {
+            (Some(from), ..) if !item.has_failed => from,
+            (None, Some(extra), Some(to)) => return Box::pin(self.extra(to, extra, round)).await,
             _ => return Done::default(),
         };
-        let outcome = match &self.what {
-            What::Check(neighbours) if !self.choice.is_dry_run => {
+        let outcome = match (&self.what, round) {
+            (What::Copy { to, .. }, REMOVE_SOURCES) => {
+                let removed = self.patiently(|| Box::pin(self.remove_moved(from, to, &item))).await;
+                let failed = |error| Done::failed(Fault::of(self.from.name(&from.key), &error));
+                return removed.map_or_else(failed, Done::of);
+            }
+            _ if !self.takes(from) => {
+                let excluded =
+                    Tally { excluded_files: u64::from(round == FIRST), ..Tally::default() };
+                return Done::of(self.with_spared(excluded, from, round));
+            }
+            (What::Check(neighbours), FIRST) if !self.choice.is_dry_run => {
                 return Box::pin(self.check(from, neighbours.as_deref())).await;
             }
-            What::Copy { .. } => self.patiently(|| self.bring(from, &item, notes)).await,
+            (What::Copy { to, .. }, FIRST | COPY_DEFERRED)
+                if round == FIRST || item.to.is_none() =>
+            {
+                let transfer = Transfer { from, to, item: &item, round, notes: Some(notes) };
+                self.patiently(|| Box::pin(self.bring(transfer))).await
+            }
+            (What::Copy { .. }, _) => return Done::default(),
             _ => self.deal(from, item.to.as_ref(), round).await.map(|tally| (tally, None)),
         };
-        if outcome.as_ref().is_ok_and(|(tally, _)| tally.excluded_files > 0) {
-            return Done { tally: outcome.unwrap_or_default().0, ..Done::default() };
+        match outcome {
+            Ok((tally, _)) if tally.excluded_files + tally.deferred_files > 0 => Done::of(tally),
+            // It was counted in the first round.
+            Ok((tally, _)) if round == COPY_DEFERRED && tally.same_files > 0 => Done::default(),
+            outcome => self.conclude(from, &item, round, outcome),
         }
+    }
+
+    /// Turns what became of a file into its count and its line of the report.
+    fn conclude(&self, from: &Entry, item: &Item, round: u8, outcome: Result<Transferred>) -> Done {
         let fault = outcome.as_ref().err().map(|it| Fault::of(self.from.name(&from.key), it));
-        let (mut tally, known) = outcome.unwrap_or_default();
+        let (tally, known) = outcome.unwrap_or_default();
+        let mut tally = self.with_spared(tally, from, round);
         tally.there_files = u64::from(item.to.is_some());
         let differs = |fault: &Fault| {
             fault.kind == ErrorKind::Corrupt && matches!(self.what, What::Verify { .. })
@@ -235,7 +237,14 @@ impl Errand {
         let line = Line { mark, path: place.name(&from.key), length: from.status.length, why };
         fault.into_iter().for_each(|fault| tally.fail(fault));
         let known = known.map(|print| (from.key.clone(), print));
-        Done { tally, line: (round == 0).then_some(line), known }
+        Done { tally, line: matches!(round, FIRST | COPY_DEFERRED).then_some(line), known }
+    }
+
+    /// Counts a file of a copy or a removal that other tools would exclude.
+    fn with_spared(&self, tally: Tally, from: &Entry, round: u8) -> Tally {
+        let counts = round == FIRST && matches!(self.what, What::Remove | What::Copy { .. });
+        let is_spared = counts && !from.is_marker() && self.select(from) == Selection::Spared;
+        Tally { spared_files: u64::from(is_spared), ..tally }
     }
 
     /// What a job that does not copy does with a file.
@@ -243,7 +252,7 @@ impl Errand {
         let mut tally = Tally::default();
         match &self.what {
             _ if self.choice.is_dry_run => self.foresee(from, false, &mut tally).await?,
-            What::Load { filesystem, caller } if round == 0 => {
+            What::Load { filesystem, caller } if round == FIRST => {
                 self.load(filesystem, caller, from, &mut tally).await?
             }
             // Later files may have pushed out earlier ones.
@@ -267,92 +276,25 @@ impl Errand {
         Ok(tally)
     }
 
-    /// Has a file be at the other place; answers also what the ledger is to note.
-    async fn bring(
-        &self,
-        from: &Entry,
-        item: &Item,
-        notes: &Notes,
-    ) -> Result<(Tally, Option<Print>)> {
-        let What::Copy { to, moves } = &self.what else { return Ok(Default::default()) };
-        let there = item.to.as_ref();
-        let verdict = match there {
-            // Two names of one store may lead to one file, which must not be removed.
-            Some(there) if *moves && there.status == from.status => {
-                self.clock.sleep(NEXT_DATE).await;
-                Verdict::Differs
-            }
-            Some(there) => self.judge(from, to, there, item.known).await?,
-            // The top of a mount needs no marker, and can have none.
-            None if from.is_marker() && from.key.is_empty() && to.is_top() => Verdict::Same,
-            None => Verdict::Differs,
-        };
-        let verdict = Box::pin(self.with_metadata(verdict, from, (to, there))).await?;
-        if verdict == Verdict::Differs {
-            Box::pin(self.spare_links(to, &from.key)).await?;
+    /// Copies a file. A move without a round for its removals removes it at once.
+    async fn bring(&self, transfer: Transfer<'_>) -> Result<Transferred> {
+        let Transfer { from, to, item, .. } = transfer;
+        let (tally, known) = self.transfer(transfer).await?;
+        let moves = matches!(self.what, What::Copy { moves: true, .. });
+        if moves && !self.has_late_rounds && !self.choice.is_dry_run {
+            let item = Item {
+                to: to.look(&from.key).await?,
+                known: known.or(item.known),
+                ..Item::default()
+            };
+            let source = self.from.keeping_links().look(&from.key).await?;
+            Box::pin(self.remove_moved(source.as_ref().unwrap_or(from), to, &item)).await?;
         }
-        if self.choice.is_dry_run {
-            let mut tally = Tally::default();
-            self.foresee(from, verdict != Verdict::Differs, &mut tally).await?;
-            return Ok((tally, None));
-        }
-        if verdict == Verdict::Differs {
-            let (length, known) =
-                self.copy(Target { place: to, there, notes }, from, *moves).await?;
-            Box::pin(self.finish_restore(from, to)).await?;
-            return Ok((dealt_with(length), known));
-        }
-        if *moves {
-            self.from.remove_unchanged(from).await?;
-        }
-        let found = there.filter(|_| verdict == Verdict::FoundSame);
-        let known = found.and_then(|to| print(&from.status.version, &to.status.version));
-        Ok((right(from.status.length), known))
-    }
-
-    /// Deals with a file that only the other place has: counts it, and removes it in the last
-    /// round.
-    async fn extra(&self, extra: &Entry, round: u8) -> Done {
-        let (What::Copy { to, .. } | What::Verify { to, .. }) = &self.what else {
-            return Done::default();
-        };
-        if self.from.has_directory(extra).await.unwrap_or(false) {
-            return Done::default();
-        }
-        let (path, length) = (to.name(&extra.key), extra.status.length);
-        let mut tally = Tally::default();
-        if round == 0 {
-            (tally.extra_files, tally.there_files) = (1, 1);
-            if let What::Verify { .. } = self.what {
-                let why = format!("it is not in {}", self.from.name(""));
-                tally.fail(Fault { path: path.clone(), kind: ErrorKind::Corrupt, why });
-            }
-            let line = Line { mark: Mark::Extra, path, length, why: None };
-            return Done { tally, line: Some(line), known: None };
-        }
-        if self.from.may_hide(&extra.key).await {
-            return Done::default();
-        }
-        let mut tally = Tally { removed_files: 1, removed_bytes: length, ..dealt_with(length) };
-        let above = extra.key.trim_end_matches('/').rsplit_once('/').unwrap_or_default().0;
-        let removed = if self.is_recent(&extra.status) {
-            Err(kept(to, &extra.key))
-        } else if let Err(error) = Box::pin(self.spare_links(to, above)).await {
-            Err(error)
-        } else if self.choice.is_dry_run {
-            to.foresee_removal(&mut tally);
-            Ok(())
-        } else {
-            self.patiently(|| to.remove_unchanged(extra)).await
-        };
-        match removed {
-            Ok(()) => Done { tally, ..Done::default() },
-            Err(error) => Done::failed(Fault::of(path, &error)),
-        }
+        Ok((tally, known))
     }
 
     /// Makes a change, again where its store may be there later. A full disk stays full.
-    async fn patiently<T, F: Future<Output = Result<T>>>(
+    pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
         &self,
         change: impl Fn() -> F,
     ) -> Result<T> {

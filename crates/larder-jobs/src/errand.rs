@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//! From the record of a job to what a node works with: open places and compiled options.
+
+use std::sync::Arc;
+
+use larder_client::{Caller, Filesystem};
+use larder_core::{Result, tree::Symlinks};
+use larder_protocol::wire::job::{Choice, Compare, Copy, Job, Sameness, Work};
+use larder_ufs::mount::Seams;
+
+use crate::{
+    filter::Filter,
+    named::Named,
+    pace::Pace,
+    place::{Place, View},
+    restore::is_snapshot_of,
+    rounds::has_late_rounds,
+    same::Proof,
+    step::{Errand, What},
+};
+
+impl Errand {
+    /// `None` for a job that is not about files of a place.
+    pub(crate) fn of(
+        job: &Job,
+        named: Option<Named>,
+        filesystem: &Arc<Filesystem>,
+        caller: &Caller,
+        seams: &Seams,
+    ) -> Result<Option<Self>> {
+        let open = |place: &str| Place::open(place, filesystem, caller, seams);
+        let places = job.work.words().1.into_iter().map(open).collect::<Result<Vec<_>>>()?;
+        let roots: Vec<String> = places.iter().flat_map(|it| [it.name(""), it.uri()]).collect();
+        let (choice, clock) = (job.choice.clone(), filesystem.clock().clone());
+        let filter = Arc::new(Filter::new(&choice, job.began, &roots)?);
+        let view = View { filter: Some(Arc::clone(&filter)), began: job.began, ..View::default() };
+        let symlinks = if choice.links { Symlinks::Keep } else { Symlinks::Follow };
+        let mut places =
+            places.into_iter().map(|it| it.with_view(View { symlinks, ..view.clone() }));
+        let Some(from) = places.next() else { return Ok(None) };
+        let (from, what) = match (&job.work, places.next()) {
+            (Work::Load { .. }, _) => {
+                let (filesystem, caller) = (Arc::clone(filesystem), caller.clone());
+                (from.by_freshness(), What::Load { filesystem, caller })
+            }
+            (Work::Remove { .. }, _) => (from.keeping_links(), What::Remove),
+            (Work::Scan { .. }, _) => (from, What::Scan),
+            (Work::Check { .. }, _) => (from, What::Check(job.names_files.then(Arc::default))),
+            (Work::Copy(Copy { moves, .. }), Some(to)) => {
+                // A snapshot holds the files behind links, so a restore has to compare those.
+                let to = if is_snapshot_of(&from, &to) { to } else { to.keeping_links() };
+                (from, What::Copy { to, moves: *moves })
+            }
+            (Work::Verify(Compare { reads, .. }), Some(to)) => {
+                (from, What::Verify { to, reads: *reads })
+            }
+            (Work::Copy(_) | Work::Verify(_), None) | (Work::Leave, _) => return Ok(None),
+        };
+        let by_date = matches!(job.work, Work::Copy(Copy { by_date: true, .. }));
+        let store_copies = matches!(&what, What::Copy { to, .. } if from.is_in_store_of(to));
+        let mut errand = Self {
+            from,
+            what,
+            filter,
+            pace: Pace::of(&choice, &clock)?,
+            window: choice.window.as_deref().map(str::parse).transpose()?,
+            named,
+            proof: Proof { by_date, chosen: choice.same_by },
+            choice,
+            began: job.began,
+            store_copies: Arc::new(store_copies.into()),
+            removes_extra: matches!(job.work, Work::Copy(Copy { removes_extra: Some(_), .. })),
+            has_late_rounds: has_late_rounds(job),
+            backup: None,
+            overlap: Arc::default(),
+            clock,
+            random: Arc::clone(&seams.random),
+        };
+        errand.backup = errand.backup_errand(open)?.map(Arc::new);
+        Ok(Some(errand))
+    }
+
+    /// The copy that saves files of the destination to `--backup-dir`, if there is one.
+    fn backup_errand(&self, open: impl Fn(&str) -> Result<Place>) -> Result<Option<Self>> {
+        let (Some(directory), Some(from)) = (&self.choice.backup_dir, self.destination()) else {
+            return Ok(None);
+        };
+        let is_one_file = self.named.as_ref().is_some_and(Named::is_one_file);
+        let name = if is_one_file { from.parent()?.1 } else { String::new() };
+        let to = open(&format!("{}/{name}", directory.trim_end_matches('/')))?;
+        let to = to.with_view(View { filter: None, ..from.view().clone() }).keeping_links();
+        Ok(Some(Self {
+            store_copies: Arc::new(from.is_in_store_of(&to).into()),
+            from: from.clone(),
+            what: What::Copy { to, moves: false },
+            proof: Proof { by_date: false, chosen: Some(Sameness::Checksum) },
+            choice: Choice { links: true, backup_dir: None, ..self.choice.clone() },
+            removes_extra: false,
+            has_late_rounds: false,
+            overlap: Arc::default(),
+            ..self.clone()
+        }))
+    }
+}
