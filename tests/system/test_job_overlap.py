@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+# ruff: noqa: F811
+"""Places that overlap under other names, and the folders that hold snapshots."""
+
+import contextlib
+import os
+import subprocess
+
+import pytest
+from conftest import FULL, clean_environment, is_mounted, until
+from job_places import places, plant, tree  # noqa: F401
+
+SITE = {"a": "1", "b": "2", "staging/a": "3", "staging/b": "4", "staging/staging/a": "5"}
+FOLDER = ".snapshots-of-larder"
+
+
+@pytest.fixture
+def site(places):
+    places.put({f"site/{key}": text for key, text in SITE.items()})
+    return places
+
+
+@pytest.mark.parametrize("command", [
+    "sync --delete --max-delete 100% /lake/site/staging /alias/site",
+    "sync --delete /lake/site /alias/site/staging",
+    "sync /lake/site/staging /alias/site",
+    "cp -r /lake/site /alias/site/new",
+    "mv -r /lake/site /alias/site",
+    "mv -r /lake/site/staging /alias/site",
+    "sync --delete --backup-dir /alias/site @ /lake/site",
+])
+def test_a_second_address_of_a_bucket_is_recognized(site, command):
+    plant(site.here, {"a": "other"})
+    said = site.run(command, code=2)
+    assert site.objects("site/") == SITE
+    assert any(words in said for words in (" lies ", "come to lie", "overlaps")), said
+
+
+def test_places_that_only_look_alike_are_synced_and_no_change_writes_nothing(site):
+    site.put({f"copy/{key}": text for key, text in {**SITE, "extra": "x"}.items()})
+    site.run("sync --delete /lake/site /alias/copy")
+    assert site.objects("copy/") == SITE
+    site.proxy.reset()
+    site.run("sync --delete /alias/copy /lake/site")
+    assert site.proxy.requests() == 1
+
+
+@contextlib.contextmanager
+def mounted_by(program, places, larder_on, prefix):
+    """Another program's mount of a prefix of the bucket, under a name that does not give it away."""
+    server, path = places.server, places.here / "mnt"
+    if program == "larder":
+        other = larder_on(server, {"x": f"s3://{places.bucket}/{prefix}"}, writable=["x"], fuse=path)
+        other.start()
+        yield path / "x"
+        return
+    path.mkdir()
+    remote = f":s3,provider=Other,env_auth,endpoint='{server.url}':{places.bucket}/{prefix}"
+    command = ["rclone", "mount", "--vfs-cache-mode=writes", f"--cache-dir={places.here}/c", remote, path]
+    process = subprocess.Popen(command, env={**clean_environment(), **server.environment()})
+    try:
+        until(lambda: is_mounted(path))
+        yield path
+    finally:
+        process.terminate()
+        process.wait(30)
+
+
+@pytest.mark.parametrize("program", ["larder", pytest.param("rclone", marks=FULL)])
+def test_another_programs_mount_of_the_bucket_is_recognized(site, larder_on, program):
+    site.s3.delete_object(Bucket=site.bucket, Key="site/staging/staging/a")
+    site.put({"site/a": "3", "site/b": "4"})
+    before = site.objects()
+    with mounted_by(program, site, larder_on, "site/staging") as path:
+        assert sorted(os.listdir(path)) == ["a", "b"]
+        site.run(f"sync --delete --max-delete 100% file://{path} /lake/site", code=2)
+        site.run(f"mv -r file://{path} /lake/site/staging", code=2)
+        site.run(f"mv file://{path}/a /lake/site/staging/a", code=2)
+        until(lambda: site.objects() == before)
+
+
+def test_a_bind_mount_is_recognized(places):
+    plant(places.disk, {f"site/{key}": text for key, text in SITE.items()})
+    if subprocess.run(["mount", "--bind", places.disk / "site", places.here]).returncode:
+        pytest.skip("a bind mount needs root")
+    try:
+        places.run("mv -r @ /disk/site", code=2)
+        places.run("sync --delete --max-delete 100% @/staging /disk/site", code=2)
+    finally:
+        subprocess.run(["umount", "--lazy", places.here], check=True)
+    assert tree(places.disk / "site") == SITE
+
+
+def test_snapshots_of_an_inner_mount_survive_every_path_to_them(places):
+    places.put({"team/a": "old"})
+    plant(places.disk, {"a": "old"})
+    plant(places.here, {"b": "new"})
+    for mount in ("team", "disk"):
+        places.run(f"snapshot create {mount} one --keep")
+    everything = "--delete --max-delete 100%"
+    places.run(f"sync {everything} @ /lake/team")
+    places.run(f"sync {everything} /team file://{places.disk}")
+    assert places.objects("team/").keys() >= {"b"} and not (places.disk / "a").exists()
+    for key in [it["Key"] for it in places.larder.s3.list_objects_v2(Bucket="lake")["Contents"]]:
+        assert FOLDER not in key
+    places.run("mv -r /lake/team /lake/moved")
+    places.run(f"mv -r file://{places.disk} /lake/other")
+    places.run("rm -r --yes /alias")
+    for command in [f"rm -r /lake/team/{FOLDER}", f"sync --delete @ /disk/{FOLDER}/kept"]:
+        assert "snapshot remove" in places.run(command, code=2)
+    for mount in ("team", "disk"):
+        assert places.larder.cli("cat", f"/{mount}@one/a").stdout == "old"
+
+
+def test_a_local_snapshot_folder_is_copied_once_and_replaces_no_other(places):
+    plant(places.here, {"a": "1", f"{FOLDER}/manifests/m": "mine"})
+    places.run("sync @ /lake/copy")
+    assert places.objects("copy/") == tree(places.here)
+    assert "2 others were right already" in places.run("sync @ /lake/copy")
+    (places.here / FOLDER / "manifests/m").write_text("another")
+    assert "belongs to a snapshot" in places.run("sync @ /lake/copy", code=1)
+    assert places.objects("copy/")[f"{FOLDER}/manifests/m"] == "mine"
