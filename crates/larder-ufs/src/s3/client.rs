@@ -5,13 +5,13 @@
 use std::{
     fmt,
     future::Future,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicU8, AtomicU64, Ordering},
     time::Duration,
 };
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode,
-    header::{ACCEPT_ENCODING, CONTENT_LENGTH},
+    header::{ACCEPT_ENCODING, CONTENT_LENGTH, SERVER},
 };
 use hyper::body::Incoming;
 use larder_core::{Clock, Error, ErrorKind, KeyPair, Result};
@@ -70,6 +70,24 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Servers with defects that no reply shows, by the name that they give themselves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Server {
+    Other,
+    Minio,
+    SeaweedFs,
+}
+
+impl Server {
+    const NAMED: [(Self, &str); 2] = [(Self::Minio, "MinIO"), (Self::SeaweedFs, "SeaweedFS")];
+
+    fn of(headers: &HeaderMap) -> Self {
+        let told = headers.get(SERVER).map_or(&[][..], HeaderValue::as_bytes);
+        let named = Self::NAMED.into_iter().find(|(_, name)| told.starts_with(name.as_bytes()));
+        named.map_or(Self::Other, |(server, _)| server)
+    }
+}
+
 /// The client of one bucket.
 pub(super) struct Client {
     pub(super) endpoint: Endpoint,
@@ -82,6 +100,8 @@ pub(super) struct Client {
     via: Option<HeaderValue>,
     /// When a request succeeded last, in milliseconds of the clock; 0: none did.
     served_at: AtomicU64,
+    /// A [`Server`].
+    server: AtomicU8,
 }
 
 impl Client {
@@ -111,6 +131,7 @@ impl Client {
             write_headers,
             via,
             served_at,
+            server: AtomicU8::new(Server::Other as u8),
         })
     }
 
@@ -144,6 +165,7 @@ impl Client {
         let reply = self.http.send(Request::from_parts(parts, body), wait).await?;
         if reply.status().is_success() {
             self.served_at.store(self.now(), Ordering::Relaxed);
+            self.server.store(Server::of(reply.headers()) as u8, Ordering::Relaxed);
         } else if asks_of_versions && reply.status() == StatusCode::NOT_IMPLEMENTED {
             self.abilities.learn(Lack::Versions);
         }
@@ -161,6 +183,13 @@ impl Client {
             self.abilities.learn(Lack::BucketInPath);
         }
         refusal
+    }
+
+    /// What the store called itself in its last reply.
+    pub(super) fn server(&self) -> Server {
+        let stored = self.server.load(Ordering::Relaxed);
+        let named = Server::NAMED.into_iter().find(|(server, _)| *server as u8 == stored);
+        named.map_or(Server::Other, |(server, _)| server)
     }
 
     /// Whether the bucket has shown lately that it is there.

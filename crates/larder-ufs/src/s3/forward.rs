@@ -4,10 +4,7 @@
 //! A reply is handed back whatever its code is. Only a store that gives none is an error.
 
 use futures::{StreamExt, stream};
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
-    header::{CONTENT_ENCODING, CONTENT_LENGTH},
-};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_LENGTH};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use larder_core::{Clock, Error, Result, Version};
@@ -107,8 +104,7 @@ impl S3Store {
         if has_body {
             let (length, body) = match behind {
                 Some((framed_length, trailer)) => {
-                    announce(&mut call.headers, &trailer.name, length)?;
-                    pack(&mut call.headers)?;
+                    announce(&self.client, &mut call.headers, &trailer.name, length)?;
                     (framed_length, framed(body, length, trailer))
                 }
                 None => (length, body),
@@ -140,16 +136,6 @@ impl S3Store {
         let body = patient(body, self.client.http.clock().clone());
         Ok(Forwarded { status: head.status, headers: head.headers, body })
     }
-}
-
-/// Names the frames as clients do, beside how the object is packed.
-fn pack(headers: &mut HeaderMap) -> Result<()> {
-    let kinds = headers.get(CONTENT_ENCODING).and_then(|kinds| kinds.to_str().ok());
-    let kinds =
-        kinds.map_or_else(|| "aws-chunked".to_owned(), |kinds| format!("aws-chunked,{kinds}"));
-    let wrong = |_| Error::invalid("the encoding of the object can't stand in a header");
-    headers.insert(CONTENT_ENCODING, HeaderValue::from_str(&kinds).map_err(wrong)?);
-    Ok(())
 }
 
 /// The body of a reply, which may be long in coming.

@@ -7,10 +7,12 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_ENCODING};
 use larder_core::{Error, Result};
 
 use crate::{ByteStream, http::Source};
+
+use super::client::{Client, Server};
 
 /// Bytes of a frame.
 const FRAME: u64 = 1 << 20;
@@ -35,7 +37,20 @@ fn length_of(name: &str) -> Option<u64> {
 }
 
 /// What says that frames follow, which hold so many bytes.
-pub(super) fn announce(headers: &mut HeaderMap, name: &str, length: u64) -> Result<()> {
+pub(super) fn announce(
+    client: &Client,
+    headers: &mut HeaderMap,
+    name: &str,
+    length: u64,
+) -> Result<()> {
+    // MinIO finds the trailer only by this coding, and Garage only if it comes first. SeaweedFS
+    // does without, and would keep it as the encoding of the object.
+    if client.server() != Server::SeaweedFs {
+        let own = headers.get_all(CONTENT_ENCODING).iter().map(HeaderValue::as_bytes);
+        let codings: Vec<&[u8]> = [&b"aws-chunked"[..]].into_iter().chain(own).collect();
+        let codings = HeaderValue::from_bytes(&codings.join(&b','));
+        headers.insert(CONTENT_ENCODING, codings.expect("header values joined by commas are one"));
+    }
     let wrong = |_| Error::invalid("the name of the checksum can't stand in a header");
     let named = [
         ("x-amz-trailer", HeaderValue::from_str(name).map_err(wrong)?),

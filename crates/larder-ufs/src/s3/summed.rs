@@ -153,7 +153,7 @@ impl S3Store {
                 (held.source(), held.length)
             }
             Payload::Passing(source, length) if sum == Sum::Crc32Behind => {
-                announce(&mut call.headers, CRC32.as_str(), length)?;
+                announce(&self.client, &mut call.headers, CRC32.as_str(), length)?;
                 let framed_length = framed_length(length, CRC32.as_str());
                 let framed_length = framed_length.expect("the length of this checksum is known");
                 let (body, trailer) = summed(source.stream(length));
