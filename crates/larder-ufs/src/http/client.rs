@@ -8,15 +8,19 @@
 use std::{error::Error as StdError, fmt, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use http::{
-    HeaderValue, Request, Response, StatusCode, Uri,
+    HeaderValue, Method, Request, Response, StatusCode, Uri,
     header::{ACCEPT_ENCODING, EXPECT, PROXY_AUTHORIZATION, USER_AGENT},
 };
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client as HyperClient, Error as HyperError, connect::HttpConnector},
+    client::legacy::{
+        Client as HyperClient, Error as HyperError,
+        connect::{HttpConnector, capture_connection},
+    },
     rt::{TokioExecutor, TokioTimer},
 };
 use larder_core::{Clock, Error, Result};
@@ -114,7 +118,15 @@ impl Client {
             request.headers_mut().insert(PROXY_AUTHORIZATION, password);
         }
         let gate = self.hold_back(&mut request);
-        let mut reply = self.pool.request(request);
+        let connection =
+            (request.method() == Method::PUT).then(|| capture_connection(&mut request));
+        let mut reply = self.pool.request(request).inspect_ok(move |reply| {
+            // MinIO closes the connection after it has refused an upload, without saying so. The
+            // next request on it would fail.
+            if let Some(connection) = connection.filter(|_| reply.status().is_client_error()) {
+                connection.connection_metadata().iter().for_each(|it| it.poison());
+            }
+        });
         async move {
             if let Some(gate) = gate {
                 tokio::select! {
