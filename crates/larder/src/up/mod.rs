@@ -59,6 +59,9 @@ use signals::{Hangups, Signals};
 
 /// Threads that may block, beside those on which reads of silent stores wait.
 const BLOCKING_THREADS_MAX: usize = 512;
+/// Each of them holds freed memory in a heap of its own until it ends. They take turns, so with a
+/// longer time a trickle of work would keep all that a job has started.
+const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_secs(1);
 /// How long a clean stop may take.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Mounts for which there are threads at least.
@@ -100,6 +103,7 @@ fn run_with(log: &Log, effective: Effective, format: Format) -> Result<(), Failu
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("larder")
+        .thread_keep_alive(BLOCKING_THREAD_IDLE_MAX)
         .max_blocking_threads(BLOCKING_THREADS_MAX + mounts * WAITING_READS_MAX)
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("can't start threads: {error}")))?;
