@@ -81,8 +81,8 @@ struct Tar {
     zero_blocks: u64,
     /// Bytes so far.
     length: u64,
-    /// Zero bytes with which the data of the last member ends, its padding included.
-    data_zeros: u64,
+    /// The last block of the last member, be that its header, is not all zeros.
+    last_block_has_data: bool,
     /// Something that is no header has followed the end.
     has_trailing_data: bool,
     /// A header has followed zeros at a place where archives are not usually joined.
@@ -96,9 +96,11 @@ impl Write for Tar {
             if let Some(records) = self.records.as_mut().filter(|it| it.len() < RECORDS_MAX) {
                 records.extend(&bytes[..count]);
             }
-            let zeros = bytes[..count].iter().rev().take_while(|it| **it == 0).count();
-            self.data_zeros = zeros as u64 + if zeros == count { self.data_zeros } else { 0 };
             self.left -= count as u64;
+            if self.left < BLOCK as u64 {
+                let last = &bytes[count.saturating_sub(BLOCK - self.left as usize)..count];
+                self.last_block_has_data |= last.iter().any(|it| *it != 0);
+            }
             self.length += count as u64;
             return Ok(count);
         }
@@ -148,7 +150,7 @@ impl Tar {
         self.expects_header = matches!(block[156], b'x' | b'X' | b'K' | b'L');
         self.has_more_map = block[156] == b'S' && block[482] != 0;
         self.left = length.checked_next_multiple_of(BLOCK as u64).ok_or("a member has no end")?;
-        self.data_zeros = 0;
+        self.last_block_has_data = length == 0;
         Ok(())
     }
 
@@ -171,9 +173,11 @@ impl Tar {
         }
         let blocks = self.length / BLOCK as u64;
         let pads = |record: &u64| blocks.is_multiple_of(*record) && self.zero_blocks <= record + 1;
-        match (LARGE_RECORD_BLOCKS.iter().any(pads), self.data_zeros >= BLOCK as u64) {
-            (true, false) => Ok(None),
-            (false, true) => Err("it has only zeros from within a member to its end".into()),
+        match (LARGE_RECORD_BLOCKS.iter().any(pads), self.last_block_has_data) {
+            (true, true) => Ok(None),
+            (false, false) if self.zero_blocks < blocks => {
+                Err("it has only zeros from within a member to its end".into())
+            }
             _ => Ok(Some("it ends with zeros, which may be padding or lost members")),
         }
     }
