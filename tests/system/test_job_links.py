@@ -58,6 +58,18 @@ def test_links_and_modes_survive_a_round_trip(places, local):
     assert places.run(f"sync --links /lake/d {name}").startswith("0 files")
 
 
+def test_a_replaced_file_gets_the_mode_of_its_source_and_no_new_readers(places, local):
+    name, top = local
+    modes = {"a": (0o444, 0o644, 0o644), "b": (0o600, 0o755, 0o700), "c": (0o775, 0o640, 0o640)}
+    for file, (old, new, _) in modes.items():
+        for directory, text, mode in [(top, "old", old), (places.disk / "from", "new", new)]:
+            plant(directory, {file: text})
+            (directory / file).chmod(mode)
+    places.run(f"sync /disk/from {name}")
+    assert [stat.S_IMODE((top / file).stat().st_mode) for file in modes] == [it[2] for it in modes.values()]
+    assert places.run(f"sync --checksum /disk/from {name}").startswith("0 files")
+
+
 def test_a_link_from_a_store_leads_no_file_astray(places, local):
     name, top = local
     plant(top.parent, {"out/": ""})

@@ -33,8 +33,8 @@ pub(crate) struct Target<'a> {
 
 impl Errand {
     /// Copies one version of a file whole; where it changes meanwhile, the next. Answers the
-    /// status of what was copied, and that of the copy.
-    pub(crate) async fn copy(&self, to: Target<'_>, from: &Entry) -> Result<(Status, Status)> {
+    /// file as it was copied, and the status of the copy.
+    pub(crate) async fn copy(&self, to: Target<'_>, from: &Entry) -> Result<(Entry, Status)> {
         let mut from = from.clone();
         for _ in 0..=CHANGES_MAX {
             let copied = match Box::pin(self.send(to, &from)).await {
@@ -51,7 +51,7 @@ impl Errand {
                 }
                 copied => copied?,
             };
-            return Ok((from.status, copied));
+            return Ok((from, copied));
         }
         Err(Error::stale("it changed each time it was copied; try again when it is at rest"))
     }

@@ -3,10 +3,14 @@
 
 use std::time::SystemTime;
 
-use larder_core::{Attributes, Posix, Result, Status, UnixMillis};
-use larder_ufs::Print;
+use larder_client::write::{CopyRequest, Precondition};
+use larder_core::{Attributes, Posix, Result, Status, UnixMillis, Version};
+use larder_ufs::{Over, Print};
 
-use crate::{place::Place, step::Errand};
+use crate::{
+    place::{Entry, Place},
+    step::Errand,
+};
 
 /// User metadata of an object at S3 at most, names and values together.
 const USER_BYTES_MAX: usize = 2 << 10;
@@ -30,6 +34,13 @@ pub(crate) fn permissions(status: &Status) -> Option<u16> {
     larder_ufs::metadata::permissions(status).filter(|_| !status.is_link())
 }
 
+/// What becomes of the permissions `old` of a local file that is replaced by one with `new`: those
+/// who could not read the old file get no rights.
+pub(crate) fn replacing(old: u16, new: u16) -> u16 {
+    let readers = [0o070, 0o007].into_iter().filter(|who| old & who & 0o444 != 0);
+    new & (0o700 | readers.sum::<u16>())
+}
+
 /// The attributes of a file, with its date and mode among them where there is room.
 pub(crate) fn with_posix(status: &Status) -> Attributes {
     let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
@@ -45,7 +56,49 @@ pub(crate) fn with_posix(status: &Status) -> Attributes {
     attributes
 }
 
+impl Place {
+    /// Gives a local file other attributes, its mode among them. `version` is what it should be.
+    pub(crate) async fn set_attributes(
+        &self,
+        key: &str,
+        version: Version,
+        attributes: Attributes,
+    ) -> Result<Status> {
+        let at_store = self.store_key(key)?;
+        match self {
+            Self::Mount { filesystem, caller, .. } => {
+                let (attributes, only_if) = (Some(attributes), Some(Precondition::Is(version)));
+                let copy = CopyRequest::of(self.path(key)?, at_store);
+                filesystem.copy(caller, CopyRequest { attributes, only_if, ..copy }).await
+            }
+            Self::Local { store, .. } => {
+                let over = Over::Version(&version);
+                store.foreground().copy(&at_store, &at_store, Some(&attributes), over).await
+            }
+        }
+    }
+}
+
 impl Errand {
+    /// Gives a copy that has replaced a local file the permissions of its source. The write itself
+    /// keeps most of the old ones, as it does for all writers.
+    pub(crate) async fn carry_permissions(
+        &self,
+        source: &Entry,
+        to: &Place,
+        copy: Status,
+    ) -> Result<Status> {
+        let Some(now) = permissions(&copy).filter(|_| to.is_directory()) else { return Ok(copy) };
+        // The source may be gone by now, and the copy is complete all the same.
+        let stated = self.from.described(source).await.ok().and_then(|it| permissions(&it));
+        let Some(wanted) = stated.map(|it| replacing(now, it)).filter(|it| *it != now) else {
+            return Ok(copy);
+        };
+        let mut attributes = *copy.attributes.unwrap_or_default();
+        Posix { permissions: Some(wanted), modified: None }.put_into(&mut attributes);
+        to.set_attributes(&source.key, copy.version, attributes).await
+    }
+
     /// The tags of a file, where they are to go with it.
     pub(crate) async fn tags(&self, key: &str) -> Result<Option<String>> {
         match &self.from {

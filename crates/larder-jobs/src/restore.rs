@@ -5,7 +5,6 @@
 //! A snapshot has the bytes that a link led to, and not the link. Where that leads elsewhere by
 //! now, a write or a removal would hit other files.
 
-use larder_client::write::{CopyRequest, Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, Key, Path, Posix, Result, Status, StoreKind, link::NameCall,
 };
@@ -72,13 +71,11 @@ impl Errand {
     /// of the file that it replaces, keeps the date that it is given among the user metadata, and
     /// does not mark a directory that has files as one to stay.
     pub(crate) async fn finish_restore(&self, from: &Entry, to: &Place) -> Result<()> {
-        let Place::Mount { filesystem, caller, .. } = to else { return Ok(()) };
         if !self.restores_metadata(to) || self.restored_store(to) != Some(StoreKind::Directory) {
             return Ok(());
         }
-        let path = to.path(&from.key)?;
         let Some(Entry { status: now, .. }) = to.look(&from.key).await? else {
-            return if path.key.as_str().ends_with('/') {
+            return if to.name(&from.key).ends_with('/') {
                 to.make_directory(from).await
             } else {
                 Ok(())
@@ -94,12 +91,7 @@ impl Errand {
         let mut attributes = *now.attributes.unwrap_or_default();
         attributes.user.retain(|(name, _)| !gained_date || name != "mtime");
         Posix { permissions: mode, modified: None }.put_into(&mut attributes);
-        let request = CopyRequest {
-            attributes: Some(attributes),
-            only_if: Some(Precondition::Is(now.version)),
-            ..CopyRequest::of(path.clone(), path.key)
-        };
-        filesystem.copy(caller, request).await.map(drop)
+        to.set_attributes(&from.key, now.version, attributes).await.map(drop)
     }
 
     /// Refuses to change what lies behind a link, where `to` gets a snapshot of itself. `key` is

@@ -10,7 +10,7 @@ use larder_protocol::wire::job::Sameness;
 use crate::{
     compare::{has_checksum, same_bytes},
     ledger::{Print, confirms},
-    metadata::{date, permissions, written},
+    metadata::{date, permissions, replacing, written},
     place::{Entry, Place},
     step::Errand,
     sums::{self, Summer},
@@ -145,10 +145,7 @@ impl Errand {
             return true;
         }
         match (permissions(from), permissions(to)) {
-            // A file in a directory only loses rights when it is replaced, or becomes a program.
-            (Some(from), Some(to)) if place.is_directory() => {
-                to & !from & 0o755 != 0 || from & !to & 0o100 != 0
-            }
+            (Some(from), Some(to)) if place.is_directory() => replacing(to, from) != to,
             (Some(from), Some(to)) => from != to,
             (Some(from), None) => from & 0o100 != 0,
             (None, _) => false,

@@ -111,13 +111,16 @@ impl Errand {
             self.back_up(there).await?;
         }
         let target = Target { place: to, key: &from.key, there, notes };
-        let (source, copy) = match self.copy(target, from).await {
+        let (source, mut copy) = match self.copy(target, from).await {
             Err(error) if self.waits_for_file_above(transfer, &error).await => return deferred(),
             copied => copied?,
         };
+        if there.is_some() {
+            copy = Box::pin(self.carry_permissions(&source, to, copy)).await?;
+        }
         self.confirm_arrival(to, Entry { key: from.key.clone(), status: copy.clone() }, way)
             .await?;
         Box::pin(self.finish_restore(from, to)).await?;
-        Ok((dealt_with(copy.length), dated_print(&source, &copy.version)))
+        Ok((dealt_with(copy.length), dated_print(&source.status, &copy.version)))
     }
 }
