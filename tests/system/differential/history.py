@@ -10,7 +10,7 @@ from . import rsync
 from .generator import Generator
 from .model import Memory, expect
 from .verdict import Violation, judge, judge_repetition
-from .world import BUCKETS, DIRECTORY, Command, Edit, below, store_of
+from .world import BUCKETS, Command, Edit, below, store_of
 
 REPEAT_SHARE = 0.3
 
@@ -110,8 +110,7 @@ class History:
                     command, lines = simpler, shorter
             for key in reversed(self.before):
                 smaller = {it: entry for it, entry in world.items() if it != key}
-                is_leaf = not (key.endswith("/") and below(world, key))
-                if is_leaf and (shorter := self.replay(smaller, command, rule)):
+                if not is_implied(world, key) and (shorter := self.replay(smaller, command, rule)):
                     world, lines = smaller, shorter
         self.counts = counts
         return ["--- reduced:", *lines] if lines else ["--- the last command alone does not fail"]
@@ -128,12 +127,14 @@ class History:
 
 
 def listing(world):
-    """All files and links, and the directories that they do not imply."""
-    return [
-        f"  {Edit(key, entry)}" for key, entry in world.items()
-        if entry.kind != DIRECTORY
-        or (key != f"{store_of(key)}/" and (store_of(key) in BUCKETS or not below(world, key)))
-    ]
+    return [f"  {Edit(key, entry)}" for key, entry in world.items() if not is_implied(world, key)]
+
+
+def is_implied(world, key):
+    """Whether a key is the root of a store, or a directory of a file system with entries."""
+    if not key.endswith("/") or store_of(key) in BUCKETS:
+        return False
+    return key.count("/") == 1 or bool(below(world, key))
 
 
 def described(violations):

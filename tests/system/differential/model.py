@@ -33,6 +33,8 @@ class Expectation:
     # The states that a key may have after exit code 0. After another code it may also be
     # unchanged. All other keys are unchanged. A mode or date of None stands for any.
     allowed: dict = field(default_factory=dict)
+    # Copies that have to be made even if other files fail.
+    required: set = field(default_factory=set)
     # (key, copy, states): if `key` has lost its content, `copy` is in one of these states.
     rescued: list = field(default_factory=list)
     # Directories may come and go below these keys.
@@ -63,7 +65,7 @@ def expect(world, layout, memory, command):
     elif command.verb == "rm":
         expected = expect_removal(world, command)
     elif command.verb != "restore" and command.source.overlaps(command.destination):
-        expected = Expectation(must_fail=["the places overlap"])
+        expected = expect_overlap(world, layout, memory, command)
     else:
         expected = Transfer(world, layout, memory, command).expect()
     if command.dry_run:
@@ -81,6 +83,19 @@ def expect_snapshot(world, layout, memory, command):
     return expected
 
 
+def expect_overlap(world, layout, memory, command):
+    """Nothing changes, except that `mv` may move a directory up if no file lands in its source."""
+    source, destination = command.source.key, command.destination.key
+    names = [it for it in files_below(world, max(source, destination)) if not is_protected(it)]
+    reasons = ["the places overlap"]
+    moves_up = command.verb == "mv" and len(destination) < len(source)
+    if moves_up and not any((destination + it).startswith(source) for it in names):
+        expected = Transfer(world, layout, memory, command).expect()
+        return replace(expected, must_fail=[], may_fail=reasons)
+    is_harmless = not names or (command.verb == "sync" and source == destination)
+    return Expectation(may_fail=reasons) if is_harmless else Expectation(must_fail=reasons)
+
+
 def expect_removal(world, command):
     root = command.source.key
     expected = Expectation(workspaces=[root])
@@ -88,7 +103,7 @@ def expect_removal(world, command):
         taken = NO if is_protected(name) else is_removed(command, name, entry)
         if taken != NO:
             expected.allowed[root + name] = [REMOVED] + [UNCHANGED] * (taken == MAYBE)
-    if [REMOVED] not in expected.allowed.values():
+    if all(map(is_protected, files_below(world, root))):
         expected.may_fail.append("there is nothing to remove")
     return expected
 
@@ -112,7 +127,7 @@ class Transfer:
         }
 
     def expect(self):
-        if YES not in self.taken.values():
+        if not self.source.files or (self.command.delete and YES not in self.taken.values()):
             self.expected.may_fail.append("there is nothing to copy")
         self.check_unreadable_names()
         extra = self.delete_extra_files() if self.command.delete else {}
@@ -166,10 +181,16 @@ class Transfer:
             # The version of an object is its MD5 sum, which does not cover its mode.
             by_sum = source.is_bucket and destination.is_bucket
             by_ledger = (source.is_bucket or destination.is_bucket) and pair in self.memory.ledger
-            if old and old.data == new.data and (by_sum or by_ledger):
+            # An object without a mode may count as one with the default mode.
+            by_default = old and (old.kind, old.mode, new.mode) == (FILE, None, 0o644)
+            if old and old.data == new.data and (by_sum or by_ledger or by_default):
                 states.append(UNCHANGED)
             self.memory.ledger.add(pair)
         self.expected.allowed[self.to + name] = states
+        others = [*self.taken, *self.source.directories, *below(self.world, self.to)]
+        is_contested = conflicts(name, others) or (old and self.command.backup)
+        if not (is_contested or is_protected(name)):
+            self.expected.required.add(self.to + name)
 
     def copies_of(self, new, old):
         is_bucket = self.command.destination.is_bucket
@@ -321,7 +342,7 @@ class Transfer:
         if not (source.loops or reads_output):
             return
         expected.may_fail += [*expected.must_fail, "links form a loop or lead to the destination"]
-        expected.must_fail, expected.pruned = [], []
+        expected.must_fail, expected.pruned, expected.required = [], [], set()
         expected.open_ended += written
         own = {} if self.is_restore else files_below(self.world, self.command.source.key)
         links = {name for name, entry in own.items() if entry.kind == LINK} | set(source.loops)

@@ -32,8 +32,8 @@ def is_removed(command, name, entry):
     for pattern in command.exclude:
         if aws_excludes(pattern, name) or rsync_excludes(pattern, name):
             return NO
-        if "/" in pattern.strip("/") and pattern.split("/")[0] == rooted.split("/")[0]:
-            taken = min(taken, NO if rsync_excludes(pattern, rooted) else YES)
+        if "/" in pattern.rstrip("/*") and rsync_excludes(f"/{pattern}", rooted):
+            return NO
         if resembles(pattern, name, command):
             taken = min(taken, MAYBE)
     return taken

@@ -40,7 +40,8 @@ def judge_key(expected, key, old, new, code):
     if old is None and key.startswith(tuple(expected.open_ended)):
         return
     states = expected.allowed.get(key, [UNCHANGED])
-    is_allowed = any(fits(it, old, new) for it in states + [UNCHANGED] * (code != 0))
+    is_due = code == 0 or (expected.must_fail and key in expected.required)
+    is_allowed = any(fits(it, old, new) for it in states + [UNCHANGED] * (not is_due))
     if is_allowed and not (code == 0 and new and new.is_hidden):
         return
     if states == [UNCHANGED]:
@@ -63,5 +64,5 @@ def fits(state, old, new):
 def judge_repetition(before, after):
     for key in sorted({*before, *after}):
         old, new = before.get(key), after.get(key)
-        if old != new or old.stamp != new.stamp:
+        if not key.endswith("/") and (old != new or old.stamp != new.stamp):
             yield Violation("a repeated sync changes a file", f"{key!r} was {old}, is {new}")
