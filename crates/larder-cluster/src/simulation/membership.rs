@@ -16,7 +16,7 @@ const SPREAD_S: u64 = 4;
 impl World {
     /// A cluster that has met, whose nodes name no address that is still in use.
     fn without_seeds(seed: u64, count: usize) -> Self {
-        let mut world = Self::new(seed, count);
+        let mut world = Self { places: false, ..Self::new(seed, count) };
         world.pass(CALM_S);
         world.seeds.clear();
         world
@@ -74,6 +74,18 @@ impl World {
         }
     }
 
+    /// Every running node reaches every other, and all have the same roster.
+    fn assert_met(&self) {
+        let running = self.running();
+        let new = running.iter().map(|at| &self.nodes[*at]).filter(|node| !node.is_old);
+        let digests: BTreeSet<u64> = new.map(|node| node.members.roster.digest()).collect();
+        assert_eq!(digests.len(), 1);
+        for at in &running {
+            let here = self.nodes[*at].members.current().filter(|other| !other.is_away);
+            assert_eq!(here.count(), running.len() - 1, "at node {at}");
+        }
+    }
+
     fn assert_members(&self, expected: &BTreeSet<WorkerId>) {
         let running: BTreeSet<WorkerId> = self.running().iter().map(|at| self.id(*at)).collect();
         let all = expected.iter().map(ToString::to_string).collect();
@@ -103,7 +115,7 @@ fn run(seed: u64) {
         world.pass(SPREAD_S);
         world.assert_members(&expected);
     }
-    world.assert_agreed();
+    world.assert_met();
 }
 
 #[test]
@@ -124,7 +136,7 @@ fn both_sides_of_a_long_split_report_it_and_meet_again() {
         assert_eq!((world.nodes[at].members.others.len(), world.shown(at).1.len()), (1, 2));
     }
     world.calm();
-    world.assert_agreed();
+    world.assert_met();
 }
 
 #[test]
@@ -145,7 +157,7 @@ fn nodes_without_a_roster_are_counted_found_and_forgotten() {
     world.nodes.iter_mut().for_each(|node| node.runs = false);
     (0..3).for_each(|at| world.restart(at));
     world.pass(CALM_S);
-    world.assert_agreed();
+    world.assert_met();
     world.assert_members(&expected);
     world.nodes[0].members.forget(member(3).id);
     expected.remove(&member(3).id);

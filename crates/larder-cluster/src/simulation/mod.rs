@@ -52,6 +52,8 @@ struct World {
     nodes: Vec<Node>,
     /// The addresses that every node is configured to join.
     seeds: Vec<String>,
+    /// Whether rounds compute who owns what, which takes most of their time.
+    places: bool,
     /// From whom to whom nothing comes through.
     cut: BTreeSet<(usize, usize)>,
     /// The current version of each piece, and how often the store was asked for it.
@@ -93,6 +95,7 @@ impl World {
             seconds: 1_000,
             nodes: (0..count).map(node).collect(),
             seeds: [0, 1].map(|at| member(at).address).into(),
+            places: true,
             cut: BTreeSet::new(),
             versions: [1; PIECES as usize],
             fetches: [0; PIECES as usize],
@@ -163,7 +166,9 @@ impl World {
             }
             let now = self.now(from);
             self.nodes[from].members.forget_lost(now);
-            self.place(from);
+            if self.places {
+                self.place(from);
+            }
         }
     }
 
