@@ -81,7 +81,7 @@ pub struct MountLabels {
 pub struct SourceLabels {
     /// The mount that was read.
     pub mount: String,
-    /// `cache` (of any node) or `store`; `load` for what was fetched to become resident, which no reader got.
+    /// `cache` (of any node) or `store`; `load` for what a load fetched and no reader got.
     pub source: &'static str,
 }
 
