@@ -18,8 +18,10 @@ mod google;
 mod hdfs;
 mod http;
 mod hub;
+mod key_locks;
 pub mod layer;
 pub mod left_out;
+mod limits;
 mod local;
 pub mod location;
 pub mod memory;
@@ -35,6 +37,7 @@ mod site;
 pub mod under_storage;
 
 pub use http::Web;
+pub use key_locks::KeyLock;
 pub use local::Print;
 pub use shown::list_shown;
 pub use under_storage::{

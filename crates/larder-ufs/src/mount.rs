@@ -17,16 +17,18 @@ use larder_core::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
-    Over, UnderStorage,
+    KeyLock, Over, UnderStorage,
     abilities::Abilities,
     adapter::Rooted,
     environment::Environment,
+    key_locks::KeyLocks,
     layer::{
-        budget::{Budgeted, Budgets, Claim, MountLimits, Share},
+        budget::{Budgeted, Budgets, Claim, Share},
         meter::{Meter, Metered},
         retry::Retried,
     },
     left_out::LeftOut,
+    limits::limits,
     local::{LocalStore, OwnDirectories},
     location::Location,
     priority::{Priority, Urgency},
@@ -34,16 +36,14 @@ use crate::{
 };
 pub use crate::{
     s3::{
-        Bucket, Forward, Forwarded, NoteUpload, PartedFile, ReadPart, Trailer, Whole, buckets,
-        completed, goes_in_parts, requests_to_write,
+        Bucket, Forward, Forwarded, Guard, NoteUpload, PartedFile, ReadPart, Trailer, Whole,
+        buckets, completed, goes_in_parts, requests_to_write,
     },
     settings::{Addressing, S3Config, StoreConfig},
 };
 
 /// Requests that one mount has under way at most, unless it says otherwise.
 pub const DEFAULT_MAX_CONCURRENT_REQUESTS: u32 = 128;
-/// The least limit of body bytes a second that makes sense.
-const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
 /// What enters a store from outside.
 #[derive(Debug, Clone)]
@@ -88,6 +88,8 @@ pub struct MountedStore {
     /// Places for changes, of which a body may hold one for long: half of what the mount has, so
     /// that readers find the others.
     changes: Arc<Semaphore>,
+    locks: KeyLocks,
+    is_serial: bool,
 }
 
 /// Shows a store as another one.
@@ -133,7 +135,19 @@ impl MountedStore {
     fn of(layers: Layers) -> Self {
         let (left_out, own) = (LeftOut::default(), OwnDirectories::default());
         let changes = Arc::new(Semaphore::new(places_for_changes(DEFAULT_MAX_CONCURRENT_REQUESTS)));
-        Self { layers, left_out, own, s3: None, local: None, remote: None, view: None, changes }
+        let (s3, local, remote, locks) = (None, None, None, KeyLocks::default());
+        Self {
+            layers,
+            left_out,
+            own,
+            s3,
+            local,
+            remote,
+            view: None,
+            changes,
+            locks,
+            is_serial: false,
+        }
     }
 
     /// Another store that is made of this one, within its budget.
@@ -165,11 +179,39 @@ impl MountedStore {
     /// # Errors
     /// `Unsupported` where the store has another interface; else when it gives no answer, or the
     /// body of the request breaks off.
-    pub async fn forward(&self, request: Forward) -> Result<Forwarded> {
+    pub async fn forward(&self, mut request: Forward) -> Result<Forwarded> {
         let (s3, share) = self.s3()?;
+        let check = s3.check_of(&mut request).await?;
         let _place = self.place_for_change().await;
         let priority = Priority::new(Urgency::Foreground);
-        share.admitted(&priority, s3.forward(request), Forwarded::is_throttled).await
+        share.admitted(&priority, s3.forward_checked(request, check), Forwarded::is_throttled).await
+    }
+
+    /// Whether the store enforces a precondition; `None`: its probe was inconclusive. The first
+    /// call probes an S3 store with a scratch object, so the mount has to be writable.
+    pub async fn enforces(&self, guard: Guard) -> Option<bool> {
+        let Some(s3) = &self.s3 else { return Some(true) };
+        s3.enforces(guard).await
+    }
+
+    /// Whether the mount makes only one request at a time.
+    #[must_use]
+    pub fn is_serial(&self) -> bool {
+        self.is_serial
+    }
+
+    /// Probes all preconditions of a writable mount anew; the results are in [`Seams::abilities`].
+    ///
+    /// # Errors
+    /// Why a probe was inconclusive.
+    pub async fn survey(&self) -> Result<()> {
+        let Some(s3) = &self.s3 else { return Ok(()) };
+        s3.survey().await
+    }
+
+    /// Waits until nobody else on this node is between checking `key` and changing it.
+    pub async fn lock(&self, key: &Key) -> KeyLock {
+        self.s3.as_ref().map_or(&self.locks, |s3| &s3.locks).lock(key.as_str()).await
     }
 
     /// Sends what the store lacks of a large file. It is nowhere before it is completed, and goes
@@ -453,27 +495,10 @@ pub fn open_in(
     }
     let mounted = MountedStore::new(store, share, clock, random);
     let changes = Arc::new(Semaphore::new(places_for_changes(limits.concurrent_requests)));
-    Ok(MountedStore { left_out, own, s3, local, remote, changes, ..mounted })
+    let is_serial = limits.concurrent_requests == 1;
+    Ok(MountedStore { left_out, own, s3, local, remote, changes, is_serial, ..mounted })
 }
 
 fn places_for_changes(all: u32) -> usize {
     (all / 2).max(1) as usize
-}
-
-fn limits(config: &StoreConfig) -> Result<MountLimits> {
-    let concurrent = config.max_concurrent_requests.unwrap_or(DEFAULT_MAX_CONCURRENT_REQUESTS);
-    if concurrent == 0 {
-        return Err(Error::invalid("max_concurrent_requests must be at least 1"));
-    }
-    if config.max_requests_per_second == Some(0) {
-        return Err(Error::invalid("max_requests_per_second must be at least 1"));
-    }
-    if config.max_bytes_per_second.is_some_and(|rate| rate < BYTES_PER_SECOND_MIN) {
-        return Err(Error::invalid("max_bytes_per_second must be at least 64KiB"));
-    }
-    Ok(MountLimits {
-        concurrent_requests: concurrent,
-        requests_per_second: config.max_requests_per_second,
-        bytes_per_second: config.max_bytes_per_second,
-    })
 }

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 use crate::{
     miss::{StoreCost, Streams},
     neighbours::Silent,
-    write::{Changes, Turns},
+    write::Changes,
 };
 
 /// A mount and its opened under storage, as the composing program gives them.
@@ -48,8 +48,6 @@ pub(crate) struct Mount {
     pub(crate) changes: Changes,
     /// Set when the disk knows that some were.
     pub(crate) first_change: OnceCell<()>,
-    /// Who replaces a file of a directory.
-    pub(crate) turns: Turns,
     /// What a request costs there, for those who plan one.
     pub(crate) cost: StoreCost,
     /// How many bodies at once its bandwidth needs; shared by all mounts of one store.
@@ -145,7 +143,6 @@ impl Mount {
             relabelled_at: AtomicI64::new(i64::MIN),
             changes: Changes::default(),
             first_change: OnceCell::new(),
-            turns: Turns::default(),
             cost: StoreCost::new(),
             streams,
             account,

@@ -52,13 +52,13 @@ pub struct UploadRequest {
 }
 
 /// What has to be there for a write. `Absent` is judged by the store in one step with the change,
-/// as far as it can. Else the file is looked at right before, and in a directory nobody writes it
+/// as far as it can. Else the file is looked at right before, and no other conditional write goes
 /// through this node meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precondition {
     /// No such file; else `AlreadyExists`.
     Absent,
-    /// The same for a name that was chosen at random: only the store judges.
+    /// The same for a name that was chosen at random: only the store judges, if it can.
     Unique,
     /// This version of it; else `Stale`.
     Is(Version),

@@ -17,6 +17,7 @@ use crate::{
 use super::{
     client::Call,
     endpoint::encode_path,
+    guard::Guard,
     list::date,
     parts::{Origin, Parts},
     store::S3Store,
@@ -50,7 +51,9 @@ impl Original<'_> {
         let name = encode_path(&endpoint.name_to_find(self.key)?);
         let mut headers = HeaderMap::new();
         headers.insert(SOURCE, value(&format!("/{}/{name}", endpoint.bucket))?);
-        if self.is_exact {
+        // A marker may have two ETags; see [`super::marker`].
+        let is_marker = self.status.length == 0 && self.key.name().ends_with('/');
+        if self.is_exact && !is_marker {
             headers.insert("x-amz-copy-source-if-match", value(&self.status.version.to_etag())?);
         }
         Ok(headers)
@@ -143,7 +146,7 @@ impl S3Store {
             call.headers.extend(condition);
             self.copied(call, "CopyObjectResult", &what)
         };
-        let copy = self.over_unless(Lack::CopyConditions, target, copy).await?;
+        let copy = self.over([Guard::CopyAbsent, Guard::CopyVersion], target, copy).await?;
         let version = copy.text("ETag").and_then(headers::version);
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }

@@ -15,10 +15,14 @@
 //!   nothing; `head`: a reply's headers as a status; `packed`: objects that the store would unpack
 //! - `summed`: what is uploaded, with a checksum; `frames`: one that follows the bytes
 //! - `forward`: requests of S3 clients that the store answers itself
+//! - `guard`: which write preconditions the store enforces; `probe`: how that is found out;
+//!   `checked`: those of S3 clients that it does not
+//! - `order`: listings that the store sorts by directory; `marker`: ETags of directory markers
 //! - `failure`: a refusal as an error; `xml`: documents
 
 mod buckets;
 mod chain;
+mod checked;
 mod client;
 mod copy;
 mod credentials;
@@ -26,13 +30,16 @@ mod endpoint;
 mod failure;
 mod forward;
 mod frames;
+mod guard;
 mod head;
 mod instance;
 mod journal;
 mod list;
+mod marker;
 mod over;
 mod packed;
 mod parts;
+mod probe;
 mod program;
 mod read;
 mod resumed;
@@ -48,6 +55,7 @@ pub use buckets::{Bucket, buckets};
 pub(crate) use copy::Original;
 pub use forward::{Forward, Forwarded, completed};
 pub use frames::Trailer;
+pub use guard::Guard;
 pub use resumed::{NoteUpload, PartedFile, ReadPart, Whole};
 pub(crate) use store::{Root, S3Store, Tools};
 pub use write::{goes_in_parts, requests_to_write};

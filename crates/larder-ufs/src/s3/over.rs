@@ -2,10 +2,9 @@
 //! Changes on a condition: `If-None-Match: *` where nothing may be replaced, `If-Match` where only
 //! one version may be replaced or removed.
 //!
-//! Amazon judges both for PUT, for copies and for the end of an upload in parts. Ceph 16 judges the
-//! first for PUT, fails the second even where it holds, and passes over both elsewhere. Stores that
-//! refuse a header are asked without it from then on. So whoever must not replace a file also looks
-//! right before.
+//! Amazon judges both for PUT, for copies and for the end of an upload in parts. Other stores
+//! ignore some ([`super::guard`]) or refuse them, and are asked without the header from then on. So
+//! whoever must not replace a file also looks right before, unless the store enforces that.
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method,
@@ -18,31 +17,28 @@ use crate::{Over, abilities::Lack, http::headers::told_version};
 use super::{
     client::Call,
     failure::NOT_IMPLEMENTED,
+    guard::Guard,
     store::S3Store,
     write::{Target, value},
 };
 
 impl S3Store {
-    /// Makes an object by a request that gets the headers it is given.
+    /// Makes an object by a request that gets the headers it is given. `absent` and `version` are
+    /// the two preconditions of that kind of request.
     pub(super) async fn over<T, F: Future<Output = Result<T>>>(
         &self,
-        target: &Target<'_>,
-        request: impl Fn(HeaderMap) -> F,
-    ) -> Result<T> {
-        self.over_unless(Lack::WriteConditions, target, request).await
-    }
-
-    /// The same, where a store that can't judge whether something is there has this `lack`.
-    pub(super) async fn over_unless<T, F: Future<Output = Result<T>>>(
-        &self,
-        lack: Lack,
+        [absent, version]: [Guard; 2],
         target: &Target<'_>,
         request: impl Fn(HeaderMap) -> F,
     ) -> Result<T> {
         let (lack, name, condition) = match target.over {
             Over::Anything => return request(HeaderMap::new()).await,
-            Over::Nothing => (lack, IF_NONE_MATCH, HeaderValue::from_static("*")),
-            Over::Version(it) => (Lack::VersionConditions, IF_MATCH, value(&it.to_etag())?),
+            Over::Nothing => (absent.lack(), IF_NONE_MATCH, HeaderValue::from_static("*")),
+            // See [`super::marker`].
+            Over::Version(_) if target.name.ends_with('/') => {
+                return request(HeaderMap::new()).await;
+            }
+            Over::Version(it) => (version.lack(), IF_MATCH, value(&it.to_etag())?),
         };
         if self.abilities.lacks(lack) {
             return request(HeaderMap::new()).await;
@@ -73,7 +69,7 @@ impl S3Store {
 
     /// Removes an object; `Stale` where the store finds another version.
     pub(crate) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
-        if !self.abilities.lacks(Lack::RemovalConditions) {
+        if !self.abilities.lacks(Lack::RemovalConditions) && !key.name().ends_with('/') {
             let condition = HeaderMap::from_iter([(IF_MATCH, value(&version.to_etag())?)]);
             match self.meter.count("delete", self.remove(key, condition)).await {
                 Err(error) if is_about(&error, &IF_MATCH) => {
@@ -93,7 +89,7 @@ impl S3Store {
     }
 }
 
-fn is_about(error: &Error, header: &HeaderName) -> bool {
+pub(super) fn is_about(error: &Error, header: &HeaderName) -> bool {
     let said = error.message();
     let is_named = said.to_ascii_lowercase().contains(header.as_str());
     matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid)

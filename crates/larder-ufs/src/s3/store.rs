@@ -10,12 +10,13 @@ use crate::{
     Condition, Content, ListPage, ListRequest, NewFile, Over, PartInfo, ReadOutcome, UnderStorage,
     abilities::{Abilities, StoreAbilities},
     environment::Environment,
+    key_locks::KeyLocks,
     layer::{budget::Share, meter::Meter},
     left_out::LeftOut,
     settings::S3Config,
 };
 
-use super::{client::Client, endpoint::Endpoint, journal, packed::Packed};
+use super::{client::Client, endpoint::Endpoint, guard::Attempts, journal, packed::Packed};
 
 /// A bucket and the prefix below which a mount lies; the prefix is empty or ends in a slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +53,8 @@ pub(crate) struct S3Store {
     pub(super) share: OnceLock<Share>,
     pub(super) abilities: StoreAbilities,
     pub(super) packed: Packed,
+    pub(super) attempts: Attempts,
+    pub(crate) locks: KeyLocks,
     /// Whether it has shown that it knows checksums of uploads.
     pub(super) knows_sums: AtomicBool,
     /// Where uploads are written down that it begins by itself.
@@ -83,6 +86,8 @@ impl S3Store {
             share: OnceLock::new(),
             abilities,
             packed,
+            attempts: Attempts::default(),
+            locks: KeyLocks::default(),
             // Amazon's does; others have to show it.
             knows_sums: AtomicBool::new(settings.endpoint.is_none()),
             journal: journal::Told::new(),
@@ -100,6 +105,12 @@ impl S3Store {
     /// An object has no mode: whether it can be run is a setting of the mount.
     pub(super) fn shown(&self, status: Status) -> Status {
         Status { execute_bits: if self.is_executable { 0o7 } else { 0 }, ..status }
+    }
+
+    /// Whether it is Amazon's own service, whose behaviour needs no probe.
+    pub(super) fn is_amazon(&self) -> bool {
+        let host = self.authority();
+        host.ends_with(".amazonaws.com") && (host.contains("//s3.") || host.contains(".s3."))
     }
 
     /// Scheme and authority of where requests go.

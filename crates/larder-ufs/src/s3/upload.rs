@@ -20,6 +20,7 @@ use crate::{
 use super::{
     client::{Call, Client},
     failure,
+    guard::Guard,
     journal::{Begun, Journal},
     parts::{Origin, Parts, Sent, Upload},
     store::S3Store,
@@ -132,7 +133,7 @@ impl S3Store {
         let list: String = (1..).zip(parts).map(part).collect();
         let list = &format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>");
         let complete = |condition| self.complete(target, upload, list, condition);
-        self.over(target, complete).await
+        self.over([Guard::CompleteAbsent, Guard::CompleteVersion], target, complete).await
     }
 
     async fn complete(

@@ -18,12 +18,12 @@ use larder_core::{Attributes, Error, Key, Result, Status, Untold, Version};
 
 use crate::{
     NewFile, Over,
-    abilities::Lack,
     http::{Source, headers},
 };
 
 use super::{
     client::Call,
+    guard::Guard,
     head,
     parts::{Origin, PART_SIZE, Parts},
     store::S3Store,
@@ -132,11 +132,12 @@ impl S3Store {
             headers.extend(condition);
             self.put_bytes(target, headers, payload)
         };
-        let refuses_conditions = || self.abilities.lacks(Lack::WriteConditions);
+        let absent = Guard::of_new_object(target.name, length);
+        let refuses_conditions = || self.abilities.lacks(absent.lack());
         let refused = refuses_conditions();
         // Whether a store judges versions shows only when the bytes are sent again.
         let over = if replaces && held.is_none() { Over::Anything } else { target.over };
-        let answer = self.over(&Target { over, ..*target }, put).await;
+        let answer = self.over([absent, Guard::PutVersion], &Target { over, ..*target }, put).await;
         if answer.is_err() && held.is_none() && refused != refuses_conditions() {
             // The bytes went with the first try.
             return Err(Error::unavailable("the store judges no condition of a write; try again"));

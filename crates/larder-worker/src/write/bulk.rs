@@ -19,9 +19,8 @@ impl Worker {
             let BulkCopy { from, status, to, attributes, only_if } = &request;
             let _place = mount.storage.place_for_change().await;
             // Many stores pass over the conditions of a copy.
-            if !mount.storage.is_directory() {
-                worker.judge(&mount, to, only_if, Urgency::Bulk).await?;
-            }
+            let check = Some(only_if).filter(|_| !mount.storage.is_directory());
+            let _lock = worker.lock_and_judge(&mount, to, check, Urgency::Bulk).await?;
             let (began, over) = (worker.clock.now(), condition::over(Some(only_if), Urgency::Bulk));
             let from = Copied {
                 store: &source.storage,

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What has to hold for a write.
 //!
-//! It is judged when the bytes have come, which the store waits for before it puts the file in its
-//! place. For a directory nobody else at this node gets his turn at the file until that is done.
-//! That nothing may be there, most stores judge once more, in one step with the change
-//! ([`Over::Nothing`]); for those that don't, it has been looked at right before.
+//! Where possible it is judged when the bytes have come, which the store waits for before it puts
+//! the file in its place. The key is locked until that is done,
+//! so the conditional writers of one node are ordered
+//! at any store. Most stores judge once more that nothing is there, in one step with the change
+//! ([`Over::Nothing`]). Only where a probe has shown that may the look before it be left out.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -17,18 +18,21 @@ use larder_core::{Error, ErrorKind, Freshness, Path, Result, Status};
 use larder_meta::{Fact, Verdict, judge};
 use larder_protocol::wire::write::{ByteStream, Precondition};
 use larder_ufs::{
-    Over, Print,
+    KeyLock, Over, Print,
+    mount::Guard,
     priority::{Priority, Urgency},
 };
-use tokio::sync::OwnedMutexGuard;
 
 use crate::{Worker, mount::Mount};
 
 /// For so long nobody asks again whether a file is there: who makes one has mostly just asked.
 const JUST_ASKED: Duration = Duration::from_secs(1);
 
-/// A turn that was taken on the way; to be dropped when the file is in its place.
-pub(super) type TakenTurn = Arc<Mutex<Option<OwnedMutexGuard<()>>>>;
+/// For a longer upload it matters whether the look comes before it or at its end.
+const BRIEF_UPLOAD_MAX: u64 = 1 << 20;
+
+/// A lock that was taken on the way; to be dropped when the file is in its place.
+pub(super) type TakenLock = Arc<Mutex<Option<KeyLock>>>;
 
 /// What the store is to judge by itself. Versions are for jobs, which can send a file again.
 pub(super) fn over(only_if: Option<&Precondition>, urgency: Urgency) -> Over<'_> {
@@ -40,6 +44,61 @@ pub(super) fn over(only_if: Option<&Precondition>, urgency: Urgency) -> Over<'_>
 }
 
 impl Worker {
+    /// What Larder has to check by itself before a change; `None`: the store's `guard` is enough.
+    /// That saves a request for a job's file, a random name, and one that was just found missing.
+    pub(super) async fn check_for(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        only_if: Option<&Precondition>,
+        (guard, is_bulk): (Guard, bool),
+    ) -> Option<Precondition> {
+        let is_likely_absent = match only_if? {
+            Precondition::Unique => true,
+            Precondition::Absent => is_bulk || self.was_just_absent(path),
+            Precondition::Is(_) => return only_if.cloned(),
+        };
+        if !is_likely_absent {
+            return Some(Precondition::Absent);
+        }
+        (mount.storage.enforces(guard).await != Some(true)).then_some(Precondition::Unique)
+    }
+
+    /// Whether `check` has to come before an upload of `length` bytes, instead of at its end.
+    pub(super) async fn is_checked_first(
+        mount: &Mount,
+        check: Option<&Precondition>,
+        guard: Guard,
+        length: u64,
+    ) -> bool {
+        let Some(check) = check else { return false };
+        // The upload would hold the only place that the look could have.
+        if mount.storage.is_serial() {
+            return true;
+        }
+        // MinIO locks an object while a conditional upload streams, and answers no HEAD for it.
+        let is_conditional_put = mount.storage.speaks_s3()
+            && guard == Guard::PutAbsent
+            && !matches!(check, Precondition::Is(_));
+        is_conditional_put
+            && (length <= BRIEF_UPLOAD_MAX || mount.storage.enforces(guard).await != Some(false))
+    }
+
+    /// Checks a precondition, if there is one. No other conditional writer of this node changes the
+    /// file while the answer is held.
+    pub(super) async fn lock_and_judge(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        only_if: Option<&Precondition>,
+        urgency: Urgency,
+    ) -> Result<Option<KeyLock>> {
+        let Some(only_if) = only_if else { return Ok(None) };
+        let lock = mount.storage.lock(&path.key).await;
+        self.judge(mount, path, only_if, urgency).await?;
+        Ok(Some(lock))
+    }
+
     /// `body`, which fails at its end if the condition does not hold.
     pub(super) fn judged(
         &self,
@@ -47,18 +106,16 @@ impl Worker {
         path: &Path,
         body: ByteStream,
         only_if: Option<Precondition>,
-    ) -> (ByteStream, TakenTurn) {
-        let taken = TakenTurn::default();
+    ) -> (ByteStream, TakenLock) {
+        let taken = TakenLock::default();
         if mount.storage.speaks_s3() && only_if.is_none() {
             return (body, taken);
         }
         let (worker, mount, path) = (self.shared(), Arc::clone(mount), path.clone());
-        let turn = Arc::clone(&taken);
+        let slot = Arc::clone(&taken);
         let end = stream::once(async move {
-            if !mount.storage.speaks_s3() {
-                let guard = mount.turns.take(&path.key).await;
-                *turn.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
-            }
+            let lock = mount.storage.lock(&path.key).await;
+            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
             if let Some(only_if) = only_if {
                 // The write holds its place meanwhile, so this must not wait behind other writes.
                 worker.judge(&mount, &path, &only_if, Urgency::Foreground).await?;
@@ -77,17 +134,17 @@ impl Worker {
         only_if: &Precondition,
         urgency: Urgency,
     ) -> Result<()> {
-        let is_known = *only_if == Precondition::Absent && self.was_just_absent(path);
-        if is_known || *only_if == Precondition::Unique {
-            return Ok(());
-        }
         let found = match mount.storage.with(&Priority::new(urgency)).stat(&path.key).await {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
+            // The look is only a second line of defence; credentials that may not read still write.
+            Err(error) if error.kind() == ErrorKind::Denied && *only_if == Precondition::Unique => {
+                None
+            }
             found => Some(found?.version),
         };
         match (only_if, found) {
-            (Precondition::Absent, None) | (Precondition::Unique, _) => Ok(()),
-            (Precondition::Absent, Some(_)) => {
+            (Precondition::Absent | Precondition::Unique, None) => Ok(()),
+            (Precondition::Absent | Precondition::Unique, Some(_)) => {
                 Err(Error::already_exists(format!("{path} is there")))
             }
             (Precondition::Is(version), Some(found)) if found == *version => Ok(()),

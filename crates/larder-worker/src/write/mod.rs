@@ -17,7 +17,6 @@ mod missed;
 mod parted;
 mod tell;
 mod times;
-mod turns;
 mod unnamed_pages;
 mod uploads;
 
@@ -27,7 +26,7 @@ use larder_core::{Error, ErrorKind, MountName, Path, Result, Status, UnixMillis}
 use larder_protocol::wire::write::{CopyRequest, Precondition, WriteRequest};
 use larder_ufs::{
     NewFile,
-    mount::Copied,
+    mount::{Copied, Guard},
     priority::{Priority, Urgency},
 };
 
@@ -36,7 +35,6 @@ use crate::{Worker, mount::Mount};
 pub(crate) use change::Now;
 pub(crate) use missed::Missed;
 pub(crate) use times::Changes;
-pub(crate) use turns::Turns;
 pub(crate) use uploads::Uploads;
 
 impl Worker {
@@ -45,6 +43,11 @@ impl Worker {
         let worker = self.shared();
         to_its_end(async move {
             let WriteRequest { path, length, body, attributes, only_if, is_bulk } = request;
+            let guard = Guard::of_new_object(path.key.as_str(), length);
+            // A directory checks a job's preconditions itself, and ignores changed link counts.
+            let asked = only_if.as_ref().filter(|_| !(is_bulk && mount.storage.is_directory()));
+            let check = worker.check_for(&mount, &path, asked, (guard, is_bulk)).await;
+            let is_first = Self::is_checked_first(&mount, check.as_ref(), guard, length).await;
             let (keeper, body) = match is_bulk {
                 true => (None, body),
                 false => worker.keep_written(&mount, &path, length, body),
@@ -53,13 +56,18 @@ impl Worker {
             let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
             let (store, began) = (mount.storage.with(&Priority::new(urgency)), worker.clock.now());
             let over = condition::over(only_if.as_ref(), urgency);
-            // A directory checks a job's preconditions itself, and ignores changed link counts.
-            let is_checked = |it: &_| *it == Precondition::Absent || mount.storage.is_directory();
-            let looks = only_if.clone().filter(|it| !(is_bulk && is_checked(it)));
-            let (body, turn) = worker.judged(&mount, &path, body, looks);
-            let file = NewFile { length, body, attributes: &attributes, over };
-            let written = mount.note(store.write(&path.key, file).await);
-            drop(turn);
+            let (first, at_end) = if is_first { (check, None) } else { (None, check) };
+            let written = async {
+                let _lock = worker.lock_and_judge(&mount, &path, first.as_ref(), urgency).await?;
+                // A write to a directory takes the lock at its end in any case.
+                let (body, _lock_at_end) = match is_first {
+                    true => (body, Arc::default()),
+                    false => worker.judged(&mount, &path, body, at_end),
+                };
+                let file = NewFile { length, body, attributes: &attributes, over };
+                mount.note(store.write(&path.key, file).await)
+            };
+            let written = written.await;
             if let (Some(keeper), Ok(status)) = (keeper, &written) {
                 keeper.settle(&status.version).await;
             }
@@ -93,11 +101,12 @@ impl Worker {
         to_its_end(async move {
             let CopyRequest { from, to, attributes, only_if, source } = request;
             let to = Path::new(from.mount.clone(), to);
+            let guard = (Guard::CopyAbsent, false);
+            let check = worker.check_for(&mount, &to, only_if.as_ref(), guard).await;
             let _place = mount.storage.place_for_change().await;
             let (store, began) = (mount.storage.foreground(), worker.clock.now());
-            if let Some(only_if) = &only_if {
-                worker.judge(&mount, &to, only_if, Urgency::Foreground).await?;
-            }
+            let _lock =
+                worker.lock_and_judge(&mount, &to, check.as_ref(), Urgency::Foreground).await?;
             let over = condition::over(only_if.as_ref(), Urgency::Foreground);
             if let Some(status) = &source
                 && let Err(error) = worker.judge_source(&mount, &from, status).await

@@ -23,9 +23,8 @@ impl Worker {
         let worker = self.shared();
         Box::pin(to_its_end(async move {
             let _place = place;
-            if let Some(only_if) = &only_if {
-                worker.judge(&mount, &path, only_if, Urgency::Bulk).await?;
-            }
+            let _lock =
+                worker.lock_and_judge(&mount, &path, only_if.as_ref(), Urgency::Bulk).await?;
             let began = worker.clock.now();
             let over = condition::over(only_if.as_ref(), Urgency::Bulk);
             let written =
