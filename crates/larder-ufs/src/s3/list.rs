@@ -21,6 +21,7 @@ use crate::{
 
 use super::{
     client::Call,
+    order::tree_order,
     store::S3Store,
     xml::{self, Element},
 };
@@ -33,8 +34,8 @@ const CLASS_MAX: usize = 64;
 const EMPTY_PAGES_MAX: u32 = 1_000;
 
 impl S3Store {
-    /// The next page that holds something, or the last.
-    pub(super) async fn list_page(&self, request: &ListRequest) -> Result<ListPage> {
+    /// The next page that holds something, or the last, in the store's own order.
+    pub(super) async fn list_as_stored(&self, request: &ListRequest) -> Result<ListPage> {
         let mut page = self.list_once(request).await?;
         for _ in 0..EMPTY_PAGES_MAX {
             if !page.entries.is_empty() || !page.prefixes.is_empty() {
@@ -77,7 +78,8 @@ impl S3Store {
         let (mount_prefix, left_out) = (endpoint.prefix(), &self.left_out);
         let page = parse_page(&document, &Asked { mount_prefix, prefix: &prefix, left_out })
             .map_err(|error| error.context(format!("listing {what}")))?;
-        if !page.entries.is_sorted_by_key(|entry| entry.key.as_str()) {
+        let keys = || page.entries.iter().map(|entry| entry.key.as_str());
+        if !keys().is_sorted() && !keys().is_sorted_by(|one, next| tree_order(one, next).is_le()) {
             self.abilities.learn(Lack::KeyOrder);
         }
         if page.next.is_some() && same_token(&request.start, page.next.as_deref()) {

@@ -40,7 +40,7 @@ impl S3Store {
             return Ok(status);
         }
         let request = ListRequest { prefix: key.to_string(), max: 1, ..ListRequest::default() };
-        let page = match self.meter.count("list", Box::pin(self.list_page(&request))).await {
+        let page = match self.meter.count("list", Box::pin(self.list_as_stored(&request))).await {
             Err(error) if error.kind() == ErrorKind::Denied => return Ok(status),
             page => page?,
         };

@@ -36,6 +36,7 @@ mod instance;
 mod journal;
 mod list;
 mod marker;
+mod order;
 mod over;
 mod packed;
 mod parts;
