@@ -109,6 +109,17 @@ impl Asked<'_> {
         Ok(self.judge(&status)?.unwrap_or(ReadOutcome::OutOfRange(status)))
     }
 
+    /// The answer for an empty file.
+    pub(crate) fn answer_for_empty(&self, status: Status) -> Result<ReadOutcome> {
+        match (self.answer_without_bytes(status)?, self.span.resolve(0)) {
+            (ReadOutcome::OutOfRange(status), Some(range)) => {
+                let body = futures::stream::empty().boxed();
+                Ok(ReadOutcome::Content(Content { status, range, body }))
+            }
+            (answer, _) => Ok(answer),
+        }
+    }
+
     /// Holds the condition against a status; the answer if that ends the read.
     pub(crate) fn judge(&self, status: &Status) -> Result<Option<ReadOutcome>> {
         match self.condition {

@@ -3,7 +3,7 @@
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode,
-    header::{IF_MATCH, IF_NONE_MATCH, RANGE},
+    header::{CONTENT_RANGE, IF_MATCH, IF_NONE_MATCH, RANGE},
 };
 use hyper::body::Incoming;
 use larder_core::{ByteRange, Error, Key, Result, Span, Status, Version};
@@ -19,6 +19,7 @@ use super::{client::Call, head, store::S3Store};
 /// Error documents behind a head that already says everything are read up to here, so that the
 /// connection can be used again.
 const DRAIN_MAX: usize = 16 * 1024;
+const PARTS_COUNT: HeaderName = HeaderName::from_static("x-amz-mp-parts-count");
 
 impl S3Store {
     /// HEAD of the whole object.
@@ -36,7 +37,7 @@ impl S3Store {
             return Err(self.refused(reply, &what).await);
         }
         let length = head::content_length(reply.headers(), &what)?;
-        head::status(reply.headers(), length, &what)
+        self.as_listed(key, head::status(reply.headers(), length, &what)?, reply.headers()).await
     }
 
     /// HEAD of one part.
@@ -52,10 +53,26 @@ impl S3Store {
         let name = self.client.endpoint.name_to_find(key)?;
         let text = number.to_string();
         let query = [&[("partNumber", text.as_str())], version_of(key).as_slice()].concat();
-        let call = || Call::new(Method::HEAD, Some(&name)).query(&query);
-        let reply = self.ask("stat", &name, call).await?;
+        let call = |method| Call::new(method, Some(&name)).query(&query);
+        let mut reply = self.ask("stat", &name, || call(Method::HEAD)).await?;
+        let count: Option<u32> = headers::number(reply.headers(), &PARTS_COUNT);
+        if reply.status() == StatusCode::OK
+            && count > Some(1)
+            && !reply.headers().contains_key(CONTENT_RANGE)
+        {
+            // SeaweedFS tells the range only with the bytes, which are left unread.
+            reply = self.meter.count("read", self.client.send(call(Method::GET))).await?;
+        }
         match reply.status() {
+            StatusCode::PARTIAL_CONTENT if head::length(reply.headers()) == Some(0) => {
+                // No range names the one part of an empty object, whatever the store makes up.
+                if number == 1 {
+                    return Ok(None);
+                }
+            }
             StatusCode::OK | StatusCode::PARTIAL_CONTENT => {}
+            // Each object has a first part; SeaweedFS finds none in one that it keeps inline.
+            StatusCode::BAD_REQUEST if number == 1 => return Ok(None),
             StatusCode::RANGE_NOT_SATISFIABLE => {
                 return Err(Error::invalid(format!("{what} has no part {number}")));
             }
@@ -65,8 +82,6 @@ impl S3Store {
         let Some((range, total)) = headers::content_range(reply.headers())? else {
             return Ok(None);
         };
-        let count =
-            headers::number(reply.headers(), &HeaderName::from_static("x-amz-mp-parts-count"));
         if count.is_none() && range != ByteRange::new(0, total) {
             return Ok(None);
         }
@@ -82,6 +97,13 @@ impl S3Store {
         span: Span,
         condition: &Condition,
     ) -> Result<ReadOutcome> {
+        if key.name().ends_with('/') {
+            let status = Box::pin(self.head(key)).await?;
+            if status.length == 0 {
+                let what = self.client.endpoint.uri(key);
+                return Asked { span, condition, what: &what }.answer_for_empty(status);
+            }
+        }
         let Condition::NoneMatch(version) = condition else {
             return self.get_once(key, span, condition).await;
         };
@@ -113,6 +135,8 @@ impl S3Store {
         }
         // A weak tag never matches at the store (RFC 9110 §13.1.1); it is compared below.
         match condition {
+            // The id names the version, and SeaweedFS compares tags with the latest one instead.
+            Condition::Match(_) if key.version_id().is_some() => {}
             Condition::Match(version) if !version.as_str().starts_with("W/") => {
                 headers.insert(IF_MATCH, header_value(&version.to_etag())?);
             }
@@ -130,6 +154,10 @@ impl S3Store {
         let reply = self.ask("read", &name, call).await?;
         match (reply.status(), condition) {
             (StatusCode::OK, _) => self.content(reply, &asked),
+            // The end of an empty object, for which MinIO and Garage make up a range.
+            (StatusCode::PARTIAL_CONTENT, _) if is_end_of_nothing(span, reply.headers()) => {
+                asked.answer_without_bytes(head::of_part(head::status(reply.headers(), 0, &what)?))
+            }
             (StatusCode::PARTIAL_CONTENT, _) if span != Span::All => self.content(reply, &asked),
             (StatusCode::NOT_MODIFIED, Condition::NoneMatch(_)) => {
                 Ok(ReadOutcome::Unchanged { modified: headers::modified(reply.headers()) })
@@ -182,6 +210,13 @@ impl S3Store {
         // What is read here is of no interest, and neither is why it broke off.
         let _ = http.collect(reply.into_body(), DRAIN_MAX, http.read_timeout()).await;
     }
+}
+
+fn is_end_of_nothing(span: Span, headers: &HeaderMap) -> bool {
+    let range = headers::text(headers, &CONTENT_RANGE);
+    matches!(span, Span::Last(_))
+        && head::length(headers) == Some(0)
+        && range.is_none_or(|range| range.ends_with("/0"))
 }
 
 /// The parameter that names the version which a key stands for.
