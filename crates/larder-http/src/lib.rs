@@ -17,7 +17,7 @@ mod serve;
 mod signer;
 mod status;
 
-pub use control::ControlFace;
+pub use control::{ControlFace, StoreProbe};
 pub use public::{HttpSettings, PublicFace};
 pub use readiness::Readiness;
 pub use status::Facts;

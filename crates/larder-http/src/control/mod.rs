@@ -8,7 +8,9 @@ mod rights;
 mod routes;
 mod snapshots;
 mod socket;
+mod stores;
 
 pub(crate) use jobs::order;
 pub(crate) use routes::{Asked, PathQuery, Sent, free, overview, parsed, received};
 pub use socket::ControlFace;
+pub use stores::StoreProbe;

@@ -12,7 +12,10 @@ use larder_client::{Caller, FaceKind, Principal};
 use larder_core::{Error, Result};
 use tokio::net::{UnixListener, UnixStream};
 
-use super::routes::router;
+use super::{
+    routes::router,
+    stores::{StoreProbe, add_route},
+};
 use crate::{Facts, serve::serve};
 
 /// Bytes of a socket's path at most (`sun_path` of unix(7), with its final NUL).
@@ -23,6 +26,7 @@ const PATH_LENGTH_MAX: usize = 107;
 pub struct ControlFace {
     listener: UnixListener,
     file: SocketFile,
+    probe: Option<StoreProbe>,
 }
 
 /// The socket's file, removed with its owner.
@@ -63,7 +67,13 @@ impl ControlFace {
         let file = SocketFile(path.to_owned());
         // Between bind and here only the directory's mode protects the socket, which is enough.
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-        Ok(Self { listener, file })
+        Ok(Self { listener, file, probe: None })
+    }
+
+    /// Lets clients have the stores probed.
+    #[must_use]
+    pub fn probing(self, probe: StoreProbe) -> Self {
+        Self { probe: Some(probe), ..self }
     }
 
     /// Where the socket is.
@@ -74,7 +84,7 @@ impl ControlFace {
 
     /// Answers until `shutdown` resolves, then removes the socket.
     pub async fn run(self, facts: Facts, shutdown: impl Future<Output = ()>) {
-        serve(self.listener, None, router(facts), caller, shutdown).await;
+        serve(self.listener, None, add_route(router(facts), self.probe), caller, shutdown).await;
         drop(self.file);
     }
 }

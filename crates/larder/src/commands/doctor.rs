@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder doctor`: what would keep larder from working well, each with what to do about it.
 //!
-//! It changes nothing but for a draft file that shows whether a directory can be written. With a
-//! larder running it also asks that one.
+//! It changes nothing but for a draft file that shows whether a directory can be written, and
+//! scratch objects that show what a writable store enforces. With a larder running it also asks
+//! that one.
 
 use std::{
     fs,
@@ -16,17 +17,16 @@ use larder_core::{ByteSize, Clock, MemoryBudget, Metrics};
 use larder_fuse::{MARK, Passthrough, passthrough_obstacle};
 use larder_protocol::mounts::MountRecord;
 use larder_s3::Keys;
-use larder_ufs::{abilities::Abilities, mount::Seams};
+use larder_ufs::mount::Seams;
 use serde::Serialize;
 
-use super::{kept, shown};
+use super::{doctor_stores, kept, shown};
 use crate::{
     credentials::add_file,
     effective::Effective,
     exit::{Exit, Failure},
     machine::{DescriptorLimit, Disk, default_budget, encryption_of, memory_limit, mounted_at},
     output::{self, Format},
-    state::STORES,
     up::{Finding, check, open_stores, probe},
 };
 
@@ -39,7 +39,7 @@ const REMOTE: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "fuse.ss
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+pub(super) enum Verdict {
     Ok,
     Warn,
     Fail,
@@ -47,14 +47,14 @@ enum Verdict {
 
 /// One line of the report.
 #[derive(Debug, Serialize)]
-struct Check {
+pub(super) struct Check {
     verdict: Verdict,
     subject: &'static str,
     finding: String,
 }
 
 impl Check {
-    fn new(verdict: Verdict, subject: &'static str, finding: impl Into<String>) -> Self {
+    pub(super) fn new(verdict: Verdict, subject: &'static str, finding: impl Into<String>) -> Self {
         Self { verdict, subject, finding: finding.into() }
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn run(effective: Effective, format: Format) -> Result<(), Failure> {
             Some(status) if effective.config.mount.is_empty() => mounts_of(status),
             _ => mounts(&effective).await,
         });
-        checks.extend(abilities(&effective));
+        checks.extend(doctor_stores::checks(&effective).await);
         for check in checks {
             worst = worst.max(check.verdict);
             tell(&check, format)?;
@@ -340,16 +340,6 @@ fn without_links(point: &Path) -> PathBuf {
         (Some(beside), Some(name)) => beside.join(name),
         _ => absolute,
     }
-}
-
-/// What stores have shown that they can't do. Larder does without.
-fn abilities(effective: &Effective) -> Vec<Check> {
-    let abilities = Abilities::default();
-    abilities.keep_in(&effective.state.join(STORES));
-    let lacks = abilities.all().into_iter().flat_map(|(store, lacks)| {
-        lacks.into_iter().map(move |lack| format!("{store} {}", lack.as_str()))
-    });
-    lacks.map(|finding| Check::new(Verdict::Ok, "store", finding)).collect()
 }
 
 /// Files written on the mount that were not uploaded, and will not be.

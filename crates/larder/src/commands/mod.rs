@@ -8,6 +8,7 @@ mod completions;
 mod config;
 mod cp;
 mod doctor;
+mod doctor_stores;
 mod explain;
 mod filter_warnings;
 mod follow;

@@ -19,7 +19,7 @@ use larder_staging::Waiting;
 use tokio::{runtime, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{adopted::Served, signals::Signals, snapshots::Hosting, tls::Tls};
+use super::{adopted::Served, signals::Signals, snapshots::Hosting, survey, tls::Tls};
 use crate::{
     config::Config,
     credentials,
@@ -57,7 +57,8 @@ impl Faces {
         let host = Box::new(Hosting(Arc::clone(worker), state.worker_id()?.0));
         let snapshots = Snapshots::open(filesystem, host, state.path(""));
         register.catch_up().await?;
-        let control = ControlFace::bind(&state.socket()).await?;
+        let control =
+            ControlFace::bind(&state.socket()).await?.probing(survey::on_request(&served));
         let tls = Tls::of(config, filesystem.clock())?;
         let http = PublicFace::bind(HttpSettings { listen: config.http.listen.0 }).await?;
         let http = http.encrypted(tls.http.clone());

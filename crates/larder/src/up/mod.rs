@@ -20,6 +20,7 @@ mod rules;
 mod schedules;
 mod signals;
 mod snapshots;
+mod survey;
 mod tls;
 mod worker;
 
@@ -41,6 +42,7 @@ use tokio::task::JoinSet;
 pub(crate) use cluster::check_reach;
 pub(crate) use mounts::{check, open_stores};
 pub(crate) use probe::{Finding, probe};
+pub(crate) use survey::survey;
 
 use crate::{
     config::Config,

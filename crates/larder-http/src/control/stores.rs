@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The route by which `larder doctor` has the running process probe its stores: only that one has
+//! their credentials.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use axum::{Json, Router, routing::post};
+use futures::future::BoxFuture;
+
+/// The reasons why probes were inconclusive, by the names of their mounts.
+type Inconclusive = BTreeMap<String, String>;
+
+/// Probes the stores of all writable mounts.
+#[derive(Clone)]
+pub struct StoreProbe(pub Arc<dyn Fn() -> BoxFuture<'static, Inconclusive> + Send + Sync>);
+
+impl fmt::Debug for StoreProbe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StoreProbe")
+    }
+}
+
+pub(super) fn add_route(router: Router, probe: Option<StoreProbe>) -> Router {
+    let Some(StoreProbe(probe)) = probe else { return router };
+    router.route("/v1/stores/probe", post(async move || Json(probe().await)))
+}
