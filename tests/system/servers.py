@@ -5,6 +5,7 @@
 fails its tests. Each server is a child that the kernel kills when the test process dies.
 """
 
+import base64
 import json
 import os
 import pathlib
@@ -14,6 +15,7 @@ import time
 
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import ROOT, Origin, clean_environment, free_port, s3_client
+from stores import mount
 
 START_S = 90
 
@@ -74,13 +76,14 @@ class Server(Origin):
 class Minio(Server):
     """Enforces preconditions on uploads, and ignores those on copies and deletes."""
 
-    name = "minio"
+    name, kms_key = "minio", "test-key"
 
     def launch(self):
         self.spawn(
             program("minio"), "server", "--quiet", "--address", f"127.0.0.1:{self.port}", "data",
             MINIO_ROOT_USER=self.access, MINIO_ROOT_PASSWORD=self.secret,
             MINIO_BROWSER="off", MINIO_UPDATE="off",
+            MINIO_KMS_SECRET_KEY=f"{self.kms_key}:{base64.b64encode(bytes(32)).decode()}",
         )
 
 
@@ -147,3 +150,45 @@ class Garage(Server):
             [program("garage"), "-c", "garage.toml", *arguments], cwd=self.directory,
             env=clean_environment(), capture_output=True, text=True, check=True, timeout=30,
         ).stdout
+
+
+class Lake:
+    """A new bucket of `server`, to be looked at directly and mounted as `lake`."""
+
+    def __init__(self, server, larder_on):
+        self.server, self.larder_on, self.bucket = server, larder_on, server.bucket()
+
+    def start(self, settings="", prefix="", fuse=None, environment=None, **of_mount):
+        config = settings + mount(f"s3://{self.bucket}/{prefix}", **{"writable": True, **of_mount})
+        options = {"config": config, "fuse": fuse, "environment": environment or {}}
+        larder = self.larder_on(self.server, {}, **options)
+        larder.start()
+        return larder
+
+    def keep_versions(self):
+        enabled = {"Status": "Enabled"}
+        self.server.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration=enabled)
+
+    def put(self, key, content):
+        return self.server.s3.put_object(Bucket=self.bucket, Key=key, Body=content)
+
+    def head(self, key):
+        return self.server.s3.head_object(Bucket=self.bucket, Key=key)
+
+    def keys(self, prefix=""):
+        pages = self.server.s3.get_paginator("list_objects_v2")
+        pages = pages.paginate(Bucket=self.bucket, Prefix=prefix)
+        return sorted(it["Key"][len(prefix):] for page in pages for it in page.get("Contents", []))
+
+    def stored(self, prefix=""):
+        """The content of the files below `prefix`, none of which may have kept its framing."""
+        files = {}
+        for name in self.keys(prefix):
+            if not (prefix + name).endswith("/"):
+                reply = self.server.s3.get_object(Bucket=self.bucket, Key=prefix + name)
+                assert "aws-chunked" not in reply.get("ContentEncoding", ""), name
+                files[name] = reply["Body"].read()
+        return files
+
+    def empty(self):
+        self.server.empty(self.bucket)

@@ -1,8 +1,266 @@
 # SPDX-License-Identifier: Apache-2.0
 """Writes, jobs and snapshots against each S3 server, compared with what the server then holds."""
 
+import gzip
+import json
+import random
 
-def test_the_server_keeps_an_object(server):
-    bucket = server.bucket()
-    server.s3.put_object(Bucket=bucket, Key="a", Body=b"1")
-    assert server.s3.get_object(Bucket=bucket, Key="a")["Body"].read() == b"1"
+import pytest
+from conftest import FULL, ROOT, s3_client
+from named_keys import code, get
+from servers import Lake
+
+KIB, MIB = 1 << 10, 1 << 20
+# Up to and beyond: a page; a slab's slot; a frame, and a body without `Expect: 100-continue`; a
+# body that is held in memory, with its checksum before it; an object that is one request.
+SIZES = [
+    pytest.param([0, 1, 32 * KIB, 32 * KIB + 1, 64 * KIB, 64 * KIB + 1, MIB, MIB + 1], id="small"),
+    pytest.param([16 * MIB, 16 * MIB + 1], id="held"),
+    pytest.param([64 * MIB, 64 * MIB + 1], id="parts", marks=FULL),
+]
+
+
+def noise(length, seed=0):
+    return random.Random(length + seed).randbytes(length)
+
+
+def files_of(sizes):
+    """The first one shows Larder whether the store knows checksums."""
+    return {"0-first": b"x"} | {f"of-{size}": noise(size) for size in sizes}
+
+
+def write_tree(top, files):
+    for name, content in files.items():
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_bytes(content)
+    return top
+
+
+def read_tree(top):
+    return {str(it.relative_to(top)): it.read_bytes() for it in top.rglob("*") if it.is_file()}
+
+
+def differing(one, other):
+    """Names only, for a failure must not print megabytes."""
+    return sorted(name for name in one.keys() | other.keys() if one.get(name) != other.get(name))
+
+
+def trailing_client(larder):
+    """Sends checksums behind the bytes, as SDKs do over TLS."""
+    def in_trailer(context, **_):
+        context["checksum"]["request_algorithm"]["in"] = "trailer"
+
+    s3 = s3_client(larder.url, larder.access, larder.secret)
+    s3.meta.events.register("before-call.s3.PutObject", in_trailer)
+    return s3
+
+
+@pytest.fixture
+def lake(server, larder_on):
+    made = Lake(server, larder_on)
+    yield made
+    made.empty()
+
+
+@pytest.mark.parametrize("sizes", SIZES)
+def test_each_way_of_writing(lake, sizes, tmp_path):
+    larder, files = lake.start(fuse=tmp_path / "mnt"), files_of(sizes)
+    local = write_tree(tmp_path / "local", files)
+    for name, content in files.items():
+        larder.cli("put", local / name, f"/lake/put/{name}")
+        larder.s3.put_object(Bucket="lake", Key=f"s3/{name}", Body=content)
+    write_tree(larder.fuse / "lake/mount", files)
+    (larder.fuse / "lake/mount").rename(larder.fuse / "lake/renamed")
+    for way in ("put/", "s3/", "renamed/"):
+        assert differing(lake.stored(way), files) == [], way
+    assert lake.stored("mount/") == {}
+
+
+@pytest.mark.parametrize("sizes", SIZES)
+def test_jobs_and_snapshots(lake, sizes, tmp_path):
+    larder, files = lake.start(), files_of(sizes)
+    local = write_tree(tmp_path / "local", files)
+    larder.cli("put", local / "0-first", "/lake/first")
+    larder.cli("sync", f"file://{local}", "/lake/up")
+    larder.cli("mv", "-r", "/lake/up", "/lake/moved")
+    assert lake.stored("up/") == {}
+    larder.cli("snapshot", "create", "lake", "kept", "moved/", "--keep")
+    for name in files:
+        lake.put(f"moved/{name}", b"overwritten")
+    larder.cli("snapshot", "restore", "lake@kept", "--yes")
+    assert differing(lake.stored("moved/"), files) == []
+    larder.cli("sync", "/lake/moved", f"file://{tmp_path}/down")
+    assert differing(read_tree(tmp_path / "down"), files) == []
+
+
+@pytest.mark.parametrize("size", [17 * MIB, 64 * MIB + 1])
+def test_uploads_that_memory_cannot_hold(lake, size, tmp_path):
+    larder = lake.start(settings='memory_budget = "64MiB"\n')
+    files = files_of([size])
+    local = write_tree(tmp_path / "local", files)
+    for name in files:
+        larder.cli("put", local / name, f"/lake/{name}")
+    assert differing(lake.stored(), files) == []
+
+
+def test_a_trailer_leaves_the_encoding_of_the_object_alone(lake, tmp_path):
+    larder, packed = lake.start(), gzip.compress(noise(17 * MIB), 0)
+    s3 = trailing_client(larder)
+    if lake.server.name == "radosgw":  # which takes no trailers, as its first refusal shows
+        code(s3.put_object, Bucket="lake", Key="plain", Body=b"x")
+    s3.put_object(Bucket="lake", Key="plain", Body=b"x")
+    s3.put_object(Bucket="lake", Key="packed", Body=packed, ContentEncoding="gzip")
+    larder.cli("put", write_tree(tmp_path, {"file": b"x"}) / "file", "/lake/first")
+    larder.cli("snapshot", "create", "lake", "kept", "--keep")
+    for _ in ("as the client wrote them", "as Larder restored them"):
+        assert lake.head("plain").get("ContentEncoding") is None
+        assert lake.head("packed")["ContentEncoding"] == "gzip"
+        assert differing(lake.stored("packed"), {"": packed}) == []
+        lake.put("packed", b"overwritten")
+        larder.cli("snapshot", "restore", "lake@kept", "--yes")
+
+
+def test_ends_and_parts_of_objects(lake):
+    s3, at = lake.server.s3, {"Bucket": lake.bucket, "Key": "parts"}
+    parts = [noise(5 * MIB), b"the rest"]
+    at["UploadId"] = s3.create_multipart_upload(**at)["UploadId"]
+    sent = [
+        {"PartNumber": number, "ETag": s3.upload_part(**at, PartNumber=number, Body=part)["ETag"]}
+        for number, part in enumerate(parts, 1)
+    ]
+    s3.complete_multipart_upload(**at, MultipartUpload={"Parts": sent})
+    for key, content in {"empty": b"", "void": b"", "short": b"short", "marker/": b""}.items():
+        lake.put(key, content)
+    larder = lake.start()
+
+    def read(key, **options):
+        return code(larder.s3.get_object, Bucket="lake", Key=key, **options)
+
+    assert [read(key, Range="bytes=-8") for key in ("empty", "short")] == [b"", b"short"]
+    assert [read(key, PartNumber=1) for key in ("void", "short")] == [b"", b"short"]
+    assert [read(key, PartNumber=2) for key in ("void", "short")] == ["InvalidPartNumber"] * 2
+    assert read("marker/") == b""
+    if lake.server.name == "radosgw":  # which ignores part numbers, so that an object is one part
+        parts = [b"".join(parts)]
+    assert [read("parts", PartNumber=at + 1) == part for at, part in enumerate(parts)] == [True] * len(parts)
+    assert read("parts", PartNumber=len(parts) + 1) == "InvalidPartNumber"
+
+
+def test_a_snapshot_by_versions_reads_what_was_replaced(lake):
+    if lake.server.name == "garage":
+        pytest.skip("Garage keeps no versions")
+    lake.keep_versions()
+    files = {"changed": noise(2 * MIB), "gone": b"gone"}
+    for name, content in files.items():
+        lake.put(name, content)
+    larder = lake.start()
+    larder.cli("snapshot", "create", "lake", "then")
+    lake.put("changed", b"other")
+    lake.server.s3.delete_object(Bucket=lake.bucket, Key="gone")
+    read = {name: code(larder.s3.get_object, Bucket="lake--then", Key=name) for name in files}
+    assert differing(read, files) == []
+
+
+def confusing_keys(seed, count):
+    """Directories beside names that continue theirs with a byte below the slash."""
+    rng, keys = random.Random(seed), set()
+    directories = ["a", "a-b", "a.b", "a b", "b", "b-"]
+    while len(keys) < count:
+        parents = [rng.choice(directories) for _ in range(rng.randrange(3))]
+        keys.add("/".join([*parents, rng.choice(["a!", "a-c", "a.txt", "a0", "b.", "z", ""])]))
+    return sorted(keys - {""})
+
+
+def test_listings_are_in_byte_order(lake):
+    keys = confusing_keys(1, 60)
+    for key in keys:
+        lake.put(key, b"")
+    s3 = lake.start().s3
+
+    def listed(size, operation="list_objects_v2", **options):
+        pages = s3.get_paginator(operation).paginate(
+            Bucket="lake", PaginationConfig={"PageSize": size}, **options
+        )
+        return [
+            name for page in pages for name in sorted(
+                [it["Key"] for it in page.get("Contents", [])]
+                + [it["Prefix"] for it in page.get("CommonPrefixes", [])]
+            )
+        ]
+
+    assert [it["Key"] for it in s3.list_objects_v2(Bucket="lake")["Contents"]] == keys
+    for prefix in ("", "a", "a/", "a-b/a"):
+        below = [key for key in keys if key.startswith(prefix)]
+        level = sorted({prefix + "".join(key[len(prefix):].partition("/")[:2]) for key in below})
+        for size in (2, 7):
+            assert listed(size, Prefix=prefix) == below
+            assert listed(size, Prefix=prefix, Delimiter="/") == level
+    assert listed(1, "list_objects") == keys
+    for at, key in enumerate(keys):
+        assert listed(1000, StartAfter=key) == keys[at + 1:], key
+
+
+@FULL
+def test_sync_deletes_nothing_for_the_order_of_a_long_listing(lake, tmp_path):
+    """The first page ends inside `part/`, and SeaweedFS lists its neighbours after that."""
+    names = [f"part/{number:04}" for number in range(1_001)] + ["part-b/x", "part.txt", "z"]
+    files = dict.fromkeys(names, b"")
+    for name in files:
+        lake.put(f"from/{name}", b"")
+    larder, local = lake.start(), write_tree(tmp_path / "to", {"part.txt": b"", "stale": b""})
+    larder.cli("sync", "/lake/from", f"file://{local}", "--delete")
+    assert differing(read_tree(local), files) == []
+    larder.cli("snapshot", "create", "lake", "all", "from/")
+    pages = larder.s3.get_paginator("list_objects_v2").paginate(Bucket="lake--all")
+    assert [it["Key"] for page in pages for it in page["Contents"]] == [f"from/{it}" for it in sorted(names)]
+
+
+@pytest.mark.parametrize("algorithm", ["aws:kms", "AES256"])
+def test_markers_of_an_encrypted_bucket(minio, larder_on, algorithm):
+    """MinIO answers a HEAD of one with another ETag than it lists."""
+    lake = Lake(minio, larder_on)
+    default = {"SSEAlgorithm": algorithm}
+    default |= {"KMSMasterKeyID": minio.kms_key} if algorithm == "aws:kms" else {}
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
+    minio.s3.put_bucket_encryption(Bucket=lake.bucket, ServerSideEncryptionConfiguration=rules)
+    files = {"empty/": b"", "full/": b"", "full/file": b"content"}
+    for name, content in files.items():
+        lake.put(f"from/{name}", content)
+    larder = lake.start()
+    larder.cli("snapshot", "create", "lake", "kept", "from/", "--keep")
+    larder.cli("mv", "-r", "/lake/from", "/lake/to")
+    assert (lake.keys("from/"), lake.keys("to/")) == ([], sorted(files))
+    larder.cli("snapshot", "restore", "lake@kept", "--yes")
+    assert lake.keys("from/") == sorted(files)
+    assert get(larder.s3, "from/empty/") == b""
+
+
+# The rows of the manual's table, with what `STATE/stores.json` calls the absence of each.
+ROWS = {
+    "`If-None-Match` on PutObject": "write_conditions",
+    "`If-None-Match` on a directory marker": "marker_conditions",
+    "`If-None-Match` on CompleteMultipartUpload": "completion_conditions",
+    "`If-None-Match` on CopyObject": "copy_conditions",
+    "`If-Match` on PutObject": "version_conditions",
+    "`If-Match` on PutObject of a missing key": "presence_conditions",
+    "`If-Match` on CompleteMultipartUpload": "completion_version_conditions",
+    "`If-Match` on CopyObject": "copy_version_conditions",
+    "`If-Match` on DeleteObject": "removal_conditions",
+    "`ETag` in DeleteObjects": "batch_removal_conditions",
+    "versions": "versions",
+    "listings in byte order": "flat_order",
+}
+
+
+def test_the_manual_says_what_doctor_finds(lake):
+    larder = lake.start()
+    assert "could not test" not in larder.cli("doctor", check=False).stdout
+    file = larder.state / "stores.json"
+    lacks = json.loads(file.read_text()).get(lake.server.url, []) if file.exists() else []
+    lines = (ROOT / "docs/stores.md").read_text().splitlines()
+    table = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line[:1] == "|"]
+    head = next(row for row in table if row[0] == "feature")
+    column = [cell.split()[0].lower() for cell in head].index(lake.server.name)
+    said = {row[0]: row[column] for row in table if row[0] in ROWS}
+    assert said == {row: "no" if lack in lacks else "yes" for row, lack in ROWS.items()}
+    assert lake.keys() == []

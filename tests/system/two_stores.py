@@ -43,8 +43,10 @@ class Side:
         return {key: get(key) for key in self.tags()}
 
     def asked(self, method):
+        """Without the requests of Larder's probes."""
         lines = map(json.loads, self.proxy.log.read_text().splitlines())
-        return [line["path"] for line in lines if line["method"] == method]
+        paths = [line["path"] for line in lines if line["method"] == method]
+        return [it for it in paths if "/probe-" not in it and "?object-lock" not in it]
 
     def hurt(self, method, path, action, **more):
         self.proxy.faults({"match": {"method": method, "path_contains": path, **more}, "action": action})
