@@ -292,8 +292,8 @@ impl Probe<'_> {
         let marker = self.remove(name, version).await?;
         // In a versioned bucket an object without an id is the version "null".
         if let (Some(marker), None) = (marker, version) {
-            self.remove(name, Some("null")).await?;
             self.remove(name, Some(&marker)).await?;
+            self.remove(name, Some("null")).await?;
         }
         Ok(())
     }
