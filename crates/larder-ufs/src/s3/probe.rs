@@ -276,6 +276,12 @@ impl Probe<'_> {
 
     async fn clean_up(mut self) {
         self.abort().await;
+        // Not every reply names the version that it made: radosgw's to a copy does not.
+        if self.litter.iter().any(|(_, version)| version.is_some())
+            && let Some(listed) = self.listed_versions().await
+        {
+            self.litter = listed;
+        }
         let mut hidden = Vec::new();
         for (name, version) in &self.litter {
             let Err(error) = self.erase(name, version.as_deref()).await else { continue };
@@ -286,6 +292,20 @@ impl Probe<'_> {
                 let _ = self.remove(name, None).await;
             }
         }
+    }
+
+    /// All delete markers and versions of this probe, if the store lists them.
+    async fn listed_versions(&self) -> Option<Vec<(String, Option<String>)>> {
+        let (store, stem) = (self.store, self.name.trim_end_matches('/'));
+        let query = [("prefix", stem), ("versions", "")];
+        let listing = store.client.send(Call::new(Method::GET, None).query(&query));
+        let reply = store.meter.count("list", listing).await.ok()?;
+        let root = xml::parse(&store.document(reply).await.ok()?).ok()?;
+        let listed = root.all("DeleteMarker").chain(root.all("Version")).filter_map(|it| {
+            let name = it.text("Key").filter(|name| name.starts_with(stem))?;
+            Some((name.to_owned(), Some(it.text("VersionId")?.to_owned())))
+        });
+        Some(listed.collect::<Vec<_>>()).filter(|listed| !listed.is_empty())
     }
 
     async fn erase(&self, name: &str, version: Option<&str>) -> Result<()> {
