@@ -3,11 +3,10 @@
 
 use larder_core::{Error, Result};
 
-use crate::{
-    layer::budget::MountLimits,
-    mount::{DEFAULT_MAX_CONCURRENT_REQUESTS, StoreConfig},
-};
+use crate::{layer::budget::MountLimits, settings::StoreConfig};
 
+/// Requests that one mount has under way at most, unless it says otherwise.
+pub const DEFAULT_MAX_CONCURRENT_REQUESTS: u32 = 128;
 /// The least limit of body bytes a second that makes sense.
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 
@@ -27,4 +26,9 @@ pub(crate) fn limits(config: &StoreConfig) -> Result<MountLimits> {
         requests_per_second: config.max_requests_per_second,
         bytes_per_second: config.max_bytes_per_second,
     })
+}
+
+/// How many of `all` places writers may hold.
+pub(crate) fn places_for_changes(all: u32) -> usize {
+    (all / 2).max(1) as usize
 }

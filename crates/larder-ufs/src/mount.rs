@@ -28,22 +28,20 @@ use crate::{
         retry::Retried,
     },
     left_out::LeftOut,
-    limits::limits,
+    limits::{limits, places_for_changes},
     local::{LocalStore, OwnDirectories},
     location::Location,
     priority::{Priority, Urgency},
     s3::{Original, S3Store},
 };
 pub use crate::{
+    limits::DEFAULT_MAX_CONCURRENT_REQUESTS,
     s3::{
         Bucket, Forward, Forwarded, Guard, NoteUpload, PartedFile, ReadPart, Trailer, Whole,
         buckets, completed, goes_in_parts, requests_to_write,
     },
     settings::{Addressing, S3Config, StoreConfig},
 };
-
-/// Requests that one mount has under way at most, unless it says otherwise.
-pub const DEFAULT_MAX_CONCURRENT_REQUESTS: u32 = 128;
 
 /// What enters a store from outside.
 #[derive(Debug, Clone)]
@@ -497,8 +495,4 @@ pub fn open_in(
     let changes = Arc::new(Semaphore::new(places_for_changes(limits.concurrent_requests)));
     let is_serial = limits.concurrent_requests == 1;
     Ok(MountedStore { left_out, own, s3, local, remote, changes, is_serial, ..mounted })
-}
-
-fn places_for_changes(all: u32) -> usize {
-    (all / 2).max(1) as usize
 }
