@@ -230,7 +230,7 @@ impl MountedStore {
     pub async fn complete(&self, key: &Key, whole: Whole, over: Over<'_>) -> Result<Status> {
         let (s3, share) = self.s3()?;
         let priority = Priority::new(Urgency::Bulk);
-        share.admitted(&priority, s3.complete_whole(key, whole, over), |_| false).await
+        share.admitted(&priority, Box::pin(s3.complete_whole(key, whole, over)), |_| false).await
     }
 
     /// Gives back what the store holds of a file that nobody will complete.

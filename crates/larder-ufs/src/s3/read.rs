@@ -37,7 +37,11 @@ impl S3Store {
             return Err(self.refused(reply, &what).await);
         }
         let length = head::content_length(reply.headers(), &what)?;
-        self.as_listed(key, head::status(reply.headers(), length, &what)?, reply.headers()).await
+        let status = head::status(reply.headers(), length, &what)?;
+        match key.name().ends_with('/') {
+            true => Box::pin(self.as_listed(key, status, reply.headers())).await,
+            false => Ok(status),
+        }
     }
 
     /// HEAD of one part.
