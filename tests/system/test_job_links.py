@@ -95,6 +95,15 @@ def test_a_tree_with_links_is_moved_whole(places, local):
     assert tree(top) == {} and tree(top.parent / "out") == {"kept": "outside"}
 
 
+def test_a_move_keeps_the_links_that_it_could_not_follow(places, local):
+    name, top = local
+    links = {"file": "->unmounted/a", "directory": "->unmounted", "loop": "->."}
+    plant(top, {"plain": "1", **links})
+    places.put({"d/file": "another", "d/directory/a": "another", "d/loop/a": "another"})
+    assert "3 files failed" in places.run(f"mv -r {name} /lake/d", code=1)
+    assert tree(top) == links
+
+
 def test_hard_links_at_the_destination_are_no_other_writer(places, local):
     name, top = local
     plant(top, {"0": "old"})

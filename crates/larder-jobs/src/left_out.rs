@@ -30,7 +30,6 @@ impl Place {
     /// A fault for each name that was left out while `page` was listed.
     pub(crate) fn left_out_since(&self, before: &Met, page: &Page, filter: &Filter) -> Vec<Fault> {
         let prefix = self.prefix();
-        let shown = self.mount().map_or("/".to_owned(), |mount| format!("/{mount}/"));
         let fault = |why: &str, name: &str| Fault {
             path: String::new(),
             kind: ErrorKind::Unsupported,
@@ -53,10 +52,21 @@ impl Place {
         }
         faults.extend(names.iter().nth(FAULTS_MAX).map(|it| fault(it.0, "more than can be told")));
         let named = names.into_iter().take(FAULTS_MAX);
-        faults.extend(
-            named.map(|(why, name)| fault(why, &format!("{shown}{}", name.escape_debug()))),
-        );
+        faults.extend(named.map(|(why, name)| fault(why, &self.shown(name))));
         faults
+    }
+
+    /// Whether such a fault is about a key, or about a name below it.
+    pub(crate) fn is_left_out_by(&self, key: &str, fault: &Fault) -> bool {
+        let name = format!("left out: {}", self.shown(&format!("{}{key}", self.prefix())));
+        let rest = fault.why.split_once(&name).filter(|_| fault.path.is_empty());
+        rest.is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with('/'))
+    }
+
+    /// A name at its store, for people.
+    fn shown(&self, name: &str) -> String {
+        let mount = self.mount().map_or(String::new(), |mount| format!("/{mount}"));
+        format!("{mount}/{}", name.escape_debug())
     }
 }
 

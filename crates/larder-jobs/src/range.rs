@@ -2,7 +2,7 @@
 //! Doing one range of a job: many files at once, and twice a second a word on how far it is.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     mem::take,
     pin::pin,
     sync::{Arc, atomic::Ordering},
@@ -159,21 +159,20 @@ impl Run {
     }
 
     /// The files that have failed in the rounds before this one, as far as they are named.
-    fn failed_before(&self, round: u8) -> BTreeSet<String> {
+    fn failed_before(&self, round: u8) -> Vec<Fault> {
         let faults =
             |known: &Known| (FIRST..round).flat_map(|it| known.table.sum(it).2.faults).collect();
-        let faults: Vec<Fault> = self.room.board.look(&self.job.id, faults).unwrap_or_default();
-        faults.into_iter().map(|fault| fault.path).collect()
+        self.room.board.look(&self.job.id, faults).unwrap_or_default()
     }
 
-    /// Whether a file, or one behind a link, is among those.
-    fn has_failed(&self, item: &Item, failed: &BTreeSet<String>) -> bool {
+    /// Whether a file is among those, or a link that was left out or has one of them behind it.
+    fn has_failed(&self, item: &Item, failed: &[Fault]) -> bool {
         let Some(from) = item.from.as_ref().filter(|_| !failed.is_empty()) else { return false };
-        let name = self.errand.from.name(&from.key);
-        let below = format!("{name}/");
-        let is_below =
-            || failed.range(below.clone()..).next().is_some_and(|it| it.starts_with(&below));
-        failed.contains(&name) || (from.status.is_link() && is_below())
+        let (source, name) = (&self.errand.from, self.errand.from.name(&from.key));
+        failed.iter().any(|fault| match fault.path.strip_prefix(&name) {
+            Some(rest) => rest.is_empty() || (from.status.is_link() && rest.starts_with('/')),
+            None => from.status.is_link() && source.is_left_out_by(&from.key, fault),
+        })
     }
 
     fn gather(&self, done: Done, unnoted: &mut Unnoted) {
