@@ -96,15 +96,20 @@ impl Errand {
     }
 
     /// Removes the local directories above a removed file, as far as they are empty now. Those that
-    /// the source of a sync has stay, and so do all if the job picks single files.
+    /// the source of a sync has stay, and so do those that the filters would not select.
     pub(crate) async fn remove_emptied(&self, place: &Place, key: &str) {
-        if !place.is_directory() || self.picks_files() {
+        let Choice { min_size, min_age_seconds, max_age_seconds, .. } = self.choice;
+        let picks_files =
+            self.named.is_some() || min_size.or(min_age_seconds).or(max_age_seconds).is_some();
+        if !place.is_directory() || picks_files {
             return;
         }
         let path = key.strip_suffix('/').unwrap_or(key);
         let top = (matches!(self.what, What::Remove) && !place.is_top()).then_some("");
         for marker in path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]).chain(top) {
-            if !place.is_empty_or_gone(marker).await {
+            if self.filter.select(marker, None) != Selection::Selected
+                || !place.is_empty_or_gone(marker).await
+            {
                 return;
             }
             let stays = self.removes_extra && self.from.has_below(marker).await.unwrap_or(true);
@@ -116,13 +121,9 @@ impl Errand {
 
     /// Whether the job has filters of any kind.
     pub(crate) fn has_filters(&self) -> bool {
-        self.picks_files() || !self.choice.exclude.is_empty()
-    }
-
-    /// Whether the job is about certain files, rather than about a tree with exceptions.
-    fn picks_files(&self) -> bool {
-        let Choice { include, sample, .. } = &self.choice;
-        !include.is_empty() || sample.is_some() || self.named.is_some() || self.chooses_by_status()
+        let Choice { include, exclude, sample, .. } = &self.choice;
+        let has_patterns = !include.is_empty() || !exclude.is_empty();
+        has_patterns || sample.is_some() || self.named.is_some() || self.chooses_by_status()
     }
 
     /// Whether a file is taken for its size or age, which may be others since it was listed.

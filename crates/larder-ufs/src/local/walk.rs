@@ -131,11 +131,10 @@ impl Walk {
                     }
                 }
                 Kind::Directory | Kind::LinkedDirectory => match self.depth {
-                    Depth::All if root.skips(&full) => {
-                        if self.wants_file(&full) {
-                            return Ok(Some(Item::File { key: full, print: Print::default() }));
-                        }
-                    }
+                    Depth::All if root.skips(&full) => match self.wants_file(&full) {
+                        true => return Ok(Some(Item::File { key: full, print: Print::default() })),
+                        false => continue,
+                    },
                     Depth::All if self.wants_inside(&full) => {
                         if let Some(marker) = self.enter(root, full, links)? {
                             return Ok(Some(marker));
