@@ -2,6 +2,7 @@
 """`snapshot diff` and `snapshot restore` cover metadata, empty directories and single paths."""
 
 import os
+import shutil
 
 import pytest
 from conftest import FULL, Proxy
@@ -189,3 +190,27 @@ def test_verify_names_what_the_store_shows_and_refuses_to_read(larder_on, minio,
         assert sorted(findings(larder, "verify", "lake@v")) == [("lost", "denied"), ("lost", "unmatched")]
     finally:
         proxy.stop()
+
+
+def test_changes_of_type_are_undone(local, files):
+    put(files, {"file": "1", "tree/deep/a": "1", "emptied/a": "1", "hollowed": "1"})
+    for name in ["filled", "gone", "remade", "now-a-file"]:
+        (files / name).mkdir()
+    before = state(files)
+    local.cli("snapshot", "create", "lake", "v", "--keep")
+    for name in ["tree", "gone", "remade", "now-a-file"]:
+        shutil.rmtree(files / name)
+    for name in ["file", "emptied/a", "hollowed"]:
+        (files / name).unlink()
+    put(files, dict.fromkeys(["file/a", "tree", "filled/a", "new/deep/a", "now-a-file"], "2"))
+    local.s3.put_object(Bucket="lake", Key="remade/a", Body=b"2")
+    for name in ["came", "hollowed"]:
+        (files / name).mkdir()
+    found = findings(local, "diff", "lake@v", "lake")
+    assert {path for what, path in found if what == "went"} == {
+        "emptied/a", "file", "gone/", "hollowed", "now-a-file/", "tree/deep/a"}
+    assert {path for what, path in found if what == "came"} == {
+        "came/", "file/a", "filled/a", "hollowed/", "new/deep/a", "now-a-file", "remade/a", "tree"}
+    restore(local, "lake@v", "--delete")
+    assert state(files) == before
+    assert_restored(local, "lake@v")
