@@ -150,7 +150,7 @@ pub(crate) async fn check(job: &Job, room: &Room, caller: &Caller) -> Result<()>
     }
 }
 
-/// Refuses a copy whose destination overlaps its source, unless no file of the source can be harmed.
+/// Refuses a copy whose destination overlaps its source, unless the source is safe from it.
 pub(crate) async fn refuse_nesting(
     nesting: &Nesting,
     source: &Place,
@@ -178,7 +178,7 @@ fn refuse_snapshot_folder(name: &str, uri: &str) -> Result<()> {
     match snapshot_folder(uri) {
         None => Ok(()),
         Some(_) => Err(Error::invalid(format!(
-            "{name} holds the files of snapshots, which no job removes; use `larder snapshot remove`"
+            "{name} holds snapshots, which no job removes; use `larder snapshot remove`"
         ))),
     }
 }

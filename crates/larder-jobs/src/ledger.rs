@@ -59,7 +59,7 @@ pub(crate) fn print(from: &Version, to: &Version) -> Option<Print> {
     is_told.then(|| xxh3_128(format!("{from}\0{to}").as_bytes()).to_be_bytes())
 }
 
-/// Like [`print`], with the date of the source, which moves when an object only gets other metadata.
+/// Like [`print`], with the date of the source, which moves when an object gets new metadata.
 pub(crate) fn dated_print(from: &Status, to: &Version) -> Option<Print> {
     let dated = Version::new(format!("{}\0{}", from.version, from.modified.0));
     print(&dated, to).filter(|_| from.version.is_told())

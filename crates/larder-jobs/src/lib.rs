@@ -7,8 +7,8 @@
 //!
 //! | | |
 //! |---|---|
-//! | beginning | `start`, `schedule`; `check` refuses what can't be done; `errand` opens it |
-//! | which files | `plan` lists a `place` (`listing`) and cuts ranges; `filter`, `pattern`, `named` |
+//! | beginning | `start`, `schedule`; `check` refuses the impossible; `errand` opens places |
+//! | which files | `plan` cuts the `listing` of a `place`; `filter`, `pattern`, `named` |
 //! | when | `rounds`; `run` takes one `range` after another; `pace`, `window` |
 //! | each file | `step`, which may happen twice, gets it from `merge`; `foresee` in a dry run |
 //! | is it there? | `same`, by the `ledger`, `sums` and `compare` |

@@ -243,8 +243,8 @@ impl Probe {
             Error::new(
                 error.kind(),
                 format!(
-                    "{one} and {other} hold files of the same names, and a scratch file that would show \
-                 whether they are one directory can't be written: {error}"
+                    "{one} and {other} hold files of the same names, and a scratch file that \
+                     would show whether they are one directory can't be written: {error}"
                 ),
             )
         };

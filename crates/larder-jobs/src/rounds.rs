@@ -53,7 +53,7 @@ impl Known {
     }
 
     /// Gives a later round of a copy the ranges of the first. Extra files are removed only where
-    /// some were counted, and no more than were: a source that vanishes can't empty the destination.
+    /// some were counted, and no more than were: a source that vanishes can't empty the other.
     pub(crate) fn plan_again(&mut self, round: u8) {
         let first: Vec<KeyRange> =
             self.table.all().filter(|it| it.round == FIRST).cloned().collect();

@@ -13,7 +13,6 @@ use larder_control::job::{Choice, Line, Mark, Sameness};
 use larder_core::ByteSize;
 
 use crate::{
-    commands::backup_directory,
     config::HumanDuration,
     exit::{Exit, Failure},
 };
@@ -130,13 +129,12 @@ impl Choose {
         }
     }
 
-    /// The options of the job, with the files and local paths that they name resolved.
-    pub(crate) fn resolved(&self) -> Result<Choice, Failure> {
+    /// The options of the job, with the patterns of `--exclude-from` among them.
+    pub(crate) fn read_choice(&self) -> Result<Choice, Failure> {
         let mut choice = self.choice();
         for file in &self.exclude_from {
             choice.exclude.extend(crate::file_list::read_patterns(file)?);
         }
-        choice.backup_dir = self.backup_dir.as_deref().map(backup_directory).transpose()?;
         Ok(choice)
     }
 

@@ -12,33 +12,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use larder_core::{
-    ContentId, Error, FileId, Freshness, Key, Path, Result, Status, StoreKind, UnixMillis,
-    freshness::DEFAULT_MAX_AGE,
+    Error, Freshness, Key, Path, Result, Status, StoreKind, UnixMillis, freshness::DEFAULT_MAX_AGE,
 };
 use larder_meta::Fact;
 use larder_protocol::wire::{
     message::ListReply,
     neighbour::{Announcement, Answer, Question},
 };
-use quick_cache::sync::Cache;
 
 use super::{Listed, is_same, served::PLAN_LIFETIME};
 use crate::{Worker, mount::Mount, neighbours::asked};
 
-/// Announced versions remembered. One that is forgotten is announced again.
-const ANNOUNCED_MAX: usize = 100_000;
 /// How long another node has to answer an announcement.
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// The version of each file that the other nodes have been told of.
-#[derive(Debug)]
-pub(crate) struct AnnouncedVersions(Cache<FileId, ContentId>);
-
-impl Default for AnnouncedVersions {
-    fn default() -> Self {
-        Self(Cache::new(ANNOUNCED_MAX))
-    }
-}
 
 impl Worker {
     /// Records that a planner gets a page from the cache; `false` if the store has to be asked.

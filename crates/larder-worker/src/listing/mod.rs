@@ -3,6 +3,7 @@
 //! files that are other ones than a listing said (`planned`), of which no part is given (`refuse`).
 //! `served` tracks what cached pages have shown to planners, and `consistency` holds reads to it.
 
+mod announced;
 mod answer;
 mod consistency;
 mod kept;
@@ -12,7 +13,7 @@ mod planned;
 mod refuse;
 mod served;
 
-pub(crate) use consistency::AnnouncedVersions;
+pub(crate) use announced::AnnouncedVersions;
 pub(crate) use kept::{ListKey, Listed, Listings, Reach, Says, is_same};
 pub(crate) use news::News;
 pub(crate) use planned::Planned;

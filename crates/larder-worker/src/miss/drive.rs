@@ -184,8 +184,7 @@ impl Worker {
         mut stream: Stream,
     ) -> Result<()> {
         let Errand { file, fetch } = errand;
-        let mut position = fetch.start;
-        let mut resumes = 0;
+        let (mut position, mut resumes) = (fetch.start, 0);
         let mut intake = Intake::new(&self.budget);
         let mut pages = Pages::new(position, fetch.content.length);
         let mut pace = Pace::default();

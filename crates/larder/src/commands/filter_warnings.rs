@@ -40,7 +40,8 @@ pub(super) fn of(JobReport { job, tally, is_listed, files_found, .. }: &JobRepor
         };
         warnings.push(format!(
             "{} files match an --exclude only as the AWS CLI or rsync read it: {outcome}; to \
-             exclude a whole directory, write its path below the job's directory, such as 'uploads/'",
+             exclude a whole directory, write its path below the job's directory, such as \
+             'uploads/'",
             tally.spared_files
         ));
     }

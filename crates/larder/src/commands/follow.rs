@@ -13,7 +13,7 @@ use larder_core::Clock;
 use serde::Serialize;
 use tokio::signal::ctrl_c;
 
-use super::{filter_warnings, shown};
+use super::{filter_warnings, places::resolved, shown};
 use crate::{
     choose::{Choose, Report},
     exit::{Exit, Failure},
@@ -49,7 +49,7 @@ struct Told<'a> {
 impl Begin<'_> {
     /// Begins the job and watches it, if that is wished.
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let (choice, files) = (self.choose.resolved()?, self.choose.files()?);
+        let (choice, files) = (resolved(self.choose)?, self.choose.files()?);
         let report = self.choose.report()?;
         self.end(self.begin(choice, files).await?, report).await
     }

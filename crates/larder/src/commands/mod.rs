@@ -49,7 +49,6 @@ use crate::{
 };
 use cp::Original;
 use one_file::Verb;
-pub(crate) use places::backup_directory;
 
 /// Runs the command.
 pub(crate) fn run(arguments: Arguments, origins: &Origins) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use larder_client::message::ListPage;
-use larder_control::{Control, Seen, StatAnswer};
+use larder_control::{Control, Seen, StatAnswer, job::Choice};
 use larder_core::Path;
 
 use super::many::target;
@@ -92,9 +92,11 @@ pub(super) fn is_surely_local(text: &str) -> bool {
     text.starts_with(FILE) || matches!(text.split('/').next(), Some("." | ".."))
 }
 
-/// The directory of `--backup-dir` as a job has it. It need not exist yet.
-pub(crate) fn backup_directory(text: &str) -> Result<String, Failure> {
-    place(text, Kind::Directory).map(|(directory, _)| directory)
+/// The options of a job, with `--backup-dir` as a job has it. That need not exist yet.
+pub(super) fn resolved(choose: &Choose) -> Result<Choice, Failure> {
+    let choice = choose.read_choice()?;
+    let backup = choice.backup_dir.as_deref().map(|text| place(text, Kind::Directory));
+    Ok(Choice { backup_dir: backup.transpose()?.map(|(directory, _)| directory), ..choice })
 }
 
 /// A place that has to be there.

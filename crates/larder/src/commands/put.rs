@@ -18,7 +18,7 @@ use larder_core::{ErrorKind, Status};
 use tokio::io::AsyncReadExt as _;
 
 use super::many::{each, target};
-use super::{follow::Begin, one_file::inside};
+use super::{follow::Begin, one_file::inside, places::resolved};
 use larder_control::{
     Control, Refusal, Seen,
     job::{Copy, Work},
@@ -83,7 +83,7 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Res
     if found.iter().any(|(upload, is_directory)| !is_directory || job(state, upload).is_none()) {
         choose.check_unused(SEEN_ONLY)?;
     }
-    let (choice, files) = (choose.resolved()?, choose.files()?);
+    let (choice, files) = (resolved(choose)?, choose.files()?);
     let mut report = choose.report()?;
     let (mut here, mut outcome) = (Vec::new(), Ok(()));
     for (upload, is_directory) in found {
