@@ -116,9 +116,13 @@ fn rename_new(place: &Place, name: &str) -> Result<()> {
         renamed => return renamed,
     }
     match linkat(directory, name, directory, &place.name, AtFlags::empty()) {
-        // Those that know neither leave it to who has looked right before.
-        Err(Errno::PERM | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-            renameat(directory, name, directory, &place.name)
+        // Those that know neither get a look right before. rclone's mount answers EIO.
+        Err(Errno::PERM | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::IO) => {
+            match statat(directory, &place.name, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(_) => Err(Errno::EXIST),
+                Err(Errno::NOENT) => renameat(directory, name, directory, &place.name),
+                Err(errno) => Err(errno),
+            }
         }
         linked => linked.and_then(|()| unlinkat(directory, name, AtFlags::empty())),
     }
