@@ -16,7 +16,7 @@ def test_each_spelling_of_an_excluded_directory_spares_it(places):
     places.put({f"site/{key}": text for key, text in UPLOADS.items()})
     for pattern in [
         "uploads", "uploads/", "./uploads/", "/uploads/**", "uploads/*", "./uploads/*", "uploads*",
-        "uploads/*.jpg", "site/uploads", "/lake/site/uploads/", f"{places.here}/uploads",
+        "uploads/*.jpg", "site/uploads", "logs,uploads", "uploads/ ", "/lake/site/uploads/", f"{places.here}/uploads",
     ]:
         places.put({"site/stale": "x"})
         places.run(f"sync {ALL} @ /lake/site --exclude", pattern)
@@ -97,8 +97,8 @@ def test_a_file_stays_if_its_backup_fails(places):
     assert tree(places.disk / "d") == {"a": "old"}
 
 
-@pytest.mark.parametrize("length", [4, 9 << 20])
-@pytest.mark.parametrize("dates", [(1_600_000_000, 1_700_000_000), (1, 1)])
+@pytest.mark.parametrize("length", [4, 17 << 20])
+@pytest.mark.parametrize("dates", [(1_600_000_000, 1_700_000_000), (1_700_000_000,) * 2])
 def test_an_older_build_replaces_a_newer_one(places, length, dates):
     for build, date in zip("12", dates):
         plant(places.here, {f"{build}/app": build * length})
@@ -110,6 +110,16 @@ def test_an_older_build_replaces_a_newer_one(places, length, dates):
         places.run(f"sync /lake/builds/{build} /disk/down")
         found = [places.objects("live/"), tree(places.disk / "beside"), tree(places.disk / "down")]
         assert [set(it["app"]) for it in found] == [{build}] * 3
+
+
+def test_a_move_does_not_rest_on_the_date_that_a_sync_believed(places):
+    half = "x" * (9 << 20)
+    for build in "12":
+        plant(places.here, {f"{build}/app": half + build + half})
+        os.utime(places.here / build / "app", (1_700_000_000,) * 2)
+        places.run(f"sync @/{build} /lake/live")
+    places.run("mv -r @/2 /lake/live")
+    assert places.objects("live/")["app"][9 << 20] == "2"
 
 
 def test_files_that_another_tool_uploaded_are_compared_and_not_sent(places):

@@ -70,6 +70,23 @@ def test_a_replaced_file_gets_the_mode_of_its_source_and_no_new_readers(places, 
     assert places.run(f"sync --checksum /disk/from {name}").startswith("0 files")
 
 
+def test_a_link_does_not_replace_its_own_target(places):
+    files = {"d/real": "precious", "s/real": "->../d/real"}
+    plant(places.disk, files)
+    for command in ["mv -r --links /disk/s /disk/d", f"cp --links file://{places.disk}/s/real /disk/d/real"]:
+        assert "which its copy would replace" in places.run(command, code=1)
+    assert tree(places.disk) == files
+
+
+def test_a_restore_goes_by_a_link_that_has_not_changed(places):
+    files = {"u/a": "old", "u/link": "->a", "u/d/b": "old", "u/e": "->d"}
+    plant(places.disk, files)
+    places.run("snapshot create disk v u --keep")
+    plant(places.disk, {"u/a": "changed", "u/d/b": "changed", "u/new": "1"})
+    places.run("snapshot restore disk@v --delete --yes")
+    assert tree(places.disk / "u") == {name[2:]: text for name, text in files.items()}
+
+
 def test_a_link_from_a_store_leads_no_file_astray(places, local):
     name, top = local
     plant(top.parent, {"out/": ""})
@@ -148,7 +165,7 @@ def test_files_and_directories_change_places_at_each_server(server, larder_on, t
         places.proxy.stop()
 
 
-@pytest.mark.parametrize("command", ["mv -r @ /lake/d", "mv @/a/b/c /lake/d/a/b/c", "mv /disk/c /lake/d/a/b/c"])
+@pytest.mark.parametrize("command", ["mv -r @ /lake/d", "mv @/a/b/c /lake/d/a/b/c", "mv /disk/c /lake/d/a/b/c", "cp @/a/b/c /lake/d/a/c"])
 def test_a_move_keeps_what_minio_hides(places, command):
     places.put({"d/a": "hides all below"})
     plant(places.here, {"a/b/c": "precious"})

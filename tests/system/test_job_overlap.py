@@ -73,22 +73,41 @@ def test_another_programs_mount_of_the_bucket_is_recognized(site, larder_on, pro
     before = site.objects()
     with mounted_by(program, site, larder_on, "site/staging") as path:
         assert sorted(os.listdir(path)) == ["a", "b"]
-        site.run(f"sync --delete --max-delete 100% file://{path} /lake/site", code=2)
-        site.run(f"mv -r file://{path} /lake/site/staging", code=2)
-        site.run(f"mv file://{path}/a /lake/site/staging/a", code=2)
+        for command in [
+            f"sync --delete --max-delete 100% file://{path} /lake/site",
+            f"mv -r file://{path} /lake/site/staging", f"mv -r /lake/site/staging file://{path}",
+            f"mv file://{path}/a /lake/site/staging/a",
+        ]:
+            assert " lies " in site.run(command, code=2)
         until(lambda: site.objects() == before)
 
 
-def test_a_bind_mount_is_recognized(places):
-    plant(places.disk, {f"site/{key}": text for key, text in SITE.items()})
-    if subprocess.run(["mount", "--bind", places.disk / "site", places.here]).returncode:
+@FULL
+def test_files_are_written_into_a_mount_without_hard_links(site, larder_on):
+    with mounted_by("rclone", site, larder_on, "copy") as path:
+        site.run(f"sync /lake/site file://{path}")
+        until(lambda: site.objects("copy/") == SITE)
+
+
+@contextlib.contextmanager
+def bound(directory, point):
+    if subprocess.run(["mount", "--bind", directory, point]).returncode:
         pytest.skip("a bind mount needs root")
     try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", point], check=True)
+
+
+def test_a_bind_mount_is_recognized(places):
+    files = {f"site/{key}": text for key, text in SITE.items()} | {f"{FOLDER}/kept/a": "1"}
+    plant(places.disk, files)
+    with bound(places.disk / "site", places.here):
         places.run("mv -r @ /disk/site", code=2)
         places.run("sync --delete --max-delete 100% @/staging /disk/site", code=2)
-    finally:
-        subprocess.run(["umount", "--lazy", places.here], check=True)
-    assert tree(places.disk / "site") == SITE
+    with bound(places.disk / FOLDER / "kept", places.here):
+        assert "snapshots" in places.run("sync --delete --max-delete 100% /disk/site @", code=2)
+    assert tree(places.disk) == files
 
 
 def test_snapshots_of_an_inner_mount_survive_every_path_to_them(places):

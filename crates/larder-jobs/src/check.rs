@@ -7,7 +7,7 @@ use larder_protocol::wire::job::{Compare, Copy, Job, Sameness, Work};
 
 use crate::{
     filter::Filter,
-    local::real,
+    local::{real, shows_snapshot_folder},
     pace::Pace,
     place::{FILE, Place, is_local},
     room::Room,
@@ -120,7 +120,7 @@ pub(crate) async fn check(job: &Job, room: &Room, caller: &Caller) -> Result<()>
         Work::Scan { .. } | Work::Check { .. } | Work::Verify(_) => Ok(()),
         Work::Remove { path } => {
             writable(path)?;
-            refuse_snapshot_folder(path, &place(path, room).await?.1)
+            refuse_snapshot_folder(path, &place(path, room).await?.1).await
         }
         Work::Leave => filesystem.leave(false).await.map(drop),
         Work::Copy(Copy { from, to, moves, removes_extra, .. }) => {
@@ -131,11 +131,11 @@ pub(crate) async fn check(job: &Job, room: &Room, caller: &Caller) -> Result<()>
             }
             writable(to)?;
             if removes_extra.is_some() {
-                refuse_snapshot_folder(to, &target.1)?;
+                refuse_snapshot_folder(to, &target.1).await?;
             }
             if *moves {
                 writable(from)?;
-                refuse_snapshot_folder(from, &source.1)?;
+                refuse_snapshot_folder(from, &source.1).await?;
             }
             let Some(name) = &job.choice.backup_dir else { return Ok(()) };
             let backup = place(name, room).await?;
@@ -144,7 +144,7 @@ pub(crate) async fn check(job: &Job, room: &Room, caller: &Caller) -> Result<()>
                     return Err(refuse_backup_nesting(name, other));
                 }
             }
-            refuse_snapshot_folder(name, &backup.1)?;
+            refuse_snapshot_folder(name, &backup.1).await?;
             writable(name)
         }
     }
@@ -174,11 +174,14 @@ pub(crate) fn refuse_backup_nesting(backup: &str, other: &str) -> Error {
     Error::invalid(format!("--backup-dir {backup} overlaps {other}; name a directory beside it"))
 }
 
-fn refuse_snapshot_folder(name: &str, uri: &str) -> Result<()> {
-    match snapshot_folder(uri) {
-        None => Ok(()),
-        Some(_) => Err(Error::invalid(format!(
-            "{name} holds snapshots, which no job removes; use `larder snapshot remove`"
-        ))),
+async fn refuse_snapshot_folder(name: &str, uri: &str) -> Result<()> {
+    let is_mounted = match uri.strip_prefix(FILE) {
+        Some(directory) => shows_snapshot_folder(directory.as_ref()).await,
+        None => false,
+    };
+    if snapshot_folder(uri).is_none() && !is_mounted {
+        return Ok(());
     }
+    let remedy = "use `larder snapshot remove`";
+    Err(Error::invalid(format!("{name} holds snapshots, which no job removes; {remedy}")))
 }

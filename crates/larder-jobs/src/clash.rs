@@ -7,9 +7,10 @@
 //! one, and MinIO accepts both and lists one. So after such a copy the listing is checked.
 
 use futures::TryStreamExt;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result, Status};
 
 use crate::{
+    copy::Target,
     local::Found,
     merge::directory_of,
     place::{Entry, Place},
@@ -53,7 +54,7 @@ impl Errand {
         if to.is_directory() {
             return self.make_way_in_directory(transfer).await;
         }
-        if there.is_some() {
+        if there.is_some() || (from.is_marker() && from.key.is_empty() && self.named.is_none()) {
             return Ok(Way::Free);
         }
         let is_above_files =
@@ -62,7 +63,8 @@ impl Errand {
             Way::Later
         } else if is_above_files {
             Way::AboveFiles
-        } else if item.clash.is_below_file || may_be_rewritten(&from.key) {
+        } else if item.clash.is_below_file || from.key.is_empty() || may_be_rewritten(&from.key) {
+            // Nothing was listed around a single file.
             Way::Doubtful
         } else {
             Way::Free
@@ -82,6 +84,31 @@ impl Errand {
             }
         }
         false
+    }
+
+    /// Deals with a store that has refused a new file although it lists nothing of that name.
+    /// SeaweedFS keeps a directory for a while after its last file.
+    pub(crate) async fn copy_after_clash(
+        &self,
+        to: Target<'_>,
+        from: &Entry,
+        refusal: Error,
+    ) -> Result<(Entry, Status)> {
+        let is_taken = matches!(refusal.kind(), ErrorKind::AlreadyExists | ErrorKind::Stale);
+        if !is_taken || to.there.is_some() || to.place.is_directory() || from.is_marker() {
+            return Err(refusal);
+        }
+        if may_be_rewritten(to.key) {
+            return to.place.confirm_listed(to.key).await.and(Err(refusal));
+        }
+        if to.key.is_empty() || to.place.look(to.key).await?.is_some() {
+            return Err(refusal);
+        }
+        if to.place.has_below(to.key).await? {
+            return Err(self.blocked(to.place, to.key, "is a directory, not a file"));
+        }
+        to.place.delete(&directory_of(to.key), None).await?;
+        self.copy(to, from).await
     }
 
     /// Checks that the store lists a new copy, and still lists the files that it had.
@@ -165,9 +192,14 @@ impl Errand {
     }
 
     fn blocked(&self, to: &Place, key: &str, what: &str) -> Error {
-        let remedy = match self.removes_extra {
-            true => "the source has both, or filters protect it; rename or remove one",
-            false => "remove it, or use sync --delete",
+        let remedy = if self.removes_extra {
+            "the source has both, or filters protect it; rename or remove one"
+        } else if is_snapshot_of(&self.from, to) {
+            "remove it, or restore its directory with --delete"
+        } else if self.proof.by_date {
+            "remove it, or use sync --delete"
+        } else {
+            "remove or rename it"
         };
         Error::already_exists(format!("{} {what}; {remedy}", to.name(key)))
     }

@@ -4,7 +4,7 @@
 
 use futures::TryStreamExt;
 use larder_client::write::Fetched;
-use larder_core::{Error, Result};
+use larder_core::{ByteRange, Error, Result};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
@@ -15,6 +15,8 @@ use crate::{
 
 /// Up to here reading a file costs no more than asking for its checksums.
 const READ_AT_ONCE_MAX: u64 = 1 << 20;
+/// Bytes that are compared at each end of a file.
+const SAMPLE: u64 = 256 << 10;
 
 /// # Errors
 /// `Corrupt`, with a sentence, where they differ; else why one can't be read.
@@ -62,12 +64,32 @@ pub(crate) async fn same_bytes(
     copy: &Entry,
 ) -> Result<bool> {
     let _turn = errand.turn().await;
-    let (one, other) = tokio::try_join!(hash(errand, &errand.from, file), hash(errand, to, copy))?;
+    let (one, other) = (errand.from.read(file), to.read(copy));
+    let (one, other) = tokio::try_join!(hash(errand, one), hash(errand, other))?;
     Ok(one == other)
 }
 
-async fn hash(errand: &Errand, place: &Place, file: &Entry) -> Result<u128> {
-    let (mut body, mut hash) = (errand.paced(place.read(file).await?).body, Box::new(Xxh3::new()));
+/// Whether two large files of one length begin and end alike.
+pub(crate) async fn same_ends(
+    errand: &Errand,
+    file: &Entry,
+    to: &Place,
+    copy: &Entry,
+) -> Result<bool> {
+    let (_turn, length) = (errand.turn().await, file.status.length);
+    for start in [0, length.saturating_sub(SAMPLE)] {
+        let range = ByteRange::new(start, length.min(start + SAMPLE));
+        let (one, other) = (errand.from.read_part(file, range), to.read_part(copy, range));
+        let (one, other) = tokio::try_join!(hash(errand, one), hash(errand, other))?;
+        if one != other {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn hash(errand: &Errand, read: impl Future<Output = Result<Fetched>>) -> Result<u128> {
+    let (mut body, mut hash) = (errand.paced(read.await?).body, Box::new(Xxh3::new()));
     while let Some(bytes) = body.try_next().await? {
         hash.update(&bytes);
     }

@@ -90,6 +90,11 @@ impl Filter {
             globs.push(exclude.names()?);
             rules.push(Rule { pattern, file: of_file(Selection::Excluded), directory });
             globs.extend(exclude.other_readings(roots)?);
+            for text in exclude.corrections() {
+                let Ok(meant) = Pattern::parse(&text) else { continue };
+                globs.extend(meant.names().ok());
+                globs.extend(meant.other_readings(roots).unwrap_or_default());
+            }
             let directory = Selection::Spared;
             rules.resize(globs.len(), Rule { pattern, file: of_file(directory), directory });
         }
@@ -296,6 +301,8 @@ mod tests {
             ("up/*", [Excluded, Spared, Excluded, Selected, Selected]),
             ("up/*.jpg", [Excluded, Spared, Selected, Selected, Selected]),
             ("*/up/*", [Selected, Selected, Excluded, Selected, Selected]),
+            ("logs,up", [Spared, Spared, Spared, Spared, Selected]),
+            ("'up/' ", [Spared, Spared, Spared, Spared, Selected]),
             ("site/up", [Spared, Spared, Selected, Spared, Selected]),
             ("/lake/site/up/", [Spared, Spared, Selected, Selected, Selected]),
         ] {

@@ -65,6 +65,11 @@ pub(crate) fn dated_print(from: &Status, to: &Version) -> Option<Print> {
     print(&dated, to).filter(|_| from.version.is_told())
 }
 
+/// Like [`dated_print`], for files that were only presumed to be the same.
+pub(crate) fn presumed_print(from: &Status, to: &Version) -> Option<Print> {
+    dated_print(from, to).map(|print| xxh3_128(&print).to_be_bytes())
+}
+
 /// Whether `known` was noted of these two files. Uploads and earlier releases note no date.
 pub(crate) fn confirms(known: Option<Print>, from: &Status, to: &Status) -> bool {
     known.is_some()

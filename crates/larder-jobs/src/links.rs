@@ -79,6 +79,27 @@ impl Place {
 }
 
 impl Errand {
+    /// Refuses to replace a file with a link that leads to that very file.
+    pub(crate) async fn refuse_link_over_its_target(
+        &self,
+        from: &Entry,
+        to: &Place,
+        there: &Entry,
+    ) -> Result<()> {
+        if !from.status.is_link() || there.status.is_link() {
+            return Ok(());
+        }
+        match self.from.resolve(&from.key).await {
+            Some(target) if Some(&target) == to.resolve(&there.key).await.as_ref() => {
+                Err(Error::invalid(format!(
+                    "it is a link to {}, which its copy would replace; name another place",
+                    to.name(&there.key)
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether a copy would replace a link, or be one that replaces something. An ordinary write
     /// would go through the link.
     pub(crate) async fn involves_link(&self, to: Target<'_>, from: &Entry) -> Result<bool> {

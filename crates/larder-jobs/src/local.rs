@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use larder_core::{Error, Result, tree::Symlinks};
+use larder_core::{Error, Result, path::snapshot_folder, tree::Symlinks};
 use tokio::fs::{canonicalize, metadata, read_link, symlink_metadata};
 
 use crate::{
@@ -25,6 +25,19 @@ pub(crate) async fn real(path: &Path) -> PathBuf {
         }
     }
     path.to_owned()
+}
+
+/// Whether a bind mount shows a snapshot folder, or a part of one, at, above or below `directory`.
+pub(crate) async fn shows_snapshot_folder(directory: &Path) -> bool {
+    let mounts = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
+    String::from_utf8_lossy(&mounts).lines().any(|line| {
+        // proc_pid_mountinfo(5): what of its file system a mount shows, and where.
+        let mut fields = line.split(' ').skip(3);
+        let (Some(root), Some(point)) = (fields.next(), fields.next()) else { return false };
+        let point = PathBuf::from(point.replace("\\040", " "));
+        snapshot_folder(&format!("{root}/")).is_some()
+            && (directory.starts_with(&point) || point.starts_with(directory))
+    })
 }
 
 impl Jobs {
@@ -136,6 +149,11 @@ impl Place {
             Ok(_) => !metadata(&path).await.is_ok_and(|found| found.is_dir()),
             Err(error) => !matches!(error.kind(), NotFound | NotADirectory | InvalidFilename),
         }
+    }
+
+    /// The path without links of what a key of a local directory leads to.
+    pub(crate) async fn resolve(&self, key: &str) -> Option<PathBuf> {
+        canonicalize(self.local_path(key)?).await.ok()
     }
 
     /// Whether the target of a link lies, or lay, below this place.

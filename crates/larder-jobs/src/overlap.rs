@@ -182,6 +182,8 @@ impl Errand {
         let probe = Probe {
             directories: [first, second].map(|(place, within)| (place.clone(), within.to_owned())),
             names: [(); 2].map(|()| scratch::name(&self.random)),
+            // A sync of a read-only place onto itself finds nothing to do.
+            needs_proof: !first.1.is_empty() || matches!(self.what, What::Copy { moves: true, .. }),
             clock: self.clock.clone(),
         };
         let outcome = tokio::spawn(Arc::new(probe).run()).await;
@@ -221,6 +223,8 @@ struct Probe {
     directories: [(Place, String); 2],
     /// The name of the scratch file that is written into each.
     names: [String; 2],
+    /// Whether a wrong "no" would cost files.
+    needs_proof: bool,
     clock: Clock,
 }
 
@@ -258,8 +262,7 @@ impl Probe {
         // A FUSE file system may hide new names, and hold back its own writes.
         match self.write(1).await {
             Ok(file) => written.push(file),
-            // If the source lay within the destination, it would be removed.
-            Err(error) if !self.directories[0].1.is_empty() && second.is_fuse().await => {
+            Err(error) if self.needs_proof && second.is_fuse().await => {
                 return Err(unproven(error));
             }
             Err(_) => {}

@@ -31,6 +31,11 @@ impl<'a> Pattern<'a> {
             let sentence = format!("the pattern '{text}' matches no file; '*' matches all");
             return Err(Error::invalid(sentence));
         }
+        if text.contains("{{") && text.contains("}}") && text.contains(['^', '$', '|']) {
+            return Err(Error::invalid(format!(
+                "the pattern '{text}' holds a regular expression as rclone takes it; use wildcards"
+            )));
+        }
         let is_anchored = path.len() < text.len();
         Ok(Self { text, body, is_anchored, is_directory: directory.is_some() })
     }
@@ -59,6 +64,17 @@ impl<'a> Pattern<'a> {
     /// Matches the paths of files: those that it names, or those in the directories that it names.
     pub(crate) fn files(&self) -> Result<Glob> {
         self.build(self.body, if self.is_directory { "/**" } else { "" }, true)
+    }
+
+    /// The patterns that it may have been meant as: a list with commas, or one with stray spaces,
+    /// quotes, a URI's scheme or the backslashes of Windows.
+    pub(crate) fn corrections(&self) -> Vec<String> {
+        let parts = self.text.split(|letter| letter == ',' && !self.text.contains('{'));
+        let corrected = parts.map(|part| {
+            let part = part.trim().trim_matches(['"', '\'']);
+            part.strip_prefix("file://").unwrap_or(part).replace('\\', "/")
+        });
+        corrected.filter(|it| it != self.text).collect()
     }
 
     /// What other tools take it for, beyond [`Pattern::names`]: the AWS CLI lets `*` match slashes,

@@ -94,6 +94,27 @@ impl Errand {
         to.set_attributes(&from.key, now.version, attributes).await.map(drop)
     }
 
+    /// Whether a name of a restored directory leads, by a link, to the same file as in the snapshot.
+    /// Then it is right once that file is restored under its own name.
+    pub(crate) async fn is_restored_with_its_target(
+        &self,
+        from: &Entry,
+        to: &Place,
+    ) -> Result<bool> {
+        if self.restored_store(to) != Some(StoreKind::Directory) || from.is_marker() {
+            return Ok(false);
+        }
+        let (Some(top), Some(target)) = (to.resolve("").await, to.resolve(&from.key).await) else {
+            return Ok(false);
+        };
+        let key = target.strip_prefix(top).ok().and_then(|key| key.to_str());
+        let Some(key) = key.filter(|key| *key != from.key && self.named.is_none()) else {
+            return Ok(false);
+        };
+        let target = self.from.look(key).await?;
+        Ok(target.is_some_and(|it| it.status.version == from.status.version && self.takes(&it)))
+    }
+
     /// Refuses to change what lies behind a link, where `to` gets a snapshot of itself. `key` is
     /// what is followed: a file that is written, or the directory of one that is removed.
     pub(crate) async fn spare_links(&self, to: &Place, key: &str) -> Result<()> {

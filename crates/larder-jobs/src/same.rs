@@ -8,8 +8,8 @@ use larder_core::{Error, Result, Status, UnixMillis};
 use larder_protocol::wire::job::Sameness;
 
 use crate::{
-    compare::{has_checksum, same_bytes},
-    ledger::{Print, confirms},
+    compare::{has_checksum, same_bytes, same_ends},
+    ledger::{Print, confirms, presumed_print},
     metadata::{date, permissions, replacing, written},
     place::{Entry, Place},
     step::Errand,
@@ -33,6 +33,8 @@ pub(crate) enum Verdict {
     Same,
     /// A copy; the ledger saves the next run finding that out.
     FoundSame,
+    /// A copy by its date and by samples, which is enough for `sync` only.
+    Presumed,
 }
 
 /// What may show that.
@@ -59,7 +61,8 @@ impl Proof {
         if from.length != to.length {
             return Some(Verdict::Differs);
         }
-        let is_known = confirms(known, from, to);
+        let is_presumed = known.is_some() && known == presumed_print(from, &to.version);
+        let is_known = confirms(known, from, to) || (is_presumed && self.by_date);
         // A file that has changed and kept its content may have another mode.
         let has_changed = known.is_some() && !is_known;
         let has_link = from.is_link() || to.is_link();
@@ -90,10 +93,7 @@ impl Errand {
             Some(verdict) => verdict,
             None => {
                 let must_read = is_recent || self.proof.chosen == Some(Sameness::Checksum);
-                match self.is_copy(from, (place, to), known, must_read).await? {
-                    true => Verdict::FoundSame,
-                    false => Verdict::Differs,
-                }
+                self.examine(from, (place, to), known, must_read).await?
             }
         };
         if verdict == Verdict::Differs && is_recent {
@@ -104,38 +104,38 @@ impl Errand {
 
     /// Compares two files of one length by their metadata, and then by their content if that costs
     /// less than a copy or `must_read` is set.
-    async fn is_copy(
+    async fn examine(
         &self,
         from: &Entry,
         (place, to): (&Place, &Entry),
         known: Option<Print>,
         must_read: bool,
-    ) -> Result<bool> {
+    ) -> Result<Verdict> {
         let (one, other) = tokio::try_join!(self.from.described(from), place.described(to))?;
-        if self.modes_differ(&one, place, &other) {
-            return Ok(false);
-        }
-        if let Some(agree) = sums::agree(&one, &other) {
-            return Ok(agree);
-        }
-        if one.length == 0
-            || sums::have_one_tag(&one, &other)
-            || self.proof.by_dates(&one, &other, known)
-        {
-            return Ok(true);
-        }
         let by_checksum = match (Summer::of(&one), Summer::of(&other)) {
             (_, Some(sum)) if self.from.is_directory() => Some((&self.from, from, sum)),
             (Some(sum), _) if place.is_directory() => Some((place, to, sum)),
             _ => None,
         };
-        match by_checksum {
-            Some((local, file, sum)) => has_checksum(self, local, file, sum).await,
-            None if must_read || one.length <= COMPARED_MAX => {
-                same_bytes(self, from, place, to).await
-            }
-            None => Ok(false),
-        }
+        let are_local = self.from.is_directory() && place.is_directory();
+        let is_same = if self.modes_differ(&one, place, &other) {
+            false
+        } else if let Some(agree) = sums::agree(&one, &other) {
+            agree
+        } else if one.length == 0 || sums::have_one_tag(&one, &other) {
+            true
+        } else if let Some((local, file, sum)) = by_checksum {
+            has_checksum(self, local, file, sum).await?
+        } else if must_read || are_local || one.length <= COMPARED_MAX {
+            same_bytes(self, from, place, to).await?
+        } else if self.proof.by_dates(&one, &other, known)
+            && same_ends(self, from, place, to).await?
+        {
+            return Ok(Verdict::Presumed);
+        } else {
+            false
+        };
+        Ok(if is_same { Verdict::FoundSame } else { Verdict::Differs })
     }
 
     /// Whether copying a file again would change the type or the permissions of its copy.

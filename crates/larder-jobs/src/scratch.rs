@@ -19,6 +19,7 @@ pub(crate) fn name(random: &Random) -> String {
 
 /// Whether some job may still be using `entry` when this one begins.
 pub(crate) fn is_in_use(entry: &Entry, began: UnixMillis) -> bool {
-    entry.key.rsplit('/').next().is_some_and(|name| name.starts_with(PREFIX))
+    let number = entry.key.rsplit('/').next().and_then(|name| name.strip_prefix(PREFIX));
+    number.is_some_and(|it| it.len() == 16 && it.bytes().all(|digit| digit.is_ascii_hexdigit()))
         && began.since(written(&entry.status)) < ABANDONED_AFTER
 }

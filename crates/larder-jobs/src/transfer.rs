@@ -10,7 +10,7 @@ use crate::{
     clash::Way,
     copy::Target,
     large::Notes,
-    ledger::{Print, dated_print},
+    ledger::{Print, dated_print, presumed_print},
     merge::Item,
     place::{Entry, Place},
     rounds::FIRST,
@@ -42,6 +42,9 @@ impl Errand {
             None if is_protected => to.look(&from.key).await?,
             there => there.clone(),
         };
+        if there.is_some() && Box::pin(self.is_restored_with_its_target(from, to)).await? {
+            return Ok((right(from.status.length), None));
+        }
         let verdict = self.verdict(transfer, there.as_ref()).await?;
         let verdict = Box::pin(self.with_metadata(verdict, from, (to, there.as_ref()))).await?;
         if verdict == Verdict::Differs {
@@ -58,8 +61,12 @@ impl Errand {
         if self.choice.is_dry_run {
             self.foresee(from, true, &mut tally).await?;
         }
-        let found = there.filter(|_| verdict == Verdict::FoundSame);
-        Ok((tally, found.and_then(|to| dated_print(&from.status, &to.status.version))))
+        let known = there.and_then(|to| match verdict {
+            Verdict::FoundSame => dated_print(&from.status, &to.status.version),
+            Verdict::Presumed => presumed_print(&from.status, &to.status.version),
+            Verdict::Same | Verdict::Differs => None,
+        });
+        Ok((tally, known))
     }
 
     /// Copies a file of the destination to `--backup-dir`, if the job has one.
@@ -95,6 +102,9 @@ impl Errand {
     async fn replace(&self, transfer: Transfer<'_>, there: Option<&Entry>) -> Result<Transferred> {
         let Transfer { from, to, notes, .. } = transfer;
         let deferred = || Ok((Tally { deferred_files: 1, ..Tally::default() }, None));
+        if let Some(there) = there {
+            self.refuse_link_over_its_target(from, to, there).await?;
+        }
         if !self.choice.is_dry_run {
             self.ensure_distinct().await?;
         }
@@ -113,7 +123,8 @@ impl Errand {
         let target = Target { place: to, key: &from.key, there, notes };
         let (source, mut copy) = match self.copy(target, from).await {
             Err(error) if self.waits_for_file_above(transfer, &error).await => return deferred(),
-            copied => copied?,
+            Err(error) => Box::pin(self.copy_after_clash(target, from, error)).await?,
+            Ok(copied) => copied,
         };
         if there.is_some() {
             copy = Box::pin(self.carry_permissions(&source, to, copy)).await?;

@@ -61,6 +61,12 @@ fn patterns(bytes: &[u8]) -> Result<Vec<String>, String> {
                  a backslash before it if it is a name"
             ));
         }
+        if ["P ", "protect ", "exclude ", "include "].iter().any(|rule| line.starts_with(rule)) {
+            return Err(format!(
+                "'{line}' is a filter rule of rsync; write only its pattern, or put a backslash \
+                 before it if it is a name"
+            ));
+        }
         if !line.is_empty() && !line.starts_with(['#', ';']) {
             patterns.push(line.strip_prefix("- ").unwrap_or(line).to_owned());
         }
@@ -85,7 +91,7 @@ mod tests {
     fn lists_of_excludes_are_read_as_rsync_and_git_write_them() {
         let read = patterns("\u{feff}# caches\r\n*.pyc  \r\n\r\n; old\n- tmp/\n\\#a\\ ".as_bytes());
         assert_eq!(read.expect("a list"), ["*.pyc", "tmp/", "\\#a\\ "]);
-        for wrong in [&b"+ a"[..], b"*\n!keep", b"\xff\xfea\0"] {
+        for wrong in [&b"+ a"[..], b"*\n!keep", b"P uploads/", b"\xff\xfea\0"] {
             assert!(patterns(wrong).is_err(), "{wrong:?}");
         }
     }

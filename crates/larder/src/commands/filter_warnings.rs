@@ -39,7 +39,7 @@ pub(super) fn of(JobReport { job, tally, is_listed, files_found, .. }: &JobRepor
             _ => "they were left alone",
         };
         warnings.push(format!(
-            "{} files match an --exclude only as the AWS CLI or rsync read it: {outcome}; to \
+            "{} files match an --exclude only as other tools would read it: {outcome}; to \
              exclude a whole directory, write its path below the job's directory, such as \
              'uploads/'",
             tally.spared_files
