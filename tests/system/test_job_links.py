@@ -83,7 +83,7 @@ def test_a_restore_goes_by_a_link_that_has_not_changed(places):
     plant(places.disk, files)
     places.run("snapshot create disk v u --keep")
     plant(places.disk, {"u/a": "changed", "u/d/b": "changed", "u/new": "1"})
-    places.run("snapshot restore disk@v --delete --yes")
+    places.run("snapshot restore --delete --yes", "disk@v")
     assert tree(places.disk / "u") == {name[2:]: text for name, text in files.items()}
 
 

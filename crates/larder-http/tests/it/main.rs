@@ -31,7 +31,7 @@ fn facts(readiness: &Readiness, directory: &Path) -> Facts {
         freshness: Default::default(),
         bucket: None,
         is_freshness_chosen: false,
-        kind: Default::default(),
+        kind: larder_core::StoreKind::Objects,
         store_decides: None,
         is_shared: false,
         is_writable: false,

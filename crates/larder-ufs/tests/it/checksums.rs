@@ -104,7 +104,7 @@ async fn a_checksum_follows_the_bytes_only_where_the_store_knows_checksums() {
         write(&*store, Bytes::from(vec![b'a'; 600_000])).await.expect("written");
         let put = server.heads().iter().rposition(|head| head.starts_with("PUT")).expect("a PUT");
         let (head, body) = (&server.heads()[put], &server.bodies()[put]);
-        assert!(!head.contains("content-encoding"), "some stores keep it for ever: {head}");
+        assert_eq!(head.contains("content-encoding: aws-chunked\r\n"), knows, "{head}");
         assert_eq!(head.contains("x-amz-trailer: x-amz-checksum-crc32\r\n"), knows, "{head}");
         if knows {
             assert!(head.contains("x-amz-decoded-content-length: 600000\r\n"), "{head}");

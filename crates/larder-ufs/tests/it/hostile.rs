@@ -18,6 +18,8 @@ use crate::{
 };
 
 pub(crate) const TAGGED: &str = "ETag: \"v1\"\r\n";
+/// The tag of an empty object. A marker with another one is looked up in the listing.
+pub(crate) const EMPTY: &str = "ETag: \"d41d8cd98f00b204e9800998ecf8427e\"\r\n";
 
 pub(crate) fn key(name: &str) -> Key {
     Key::new(name).expect("a legal key")
@@ -317,7 +319,7 @@ async fn garbage_listings_are_errors() {
 
 #[tokio::test]
 async fn raw_keys_go_out_byte_for_byte() {
-    let server = Server::start(vec![Reply::new("200 OK", TAGGED, "")]).await;
+    let server = Server::start(vec![Reply::new("200 OK", EMPTY, "")]).await;
     let store = open(&server);
     let cases = [
         ("a//b", "HEAD /lake/a//b HTTP/1.1"),

@@ -53,7 +53,7 @@ async fn a_store_that_refuses_the_condition_is_asked_without_it() {
     .await;
     let store = store(&server);
     write(&*store, "a", b"some bytes").await.expect("they are sent again");
-    write(&*store, "marker/", b"").await.expect("one request each");
+    write(&*store, "b", b"").await.expect("one request each");
     let asked = server.heads().iter().filter(|head| head.contains(CONDITION)).count();
     assert_eq!(asked, 1, "it is remembered");
 }

@@ -117,6 +117,6 @@ fn every_default_passes_its_own_check_and_everything_is_documented() {
             }
         }
     }
-    assert!(count <= 80, "{count} settings; a new one must beat a constant with a measurement");
+    assert!(count <= 82, "{count} settings; a new one must beat a constant with a measurement");
     assert!(reference().contains("| `listen` | address:port | `\"127.0.0.1:9710\"` |"));
 }

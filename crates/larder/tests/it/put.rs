@@ -92,8 +92,6 @@ fn what_a_mount_does_not_show_is_named_by_who_walks_through_it() {
     }
     fs::write(data.join("mixed/b"), "x").expect("written");
     let removed = running.ask(&["rm", "--recursive", "/data/mixed"]);
-    assert_eq!((removed.code, data.join("mixed/b").exists()), (1, false), "{}", removed.stderr);
-    fs::remove_file(data.join("mixed/dead")).expect("there");
-    fs::write(data.join("mixed/c"), "x").expect("written");
-    assert_eq!(running.ask(&["rm", "--recursive", "/data/mixed"]).code, 0);
+    // A link is removed as it is, wherever it leads.
+    assert_eq!((removed.code, data.join("mixed").exists()), (0, false), "{}", removed.stderr);
 }
