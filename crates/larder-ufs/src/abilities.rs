@@ -16,8 +16,6 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::s3::Guard;
-
 /// Something that a store lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,7 +92,19 @@ impl Lack {
     /// Whether it is a write precondition, which Larder then checks by itself.
     #[must_use]
     pub fn is_precondition(self) -> bool {
-        Guard::ALL.iter().any(|guard| guard.lack() == self)
+        matches!(
+            self,
+            Self::WriteConditions
+                | Self::VersionConditions
+                | Self::PresenceConditions
+                | Self::MarkerConditions
+                | Self::CompletionConditions
+                | Self::CompletionVersionConditions
+                | Self::CopyConditions
+                | Self::CopyVersionConditions
+                | Self::RemovalConditions
+                | Self::BatchRemovalConditions
+        )
     }
 }
 
