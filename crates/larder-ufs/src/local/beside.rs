@@ -15,7 +15,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{former::shown, print::Print};
+use super::{former::shown, print::{Print, keeps_all}};
 
 pub(super) const NAME: &[u8] = b"user.larder";
 /// S3 allows 8 KiB of headers. ext4 has one block for all attributes of a file.
@@ -63,13 +63,16 @@ pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
     if headers.is_empty() && user.iter().all(|(name, _)| name == "mtime") {
         return Ok(());
     }
-    let kept = Kept { of: Print::of(&fstat(&file)?).of_bytes(), headers, user };
+    let stat = fstat(&file)?;
+    let kept = Kept { of: Print::of(&stat).of_bytes(), headers, user };
     let value = serde_json::to_vec(&kept).expect("plain values");
     if value.len() > LENGTH_MAX {
         return Err(Errno::TOOBIG);
     }
     match fsetxattr(file, NAME, &value, XattrFlags::empty()) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::ACCESS) => Ok(()),
+        // What rclone's mount answers to a call that it does not implement.
+        Err(Errno::IO) if !keeps_all(stat.st_dev) => Ok(()),
         written => written,
     }
 }
