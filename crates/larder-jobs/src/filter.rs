@@ -238,6 +238,16 @@ mod tests {
     }
 
     #[test]
+    fn an_escaped_wildcard_is_no_separator_of_windows() {
+        let select = |pattern, path| {
+            Filter::new(&patterns(&[], &[pattern]), BEGAN, &[]).unwrap().select(path, None)
+        };
+        assert_eq!(select(r"\*", "a"), Selection::Selected);
+        assert_eq!(select(r"\*/*.jpg", "d/c.jpg"), Selection::Selected);
+        assert_eq!(select(r"tmp\*", "tmp/a"), Selection::Spared);
+    }
+
+    #[test]
     fn patterns_mean_what_people_know() {
         for (pattern, matching, others) in [
             ("*.png", &["a.png", "x/y/a.png", ".png"][..], &["a.png/b", "a.pngs", "a.PNG"][..]),

@@ -72,7 +72,7 @@ impl<'a> Pattern<'a> {
         let parts = self.text.split(|letter| letter == ',' && !self.text.contains('{'));
         let corrected = parts.map(|part| {
             let part = part.trim().trim_matches(['"', '\'']);
-            part.strip_prefix("file://").unwrap_or(part).replace('\\', "/")
+            with_slashes(part.strip_prefix("file://").unwrap_or(part))
         });
         corrected.filter(|it| it != self.text).collect()
     }
@@ -106,6 +106,16 @@ impl<'a> Pattern<'a> {
             Error::invalid(format!("the pattern '{}' is wrong: {}", self.text, error.kind()))
         })
     }
+}
+
+/// Turns the separators of Windows into slashes. A backslash between the start of a name and a
+/// wildcard is an escape, and stays.
+fn with_slashes(path: &str) -> String {
+    let convert = |name: &str| match name.strip_prefix('\\') {
+        Some(rest) if rest.starts_with(['*', '?', '[', '{']) => name.to_owned(),
+        _ => name.replace('\\', "/"),
+    };
+    path.split('/').map(convert).collect::<Vec<_>>().join("/")
 }
 
 /// Has `**` stand for slashes too where it is not all between two of them, as the library wants it.
