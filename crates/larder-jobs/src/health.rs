@@ -13,7 +13,7 @@ use std::{
 
 use larder_core::{Error, UnixMillis};
 use larder_protocol::wire::{
-    job::{JobReport, Work},
+    job::{Choice, JobReport, Work},
     job_health::{JobFailure, JobOutcome},
 };
 
@@ -116,11 +116,14 @@ fn cause(report: &JobReport) -> Option<String> {
 fn supersedes(later: &JobReport, earlier: &JobReport) -> bool {
     let (new, old) = (&later.job, &earlier.job);
     let covers = |new: &[String], old: &[String]| new.is_empty() || new == old;
+    let limits = |it: &Choice| [it.min_size, it.max_size, it.min_age_seconds, it.max_age_seconds];
     new.began > old.began
         && matches!(later.outcome, JobOutcome::Done | JobOutcome::Failed)
         && !new.choice.is_dry_run
         && covers(&new.choice.include, &old.choice.include)
         && covers(&new.choice.exclude, &old.choice.exclude)
+        && (limits(&new.choice) == limits(&old.choice) || limits(&new.choice) == [None; 4])
+        && (new.choice.sample.is_none() || new.choice.sample == old.choice.sample)
         && new.work.words() == old.work.words()
 }
 
@@ -161,6 +164,7 @@ mod tests {
         assert_eq!(after("stopped", 0, json!({})), ["job1"]);
         assert_eq!(after("done", 0, json!({"is_dry_run": true})), ["job1"]);
         assert_eq!(after("done", 0, json!({"exclude": ["broken"]})), ["job1"]);
+        assert_eq!(after("done", 0, json!({"min_size": 1000})), ["job1"]);
     }
 
     #[test]
