@@ -15,7 +15,10 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{former::shown, print::{Print, keeps_all}};
+use super::{
+    former::shown,
+    print::{Print, keeps_all},
+};
 
 pub(super) const NAME: &[u8] = b"user.larder";
 /// S3 allows 8 KiB of headers. ext4 has one block for all attributes of a file.

@@ -137,6 +137,7 @@ impl Client {
 
     /// Signs and sends, and waits for the head of the reply, whatever its code.
     pub(super) async fn send(&self, mut call: Call<'_>) -> Result<Response<Incoming>> {
+        self.refuse_alias(&call)?;
         self.write_headers.add_to(&mut call);
         let Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
         let by_host = self.endpoint.by_host.as_deref();
@@ -170,6 +171,18 @@ impl Client {
             self.abilities.learn(Lack::Versions);
         }
         Ok(reply)
+    }
+
+    /// SeaweedFS turns a backslash into a slash, so the request would reach another object.
+    fn refuse_alias(&self, call: &Call<'_>) -> Result<()> {
+        let is_alias = |name: &&str| self.server() == Server::SeaweedFs && name.contains('\\');
+        let Some(name) = call.name.filter(is_alias) else { return Ok(()) };
+        Err(match call.method {
+            Method::GET | Method::HEAD => Error::not_found(format!("{name} does not exist")),
+            _ => Error::invalid(format!(
+                "SeaweedFS would take the backslash in {name} for a slash; rename the file"
+            )),
+        })
     }
 
     /// Turns a refusal into an error.

@@ -26,6 +26,7 @@ mod checked;
 mod client;
 mod copy;
 mod credentials;
+mod directories;
 mod endpoint;
 mod failure;
 mod forward;

@@ -161,6 +161,7 @@ impl UnderStorage for S3Store {
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
+        Box::pin(self.remove_empty_directories(key)).await?;
         let again = |call| self.meter.count("delete", call);
         self.client.repeatable(|| self.remove(key, http::HeaderMap::new()), again).await
     }
