@@ -51,8 +51,8 @@ impl Kept {
         let name = if self.path.is_some() { &path } else { "a written file" };
         let size = ByteSize(self.bytes);
         format!(
-            "{name} was not uploaded ({size}): {why}; `larder put {place} {path}` puts it back, \
-             `rm {place}` discards it"
+            "{name} was not uploaded ({size}): {why}; `larder put {place} {path}` uploads it over \
+             whatever is there now, `rm {place}` discards it"
         )
     }
 }
