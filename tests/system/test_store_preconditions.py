@@ -69,8 +69,7 @@ def test_conditional_requests_of_clients_are_never_unconditional(lake):
         assert code(s3.delete_object, **at, IfMatch=WRONG) == "PreconditionFailed"
         delete_in_batch(s3, WRONG)
         assert lake.stored("key") == {"": b"old"}, name
-        # radosgw refuses the right ETag too, which at least is not silent.
-        assert change(IfMatch=etag) == "ok" or lake.server.name == "radosgw", name
+        assert change(IfMatch=etag) == "ok", name
         assert code(s3.delete_object, **at, IfMatch=lake.head("key")["ETag"]) == "ok"
         assert change(IfMatch=etag) in ("NoSuchKey", "PreconditionFailed"), name
         assert lake.keys() == ["source"], name

@@ -4,14 +4,15 @@
 //! Larder locks the key and evaluates the precondition against a HEAD: before the store has the
 //! last bytes of an upload, else before the request. The lock lasts until the store has answered.
 //! Conditional writers of one node are thereby ordered; a writer elsewhere can still come between
-//! the HEAD and the change. The store gets the precondition too, and may reject it.
+//! the HEAD and the change. A store gets the precondition too unless it is known not to evaluate
+//! it: some answer 501, or 412 even where it holds.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{
-    HeaderMap, HeaderValue, Method, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
 };
 use larder_core::{Error, ErrorKind, KeyPair, Result, Version};
@@ -89,6 +90,10 @@ impl S3Store {
         for guard in guards {
             let verdict = self.enforces(guard).await;
             if verdict != Some(true) {
+                let is_unsupported = verdict == Some(false) && guard != Guard::PutPresent;
+                if is_unsupported {
+                    request.headers.remove(header_of(guard));
+                }
                 let keys =
                     request.headers.iter().filter(|(it, _)| it.as_str().starts_with(CUSTOMER_KEY));
                 let is_ignored = verdict == Some(false);
@@ -96,7 +101,7 @@ impl S3Store {
                 return Ok(Some(Check {
                     objects,
                     is_ignored,
-                    is_at_end: is_ignored && is_upload && guard != Guard::PutPresent,
+                    is_at_end: is_unsupported && is_upload,
                     is_delete: is_batch || request.method == Method::DELETE,
                     headers: keys.map(|(name, value)| (name.clone(), value.clone())).collect(),
                     signer: request.signer.clone(),
@@ -214,6 +219,15 @@ fn guards_of(request: &Forward, name: &str) -> Vec<Guard> {
     let asked = [(IF_NONE_MATCH, absent), (IF_MATCH, version)].into_iter();
     let asked = asked.filter(|(header, _)| request.headers.contains_key(header));
     asked.flat_map(|(_, guards)| guards.iter().copied()).collect()
+}
+
+fn header_of(guard: Guard) -> HeaderName {
+    match guard {
+        Guard::PutAbsent | Guard::MarkerAbsent | Guard::CompleteAbsent | Guard::CopyAbsent => {
+            IF_NONE_MATCH
+        }
+        _ => IF_MATCH,
+    }
 }
 
 /// The objects of a DeleteObjects request that name an ETag. Its body is in memory already.
