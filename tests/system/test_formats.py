@@ -32,3 +32,15 @@ def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, or
     larder.cli("jobs", "resume", told["job"])
     larder.cli("jobs", told["job"], "--follow")
     assert stored("copy/") == {"copy/b": b"b"}
+
+
+def test_a_move_that_waits_for_its_last_round_goes_on(make_larder, origin, bucket, stored, tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/jobs-1.tar.gz", "-C", tmp_path], check=True)
+    for key, body in {"d/a": b"a", "d/b/c": b"c", "moved/a": b"a", "moved/b/c": b"c"}.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    larder = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"])
+    larder.state = tmp_path / "state"
+    larder.start()
+    larder.cli("jobs", "resume", "sqku39")
+    larder.cli("jobs", "sqku39", "--follow")
+    assert stored("") == {"moved/a": b"a", "moved/b/c": b"c"}
