@@ -175,11 +175,35 @@ def test_a_move_keeps_what_minio_hides(places, command):
     assert tree(places.here) == {"a/b/c": "precious"} and tree(places.disk) == {"c": "precious"}
 
 
-def test_a_copy_hides_nothing_that_minio_listed(places):
-    places.put({"d/a/b": "visible"})
+@pytest.mark.parametrize("marker", [{}, {"d/a/": ""}])
+def test_a_copy_hides_nothing_that_minio_listed(places, marker):
+    places.put({"d/a/b": "visible", **marker})
     plant(places.here, {"a": "would hide it"})
     assert "would hide" in places.run("sync @ /lake/d", code=1)
-    assert places.objects("d/") == {"a/b": "visible"}
+    assert places.objects("d/a/b") == {"": "visible"} and "a" not in places.objects("d/")
+
+
+def test_a_marker_is_moved_to_a_directory_whose_files_are_excluded(places):
+    places.put({"d/e/": "", "d/f": "1"})
+    plant(places.here, {"e/tmp/x": "2"})
+    places.run("mv -r --exclude tmp /lake/d @")
+    assert places.objects() == {} and tree(places.here) == {"e/tmp/x": "2", "f": "1"}
+
+
+def test_a_move_keeps_what_minio_hides_beside_a_marker(places):
+    places.put({"d/a/": "", "d/a": "hides all below"})
+    plant(places.here, {"a/b/c": "precious"})
+    assert "not list" in places.run("mv -r @ /lake/d", code=1)
+    assert tree(places.here) == {"a/b/c": "precious"}
+
+
+def test_no_scratch_file_is_written_through_a_link_at_the_destination(places, local):
+    name, top = local
+    plant(top.parent, {"out/x": "outside"})
+    plant(top, {"a": "->../out"})
+    places.put({"a/x": "inside"})
+    places.run(f"sync {ALL} /lake/a {name}")
+    assert tree(top) == {"x": "inside"} and tree(top.parent / "out") == {"x": "outside"}
 
 
 @FULL
@@ -187,7 +211,9 @@ def test_a_move_keeps_what_seaweedfs_renames(seaweedfs, larder_on, tmp_path):
     places = Places(seaweedfs, larder_on, tmp_path)
     try:
         plant(places.here, {"a\\b": "precious", "c": "plain"})
-        assert "does not list" in places.run("mv -r @ /lake/d", code=1)
+        places.put({"d/a/b": "another"})
+        assert "backslash" in places.run("mv -r @ /lake/d", code=1)
+        assert places.objects("d/") == {"a/b": "another", "c": "plain"}
         assert tree(places.here) == {"a\\b": "precious"}
     finally:
         places.proxy.stop()

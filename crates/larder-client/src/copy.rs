@@ -72,12 +72,14 @@ impl Filesystem {
         if !page.contains(&path.key) {
             return Ok(Some(false));
         }
-        // MinIO hides everything below an object, but not from a listing that begins further down.
+        // MinIO hides everything below an object but the marker of its name, and not from a listing
+        // that begins further down.
         for (slash, _) in key.match_indices('/').filter(|(slash, _)| *slash > 0) {
             let above = Path::new(path.mount.clone(), Key::new(&key[..slash])?);
             if self.bulk_stat(caller, above).await.is_ok() {
                 let below = self.first_keys(caller, &path.mount, &key[..=slash]).await?;
-                if below.is_some_and(|keys| keys.is_empty()) {
+                let is_evidence = |it: &Key| it.as_str().len() > slash + 1 || *it == path.key;
+                if below.is_some_and(|keys| !keys.iter().any(is_evidence)) {
                     return Ok(Some(false));
                 }
             }

@@ -32,6 +32,8 @@ pub(crate) enum Way {
     Doubtful,
     /// Yes, but it may hide the keys below its name.
     AboveFiles,
+    /// Yes, but it may hide the keys below its name that are being copied.
+    AboveCopies,
 }
 
 impl Errand {
@@ -43,12 +45,12 @@ impl Errand {
     ) -> Result<Way> {
         let Transfer { from, to, item, .. } = transfer;
         let is_new_file = there.is_none() && !from.is_marker() && !from.key.is_empty();
-        // The files below go first, so that the outcome does not depend on chance.
-        if is_new_file
-            && self.may_defer(transfer)
+        let is_above_copies = is_new_file
+            && self.has_late_rounds
             && !self.from.is_directory()
-            && self.has_below(&self.from, from, item.clash.is_source_directory).await?
-        {
+            && self.has_below(&self.from, from, item.clash.is_source_directory).await?;
+        // The files below go first, so that the outcome does not depend on chance.
+        if is_above_copies && self.may_defer(transfer) {
             return Ok(Way::Later);
         }
         if to.is_directory() {
@@ -62,9 +64,15 @@ impl Errand {
         Ok(if (is_above_files || item.clash.is_below_file) && self.deletes_later(transfer) {
             Way::Later
         } else if is_above_files {
-            Way::AboveFiles
-        } else if item.clash.is_below_file || from.key.is_empty() || may_be_rewritten(&from.key) {
-            // Nothing was listed around a single file.
+            if to.has_content(&from.key).await? { Way::AboveFiles } else { Way::Doubtful }
+        } else if is_above_copies {
+            Way::AboveCopies
+        } else if item.clash.is_below_file
+            || transfer.round != FIRST
+            || from.key.is_empty()
+            || may_be_rewritten(&from.key)
+        {
+            // A deferred file may get one above it, and nothing was listed around a single file.
             Way::Doubtful
         } else {
             Way::Free
@@ -113,11 +121,30 @@ impl Errand {
 
     /// Checks that the store lists a new copy, and still lists the files that it had.
     pub(crate) async fn confirm_arrival(&self, to: &Place, copy: Entry, way: Way) -> Result<()> {
-        if way == Way::AboveFiles && !to.has_below(&copy.key).await? {
+        let hides_files = match way {
+            Way::Free => return Ok(()),
+            Way::AboveFiles => !to.has_content(&copy.key).await?,
+            Way::AboveCopies => self.hides_first_copy(to, &copy.key).await?,
+            Way::Later | Way::Doubtful => false,
+        };
+        if hides_files {
             to.remove(&copy, None).await?;
             return Err(self.blocked(to, &copy.key, "is a directory, which the file would hide"));
         }
-        if way == Way::Free { Ok(()) } else { to.confirm_listed(&copy.key).await }
+        let listed = to.confirm_listed(&copy.key).await;
+        // Nobody could find a hidden marker to remove it.
+        if listed.is_err() && copy.is_marker() && !may_be_rewritten(&copy.key) {
+            to.remove(&copy, None).await?;
+        }
+        listed
+    }
+
+    /// Whether the first file below `key` has been copied and is not listed. A copy that arrives
+    /// later is checked when it does.
+    async fn hides_first_copy(&self, to: &Place, key: &str) -> Result<bool> {
+        let mut files = self.from.below(key).try_filter(|it| std::future::ready(!it.is_marker()));
+        let Some(first) = files.try_next().await? else { return Ok(false) };
+        Ok(to.look(&first.key).await?.is_some() && !to.has_content(key).await?)
     }
 
     /// Whether the local directory that `marker` stands for exists. If `--delete` may empty it, or

@@ -109,6 +109,12 @@ impl Place {
         Ok(self.pages_below(key, 2).try_next().await?.is_some())
     }
 
+    /// Whether the directory of this name holds more than its own marker.
+    pub(crate) async fn has_content(&self, key: &str) -> Result<bool> {
+        let marker = directory_of(key);
+        self.pages_below(key, 2).try_any(|it| std::future::ready(it.key != marker)).await
+    }
+
     /// Whether this is a marker, and the directory that it stands for exists here.
     pub(crate) async fn has_directory(&self, marker: &Entry) -> Result<bool> {
         // An empty directory of this machine shows itself, and is what the job is about.

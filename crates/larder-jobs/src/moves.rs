@@ -12,6 +12,7 @@ use crate::{
     compare::compare,
     filter::Selection,
     ledger::confirms,
+    local::Found,
     merge::Item,
     place::{Entry, Place},
     same::is_one_file,
@@ -45,7 +46,12 @@ impl Errand {
     /// `false` for a file that came after the copies were made; an error if its copy is wrong.
     async fn is_copied(&self, from: &Entry, to: &Place, item: &Item) -> Result<bool> {
         let Some(copy) = &item.to else {
-            if from.is_marker() && (from.key.is_empty() || to.has_below(&from.key).await?) {
+            // A local directory is not listed if all that it holds is hidden or excluded.
+            if from.is_marker()
+                && (from.key.is_empty()
+                    || to.inspect(&from.key).await == Found::Directory
+                    || to.has_below(&from.key).await?)
+            {
                 return Ok(true);
             }
             let is_new = item.known.is_none() && self.is_recent(&self.from, &from.status);

@@ -19,6 +19,7 @@ use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
     check::{Nesting, refuse_backup_nesting, refuse_nesting},
+    local::Found,
     place::{Entry, Place},
     run::may_pass,
     scratch,
@@ -252,6 +253,10 @@ impl Probe {
                 ),
             )
         };
+        // A job changes nothing behind a link in its destination, so that can't cost a file.
+        if self.is_behind_link(0).await {
+            return Ok(false);
+        }
         written.push(self.write(0).await.map_err(unproven)?);
         if self.is_visible(0).await? {
             return Ok(true);
@@ -260,12 +265,14 @@ impl Probe {
             return Ok(false);
         }
         // A FUSE file system may hide new names, and hold back its own writes.
-        match self.write(1).await {
-            Ok(file) => written.push(file),
-            Err(error) if self.needs_proof && second.is_fuse().await => {
-                return Err(unproven(error));
+        if !self.is_behind_link(1).await {
+            match self.write(1).await {
+                Ok(file) => written.push(file),
+                Err(error) if self.needs_proof && second.is_fuse().await => {
+                    return Err(unproven(error));
+                }
+                Err(_) => {}
             }
-            Err(_) => {}
         }
         let end = self.clock.elapsed() + FUSE_WAIT;
         while !self.is_visible(1).await? && !self.is_visible(0).await? {
@@ -290,6 +297,11 @@ impl Probe {
         let body = stream::iter([Ok(Bytes::from_static(SCRATCH_TEXT))]).boxed();
         let status = place.write(&key, Fetched { status, body }, None).await?;
         Ok((place, Entry { key, status }))
+    }
+
+    async fn is_behind_link(&self, side: usize) -> bool {
+        let (place, within) = &self.directories[side];
+        matches!(place.inspect(within).await, Found::LinkAbove(_))
     }
 
     /// Whether the scratch file of one side shows on the other.

@@ -181,8 +181,9 @@ class Transfer:
             # The version of an object is its MD5 sum, which does not cover its mode.
             by_sum = source.is_bucket and destination.is_bucket
             by_ledger = (source.is_bucket or destination.is_bucket) and pair in self.memory.ledger
-            # An object without a mode may count as one with the default mode.
-            by_default = old and (old.kind, old.mode, new.mode) == (FILE, None, 0o644)
+            # An object without a mode is copied again only for an executable.
+            is_executable = (new.mode or 0) & 0o100
+            by_default = old and (old.kind, old.mode) == (FILE, None) and not is_executable
             if old and old.data == new.data and (by_sum or by_ledger or by_default):
                 states.append(UNCHANGED)
             self.memory.ledger.add(pair)
@@ -269,6 +270,7 @@ class Transfer:
                 self.fail(min(taken, stays), f"{other!r} is in the way of {name!r}")
             folders = [it for it in entries if it.startswith(f"{name}/") and it.endswith("/")]
             is_cleared = self.command.delete and not (self.command.has_filters or self.is_restore)
+            is_cleared = is_cleared and not any(map(is_protected, folders))
             is_replaced = folders == [f"{name}/"] and not destination.is_bucket
             if folders and not (is_replaced or is_cleared):
                 self.fail(MAYBE, f"an empty directory is in the way of {name!r}")
