@@ -94,7 +94,7 @@ impl Errand {
         to.set_attributes(&from.key, now.version, attributes).await.map(drop)
     }
 
-    /// Whether a name of a restored directory leads, by a link, to the same file as in the snapshot.
+    /// Whether a name of a restored directory links to the same file as in the snapshot.
     /// Then it is right once that file is restored under its own name.
     pub(crate) async fn is_restored_with_its_target(
         &self,
