@@ -307,6 +307,13 @@ impl Probe {
     /// Whether the scratch file of one side shows on the other.
     async fn is_visible(&self, side: usize) -> Result<bool> {
         let (place, within) = &self.directories[1 - side];
-        has(place, format!("{within}{}", self.names[side])).await
+        let key = format!("{within}{}", self.names[side]);
+        if !has(place, key.clone()).await? {
+            return Ok(false);
+        }
+        // Some servers answer every name, as one with a fallback page does.
+        let has_length = |it: Entry| it.status.length == SCRATCH_TEXT.len() as u64;
+        Ok(!has(place, format!("{key}-never-written")).await?
+            || place.look(&key).await?.is_some_and(has_length))
     }
 }
