@@ -23,7 +23,8 @@ def findings(larder):
 def test_a_job_with_a_failed_file_is_failed_until_a_retry_succeeds(larder, origin, bucket, tmp_path):
     for key in ("d/blocked", "d/fine"):
         origin.s3.put_object(Bucket=bucket, Key=key, Body=b"x")
-    (tmp_path / "to/blocked/in the way").mkdir(parents=True)
+    (tmp_path / "to/blocked").mkdir(parents=True)
+    (tmp_path / "to/blocked/in the way").touch()
     sync = ["sync", "/lake/d", f"file://{tmp_path}/to"]
     assert larder.cli(*sync, check=False).returncode == 1
     job = json.loads(larder.cli("--json", "jobs").stdout)
@@ -56,7 +57,8 @@ def test_a_schedule_that_fails_shows_on_the_page_of_every_node(make_cluster, tmp
 
     source.rmdir()
     target.unlink()
-    (target / "a/in the way").mkdir(parents=True)
+    (target / "a").mkdir(parents=True)
+    (target / "a/in the way").touch()
     causes = lambda: [it["why"] for it in failures(node)]
     until(lambda: causes() == ["its source is empty or missing"])
     source.mkdir()

@@ -60,7 +60,8 @@ def test_each_key_sees_the_names_that_it_may_list(writable):
 
 def test_a_job_with_failures_is_not_hidden_by_later_ones(larder, origin, bucket, tmp_path):
     origin.s3.put_object(Bucket=bucket, Key="d/a", Body=b"a")
-    (tmp_path / "to/a/in the way").mkdir(parents=True)
+    (tmp_path / "to/a").mkdir(parents=True)
+    (tmp_path / "to/a/in the way").touch()
     assert larder.cli("sync", "/lake/d", f"file://{tmp_path}/to", check=False).returncode == 1
     for _ in range(6):
         larder.cli("load", "/lake/d")
