@@ -94,8 +94,8 @@ impl Errand {
         if self.filter.select(&self.filter_path(&link.key), None) != Selection::Selected {
             return Ok(false);
         }
-        if item.to.is_some() {
-            return Ok(self.from.leads_inside(&link.key).await);
+        if item.to.is_some() && self.from.leads_inside(&link.key).await {
+            return Ok(true);
         }
         // A link to a directory stays if some of the files behind it may not have been copied.
         Ok(!self.has_filters() && to.has_below(&link.key).await?)
