@@ -1,0 +1,13 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Converts the configuration of Alluxio 2.x, for `larder config import-alluxio`.
+//!
+//! `input` decodes a file, and `properties` and `mount_table` parse it. `site` looks properties up
+//! and records which ones were used. `mounts`, `stores` and `caches` translate them, `reasons`
+//! explains the rest, and `import` assembles the files. Nothing here writes a file or sends a
+//! request. Messages never contain the value of a property that may be a secret.
+
+mod input;
+mod mount_table;
+mod properties;
+mod site;
+mod units;
