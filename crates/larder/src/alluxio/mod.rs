@@ -6,8 +6,12 @@
 //! explains the rest, and `import` assembles the files. Nothing here writes a file or sends a
 //! request. Messages never contain the value of a property that may be a secret.
 
+mod caches;
 mod input;
 mod mount_table;
+mod mounts;
 mod properties;
+mod reasons;
 mod site;
+mod stores;
 mod units;

@@ -156,7 +156,7 @@ impl ConfigLayers {
     }
 
     /// Applies `text`, the content of `path`, on top of the current values.
-    pub(super) fn apply_text(
+    pub(crate) fn apply_text(
         &mut self,
         path: &Path,
         text: &str,

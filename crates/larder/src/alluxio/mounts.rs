@@ -1,0 +1,161 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Translates Alluxio's mounts: their names, flags and freshness. `stores` does the rest.
+
+use std::{collections::BTreeSet, path::Path};
+
+use larder_core::{Error, Result};
+use larder_ufs::location::{canonical, redact_credentials};
+use toml::Value;
+
+use super::{
+    mount_table::MountEntry,
+    site::Site,
+    stores::{self, Store},
+    units::{format_millis, parse_millis},
+};
+use crate::{
+    config::{Config, ConfigLayers},
+    up,
+};
+
+pub(super) const SYNC_INTERVAL: &str = "alluxio.user.file.metadata.sync.interval";
+const ROOT_UFS: &str = "alluxio.master.mount.table.root.ufs";
+const ROOT_READ_ONLY: &str = "alluxio.master.mount.table.root.readonly";
+/// Leaves room for a suffix within the 63 characters of a mount name.
+const NAME_LENGTH_MAX: usize = 56;
+
+/// The translation of one of Alluxio's mounts.
+pub(super) struct TranslatedMount<'a> {
+    pub(super) entry: &'a MountEntry,
+    pub(super) name: String,
+    /// The store, or the reason why Larder cannot mount it.
+    pub(super) store: Result<Store, String>,
+}
+
+/// Completes the root mount from the site's properties, or adds it if the table has none.
+pub(super) fn add_root(site: &Site, entries: &mut Vec<MountEntry>) -> Result<()> {
+    let scope = site.scope();
+    // Before 2.2, the table shows a read-only root as writable.
+    let is_read_only = scope.flag(ROOT_READ_ONLY)?;
+    if let Some(root) = entries.iter_mut().find(|it| it.mount_point == "/") {
+        root.is_read_only |= is_read_only;
+        let configured = site.scope();
+        let is_same = |ufs: String| ufs.trim_end_matches('/') == root.ufs.trim_end_matches('/');
+        if configured.text(ROOT_UFS).ok().flatten().is_some_and(is_same) {
+            configured.commit();
+        }
+    } else if let Some(ufs) = scope.text(ROOT_UFS)? {
+        let mount_point = "/".to_owned();
+        entries.insert(0, MountEntry { mount_point, ufs, is_read_only, options: Vec::new() });
+    } else if entries.is_empty() {
+        return Err(Error::invalid(format!(
+            "found no mount: {ROOT_UFS} is not set; pass the output of `alluxio fs mount` with \
+             --mounts"
+        )));
+    } else {
+        return Ok(());
+    }
+    scope.commit();
+    Ok(())
+}
+
+pub(super) fn translate<'a>(
+    site: &Site,
+    entries: &'a [MountEntry],
+) -> Result<Vec<TranslatedMount<'a>>> {
+    let mut names = BTreeSet::new();
+    let mut mounts = Vec::new();
+    for entry in entries {
+        let scope = site.mount_scope(&entry.mount_point, &entry.options);
+        let name = unique_name(&entry.mount_point, &mut names);
+        let store = match stores::translate(&entry.ufs, &scope)? {
+            Some(mut store) => {
+                if !entry.is_read_only && !store.is_read_only {
+                    store.settings.push(("writable", true.into()));
+                }
+                store.settings.extend(freshness(site, entry)?.map(|it| ("freshness", it)));
+                validate(&name, store)
+            }
+            None => Err("Larder has no such store, or its endpoint or region is not set; mount \
+                         it through an S3 gateway or as a directory"
+                .to_owned()),
+        };
+        if store.is_ok() {
+            scope.commit();
+        }
+        mounts.push(TranslatedMount { entry, name, store });
+    }
+    Ok(mounts)
+}
+
+/// Alluxio's "never" is not translated to `immutable`, which would hide files that are overwritten
+/// through Alluxio while both run.
+fn freshness(site: &Site, entry: &MountEntry) -> Result<Option<Value>> {
+    let scope = site.mount_scope(&entry.mount_point, &entry.options);
+    let millis = scope.parsed(SYNC_INTERVAL, parse_millis)?;
+    let Some(millis) = millis.and_then(|it| u64::try_from(it).ok()) else { return Ok(None) };
+    scope.commit();
+    Ok(Some(if millis == 0 { "always".into() } else { format_millis(millis).into() }))
+}
+
+/// Derives a name that is also valid as a bucket for S3 clients: `/Data/logs` gives `data-logs`.
+fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
+    let words = mount_point.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+    let mut joined = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    joined.truncate(NAME_LENGTH_MAX);
+    let base = match joined.trim_end_matches('-') {
+        _ if mount_point == "/" => "root".to_owned(),
+        "" => "mount".to_owned(),
+        short if short.len() < 3 => format!("{short}-mount"),
+        name => name.to_owned(),
+    };
+    let (mut name, mut number) = (base.clone(), 1);
+    while !taken.insert(name.clone()) {
+        number += 1;
+        name = format!("{base}-{number}");
+    }
+    name
+}
+
+/// Checks the mount as `larder config check` would, except for its credentials.
+fn validate(name: &str, mut store: Store) -> Result<Store, String> {
+    let endpoints = store.settings.iter().filter(|it| it.0 == "endpoint");
+    let is_secret = |address: &str| !store.uri.starts_with("file:") && shown(address) != address;
+    if endpoints.filter_map(|it| it.1.as_str()).chain([store.uri.as_str()]).any(is_secret) {
+        return Err("its URI or endpoint contains a password or a query; put credentials in a \
+                    credentials_file"
+            .to_owned());
+    }
+    store.uri = canonical(&store.uri).map_err(|it| it.to_string())?;
+    let settings = store.settings.iter().filter(|it| it.0 != "credentials_file");
+    check(&table(name, &store.uri, settings)).map_err(|it| it.to_string())?;
+    Ok(store)
+}
+
+/// Formats a `[[mount]]` table.
+pub(super) fn table<'a>(
+    name: &str,
+    uri: &str,
+    settings: impl Iterator<Item = &'a (&'static str, Value)>,
+) -> String {
+    let lines: Vec<_> = settings.map(|(key, value)| format!("{key} = {value}\n")).collect();
+    format!("[[mount]]\nname = \"{name}\"\nuri = {}\n{}", Value::from(uri), lines.concat())
+}
+
+/// Validates the text of a configuration file.
+pub(super) fn check(text: &str) -> Result<()> {
+    let mut layers = ConfigLayers::with_defaults();
+    let applied = layers.apply_text(Path::new("larder.toml"), text);
+    applied.map_err(|problems| Error::invalid(problems.to_string()))?;
+    up::check(&Config::from_layers(&layers)?)
+}
+
+/// Returns an address without its password and query.
+pub(super) fn shown(address: &str) -> String {
+    // In Azure's URIs, a container name precedes the `@`.
+    let has_password = address
+        .split_once("://")
+        .is_some_and(|(_, rest)| rest.split_once('@').is_some_and(|(user, _)| user.contains(':')));
+    let address = if has_password { redact_credentials(address) } else { address.to_owned() };
+    address.split('?').next().unwrap_or_default().to_owned()
+}
