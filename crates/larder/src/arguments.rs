@@ -145,7 +145,7 @@ pub(crate) enum Command {
     /// Removes the cached data and metadata of a file or directory, and prints a receipt. Files in
     /// the store are not affected.
     Purge(PathArg),
-    /// Validate, show or document the configuration.
+    /// Validate, show, document or import the configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Diagnose problems and suggest fixes.
@@ -443,6 +443,9 @@ pub(crate) enum ConfigCommand {
     Show(Overrides),
     /// Print the settings reference as Markdown, or as JSON with `--json`.
     Docs,
+    /// Convert the configuration of Alluxio 2.x. Writes larder.toml, credentials and Hadoop
+    /// properties, and lists what was not imported. Exits with 1 if that includes a mount.
+    ImportAlluxio(crate::import_arguments::ImportAlluxioArgs),
 }
 
 /// Returns the command-line definition for man pages, completions and the command reference.

@@ -15,6 +15,7 @@ mod effective;
 mod exit;
 mod file_list;
 mod help;
+mod import_arguments;
 mod job_arguments;
 mod keeper;
 mod key_arguments;

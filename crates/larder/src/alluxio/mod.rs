@@ -7,6 +7,7 @@
 //! request. Messages never contain the value of a property that may be a secret.
 
 mod caches;
+mod import;
 mod input;
 mod mount_table;
 mod mounts;
@@ -15,3 +16,5 @@ mod reasons;
 mod site;
 mod stores;
 mod units;
+
+pub(crate) use import::{Import, OutputFile, Report, import};

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder config check | show | docs`.
+//! `larder config check | show | docs | import-alluxio`.
 
 use std::path::PathBuf;
 
 use larder_core::{Error, Result};
 use serde::Serialize;
 
-use super::{config_check, config_show, display::count};
+use super::{config_check, config_show, display::count, import_alluxio};
 use crate::{
     arguments::{ArgSources, ConfigCommand, GlobalArgs},
     config,
@@ -26,6 +26,7 @@ pub(super) fn run(
             config::setting_docs().try_for_each(|setting| output::json(&setting))
         }
         ConfigCommand::Docs => output::data(config::reference().as_bytes()),
+        ConfigCommand::ImportAlluxio(args) => import_alluxio::run(args, format),
         ConfigCommand::Check { file, overrides } => {
             global.config = file.clone().or_else(|| default_config_file(&global, sources));
             let checked = EffectiveConfig::load(&global, Some(overrides), sources)

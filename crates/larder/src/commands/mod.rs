@@ -20,6 +20,7 @@ mod follow;
 mod forget;
 mod free;
 mod history;
+mod import_alluxio;
 mod jobs;
 mod keys;
 mod layout;

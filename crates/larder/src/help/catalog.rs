@@ -66,7 +66,9 @@ pub(super) fn applies(id: &str, name: &str) -> bool {
     match id {
         "log" => matches!(name, "up" | "config show"),
         "json" => !matches!(name, "cat" | "keep" | "completions" | "man"),
-        "config" | "state" => !matches!(name, "completions" | "man" | "config docs"),
+        "config" | "state" => {
+            !matches!(name, "completions" | "man" | "config docs" | "config import-alluxio")
+        }
         "checksum" | "backup_dir" => matches!(name, "put" | "cp" | "mv" | "sync"),
         "size_only" | "no_overwrite" => matches!(name, "put" | "cp" | "sync"),
         "metadata" => matches!(name, "cp" | "mv" | "sync"),

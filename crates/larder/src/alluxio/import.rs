@@ -1,0 +1,239 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs the import, and formats its files and its report.
+
+use std::path::{Path, PathBuf};
+
+use larder_core::{Error, Result};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
+use toml::Value;
+
+use super::{
+    caches::{self, CacheDirectory},
+    input::Input,
+    mount_table::{self, MountEntry},
+    mounts::{self, TranslatedMount},
+    properties::{self, Property},
+    reasons::reason,
+    site::Site,
+    stores::Credentials,
+    units::format_size,
+};
+
+const CONFIG_FILE: &str = "larder.toml";
+const HADOOP_FILE: &str = "larder-site.xml";
+const CREDENTIALS_FILE: &str = "larder-credentials";
+/// Stands for a hidden secret, so that the store refuses the mount until it is replaced.
+const PLACEHOLDER: &str = "REPLACE_ME";
+/// Encodes everything that is special in a URI, in XML or in Hadoop's lists and variables.
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b':').remove(b'@').remove(b'.').remove(b'-').remove(b'_');
+
+/// The result of an import.
+#[derive(Default)]
+pub(crate) struct Import {
+    /// The files to write. The configuration comes after the files that it names.
+    pub(crate) files: Vec<OutputFile>,
+    pub(crate) report: Report,
+}
+
+pub(crate) struct OutputFile {
+    pub(crate) name: String,
+    pub(crate) content: String,
+    pub(crate) is_secret: bool,
+}
+
+/// What was imported and what was not. Contains no secrets.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    pub(crate) mounts: Vec<ReportedMount>,
+    pub(crate) not_imported: Vec<SkippedProperty>,
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct ReportedMount {
+    pub(crate) mount_point: String,
+    pub(crate) name: String,
+    pub(crate) uri: String,
+    /// Why the mount was not imported.
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct SkippedProperty {
+    pub(crate) property: String,
+    /// `FILE:LINE`.
+    pub(crate) location: String,
+    pub(crate) reason: String,
+}
+
+/// Converts properties files, of which later ones take precedence, and a mount table.
+///
+/// # Errors
+/// `Invalid` if a file cannot be read or parsed, or if a value that is needed is invalid.
+pub(crate) fn import(site_files: &[PathBuf], mount_file: Option<&Path>) -> Result<Import> {
+    let mut import = Import::default();
+    let site = read_site(site_files, &mut import.report.warnings)?;
+    let mut entries = match mount_file {
+        Some(path) => mount_table::parse(&Input::read(path)?)?,
+        None => {
+            let warning = "only the root mount is known; pass the output of `alluxio fs mount` \
+                           with --mounts for the others";
+            import.report.warnings.push(warning.to_owned());
+            Vec::new()
+        }
+    };
+    mounts::add_root(&site, &mut entries)?;
+    let mounts = mounts::translate(&site, &entries)?;
+    let caches = caches::translate(&site, &mut import.report.warnings)?;
+    let cache_tables: String = caches.iter().map(cache_table).collect();
+    mounts::check(&cache_tables)?;
+
+    let mut config =
+        "# Imported from Alluxio. Add a [cluster] table to run several nodes.\n".to_owned();
+    mounts.iter().for_each(|mount| config += &import.add_mount(mount));
+    import.add_file(HADOOP_FILE, &hadoop_properties(&mounts), false);
+    import.add_file(CONFIG_FILE, &(config + &cache_tables), false);
+    import.report.not_imported = skipped_properties(&site, &entries);
+    Ok(import)
+}
+
+fn read_site(files: &[PathBuf], warnings: &mut Vec<String>) -> Result<Site> {
+    let mut all = Vec::new();
+    for path in files {
+        let input = Input::read(path)?;
+        if mount_table::has_entries(&input) {
+            return Err(Error::invalid(format!(
+                "{} is a mount table, not a properties file; pass it with --mounts",
+                input.name
+            )));
+        }
+        let properties = properties::parse(&input)?;
+        if properties.is_empty() {
+            warnings
+                .push(format!("{} has no properties; check that it is the right file", input.name));
+        }
+        all.extend(properties);
+    }
+    Ok(Site::new(all))
+}
+
+impl Import {
+    /// Reports a mount and saves its credentials. Returns its part of the configuration.
+    fn add_mount(&mut self, mount: &TranslatedMount<'_>) -> String {
+        let TranslatedMount { entry, name, store } = mount;
+        let point = &entry.mount_point;
+        self.report.mounts.push(ReportedMount {
+            mount_point: point.clone(),
+            name: name.clone(),
+            uri: store.as_ref().map_or_else(|_| mounts::shown(&entry.ufs), |it| it.uri.clone()),
+            error: store.as_ref().err().cloned(),
+        });
+        let Ok(store) = store else {
+            return format!(
+                "\n# Alluxio's {point:?} was not imported. Name its mount \"{name}\".\n"
+            );
+        };
+        self.report.warnings.extend(store.warning.map(|it| format!("mount {name}: {it}")));
+        let credentials = store.credentials.as_ref().map(|it| self.add_credentials(name, it));
+        let settings = store.settings.iter().chain(credentials.iter().flatten());
+        format!("\n# Alluxio's {point:?}\n{}", mounts::table(name, &store.uri, settings))
+    }
+
+    /// Adds the secrets of a mount to a file, and returns the settings that refer to them.
+    fn add_credentials(&mut self, mount: &str, it: &Credentials) -> Vec<(&'static str, Value)> {
+        let mut is_complete = true;
+        let mut reveal = |secret: &Option<String>| {
+            is_complete &= secret.is_some();
+            secret.clone().unwrap_or_else(|| PLACEHOLDER.to_owned())
+        };
+        let (file, content, profile) = match it {
+            Credentials::KeyPair { access_key, secret_key } => {
+                let (access, secret) = (reveal(access_key), reveal(secret_key));
+                let content = format!(
+                    "[{mount}]\naws_access_key_id = {access}\naws_secret_access_key = {secret}\n\n"
+                );
+                (CREDENTIALS_FILE.to_owned(), content, Some(("profile", mount.into())))
+            }
+            // A connection string is a whole file.
+            Credentials::AzureKey { account, key } => {
+                let content = format!("AccountName={account};AccountKey={}\n", reveal(key));
+                (format!("{CREDENTIALS_FILE}.{mount}"), content, None)
+            }
+        };
+        if !is_complete {
+            self.report.warnings.push(format!(
+                "mount {mount}: its credentials are masked, incomplete or defined elsewhere; \
+                 replace {PLACEHOLDER} in {file}"
+            ));
+        }
+        self.add_file(&file, &content, true);
+        [("credentials_file", file.into())].into_iter().chain(profile).collect()
+    }
+
+    /// Appends to the file of this name, or adds it.
+    fn add_file(&mut self, name: &str, content: &str, is_secret: bool) {
+        match self.files.iter_mut().find(|it| it.name == name) {
+            Some(file) => file.content.push_str(content),
+            None => {
+                let (name, content) = (name.to_owned(), content.to_owned());
+                self.files.push(OutputFile { name, content, is_secret });
+            }
+        }
+    }
+}
+
+fn cache_table(cache: &CacheDirectory) -> String {
+    let size = cache.size.map(|it| format!("size = \"{}\"\n", format_size(it)));
+    let path = Value::from(cache.path.display().to_string());
+    format!("\n[[cache]]\npath = {path}\n{}", size.unwrap_or_default())
+}
+
+/// Formats the settings of Larder's Hadoop jar. A mount that was not imported is mapped too: its
+/// paths must fail, not resolve to the store of the mount above it.
+fn hadoop_properties(mounts: &[TranslatedMount<'_>]) -> String {
+    let property = |name: &str, value: &str| {
+        format!(
+            "  <property>\n    <name>{name}</name>\n    <value>{value}</value>\n  </property>\n"
+        )
+    };
+    let mut xml = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<!-- Add these to core-site.xml, \
+                   with a Larder key in fs.larder.credentials.file. -->\n<configuration>\n"
+        .to_owned();
+    xml += &property("fs.alluxio.impl", "io.larder.hadoop.LarderFileSystem");
+    xml += &property("fs.AbstractFileSystem.alluxio.impl", "io.larder.hadoop.LarderFs");
+    xml += &property("fs.larder.endpoint", "http://127.0.0.1:9710");
+    for TranslatedMount { entry, name, store } in mounts {
+        let mut uris = format!("alluxio://{}", utf8_percent_encode(&entry.mount_point, ENCODED));
+        // Takes effect only if the user also gives the store's scheme to the jar.
+        let is_hadoop = ["hdfs:", "gs:", "abfs", "wasb"].iter().any(|it| entry.ufs.starts_with(it));
+        if is_hadoop && store.is_ok() {
+            uris.push(',');
+            uris.extend(utf8_percent_encode(&entry.ufs, ENCODED));
+        }
+        xml += &property(&format!("fs.larder.mount.{name}"), &uris);
+    }
+    xml + "</configuration>\n"
+}
+
+fn skipped_properties(site: &Site, entries: &[MountEntry]) -> Vec<SkippedProperty> {
+    let overridden = |property: &Property| {
+        let last = site.get(&property.key).filter(|last| !std::ptr::eq(*last, property))?;
+        Some(format!("{} overrides it", last.location))
+    };
+    let of_site = site.properties.iter().map(|it| (it, overridden(it)));
+    let options = entries.iter().flat_map(|it| &it.options).map(|it| (it, None));
+    let skipped = of_site.chain(options).filter(|(it, _)| !it.is_imported.get());
+    let describe = |(it, overridden): (&Property, Option<String>)| {
+        // A secret that has slipped onto a line of its own parses as a key.
+        let is_stray = !it.key.contains('.') && it.value.trim_matches('=').is_empty();
+        let (property, reason) = if is_stray {
+            ("(not shown)", "the line is not a property".to_owned())
+        } else {
+            (it.key.as_str(), overridden.unwrap_or_else(|| reason(&it.key).to_owned()))
+        };
+        SkippedProperty { property: property.to_owned(), location: it.location.clone(), reason }
+    };
+    skipped.map(describe).collect()
+}

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder config import-alluxio`: writes the imported files and prints the report.
+
+use std::{fs, path::Path, process};
+
+use larder_atomic_file::{AtomicFile, Durability};
+use serde::Serialize;
+
+use super::display::count;
+use crate::{
+    alluxio::{self, Import, OutputFile, Report},
+    exit::{CliError, Exit},
+    import_arguments::ImportAlluxioArgs,
+    output::{self, Format},
+};
+
+/// The output of `config import-alluxio --json`.
+#[derive(Serialize)]
+struct JsonReport<'a> {
+    files: &'a [String],
+    #[serde(flatten)]
+    report: &'a Report,
+}
+
+pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliError> {
+    let Import { files, report } = alluxio::import(&args.properties, args.mounts.as_deref())?;
+    let paths = files.iter().map(|it| args.output.join(&it.name).display().to_string());
+    let paths: Vec<String> = paths.collect();
+    let existing = paths.iter().filter(|it| fs::symlink_metadata(it).is_ok());
+    let existing: Vec<&str> = existing.map(String::as_str).collect();
+    if !args.force && !existing.is_empty() {
+        let names = existing.join(", ");
+        let message = format!("refusing to replace {names}; use another --output, or --force");
+        return Err(CliError::new(Exit::Usage, message));
+    }
+    files.iter().try_for_each(|file| write(&args.output, file))?;
+    match format {
+        Format::Json => output::json(&JsonReport { files: &paths, report: &report })?,
+        Format::Text => output::line(&text(&report, &paths))?,
+    }
+    report.warnings.iter().for_each(|it| output::message(&format!("larder: warning: {it}")));
+    match report.mounts.iter().filter(|it| it.error.is_some()).count() {
+        0 => Ok(()),
+        skipped => {
+            let skipped = count(skipped as u64, "mount");
+            let message = format!("{skipped} could not be imported; the rest was written");
+            Err(CliError::new(Exit::Failed, message))
+        }
+    }
+}
+
+fn write(directory: &Path, file: &OutputFile) -> Result<(), CliError> {
+    let path = directory.join(&file.name);
+    // The default temporary name could be one of the user's files.
+    let temporary = directory.join(format!(".{}.{}", file.name, process::id()));
+    let atomic = AtomicFile::new(&path, Durability::SyncFile).with_temporary(temporary);
+    let atomic = if file.is_secret { atomic.private() } else { atomic };
+    fs::create_dir_all(directory).and_then(|()| atomic.write(&file.content)).map_err(|error| {
+        CliError::new(Exit::Usage, format!("failed to write {}: {error}", path.display()))
+    })
+}
+
+fn text(report: &Report, paths: &[String]) -> String {
+    let mut lines = vec!["Mounts:".to_owned()];
+    lines.extend(report.mounts.iter().map(|it| match &it.error {
+        None => format!("  {} is the mount {} ({})", it.mount_point, it.name, it.uri),
+        Some(why) => format!("  {} ({}) was NOT imported: {why}", it.mount_point, it.uri),
+    }));
+    if !report.not_imported.is_empty() {
+        lines.push("Properties that were not imported:".to_owned());
+    }
+    let skipped = report.not_imported.iter();
+    lines.extend(skipped.map(|it| format!("  {}: {}: {}", it.location, it.property, it.reason)));
+    lines.push(format!("Wrote {}", paths.join(", ")));
+    let printable = |line: &String| line.replace(char::is_control, "\u{fffd}");
+    lines.iter().map(printable).collect::<Vec<_>>().join("\n")
+}
