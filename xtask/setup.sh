@@ -59,17 +59,50 @@ have_model() {
         || complain "$name could not be downloaded from Hugging Face"
 }
 
-# The S3A connector and Hadoop's own tests, beside the Hadoop that pyspark carries; and HDFS.
-have_hadoop() { have_python hadoop && have_jars hadoop hadoop/s3a && have_jars hdfs hdfs; }
+# The S3A connector and Hadoop's own tests, beside the Hadoop that pyspark carries; the oldest
+# Hadoop that the jar supports; and HDFS.
+have_hadoop() {
+    have_python hadoop && have_jars hadoop hadoop/s3a && have_jars hadoop-3.3 hadoop-3.3 && have_jars hdfs hdfs
+}
+
+# Maven and a JDK, from PATH or else Debian's.
+have_maven() {
+    command -v mvn >/dev/null && command -v javac >/dev/null && return 0
+    have_packages default-jdk-headless maven
+}
+
+# Maven, with Central as its only repository. Its runs are too short to gain from the optimizing
+# compiler.
+maven=(env "MAVEN_OPTS=-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn -B -q -gs hadoop/settings.xml)
 
 # have_jars FOLDER PLACE: .tools/PLACE as tests/system/FOLDER/pom.xml says.
 have_jars() {
     local pom=tests/system/$1/pom.xml place=.tools/$2
     cmp -s "$pom" "$place/pom.xml" && return 0
     rm -rf "$place"
-    timeout 600 mvn -q -f "$pom" dependency:copy-dependencies -DoutputDirectory="$PWD/$place" \
+    timeout 900 "${maven[@]}" -f "$pom" dependency:copy-dependencies -DoutputDirectory="$PWD/$place" \
         && cp "$pom" "$place/pom.xml" \
         || complain "the jars of $pom could not be fetched"
+}
+
+# Trino's jars, and the JDK 25 that runs them as .tools/jdk-25: an installed one, or conda-forge's.
+have_trino() {
+    have_jars trino trino || return 1
+    [ ! -x .tools/jdk-25/bin/java ] || return 0
+    local jdk conda prefix=$PWD/.tools/servers/openjdk-25
+    for jdk in /usr/lib/jvm/*; do
+        if grep -qs '^JAVA_VERSION="25' "$jdk/release" && [ -x "$jdk/bin/javac" ]; then
+            ln -sfn "$jdk" .tools/jdk-25
+            return
+        fi
+    done
+    conda=$(type -P micromamba mamba conda | head -n 1; true)
+    [ -n "$conda" ] || { complain "Trino needs JDK 25; install it, or micromamba, mamba or conda"; return 1; }
+    echo "installing openjdk=25 from conda-forge (once)"
+    rm -rf "$prefix"
+    timeout 900 "$conda" create -q -y -p "$prefix" --override-channels -c conda-forge openjdk=25 >/dev/null \
+        || { complain "openjdk=25 could not be installed with $conda"; return 1; }
+    ln -sfn servers/openjdk-25 .tools/jdk-25
 }
 
 # have_release COMMIT: .tools/larder-COMMIT, where the checkout has that much history.

@@ -1,0 +1,21 @@
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <!-- The Hadoop of Spark 3.4 and 3.5, whose S3A runs on version 1 of the AWS SDK. -->
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>larder</groupId><artifactId>hadoop-3.3-tests</artifactId><version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-client-runtime</artifactId><version>3.3.4</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop</groupId><artifactId>hadoop-aws</artifactId><version>3.3.4</version>
+    </dependency>
+    <dependency>
+      <!-- S3A needs these two, which Spark carries. -->
+      <groupId>org.apache.commons</groupId><artifactId>commons-lang3</artifactId><version>3.12.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.hadoop.thirdparty</groupId>
+      <artifactId>hadoop-shaded-guava</artifactId><version>1.1.1</version>
+    </dependency>
+  </dependencies>
+</project>
