@@ -14,6 +14,8 @@ from test_write_clients import arrow, objects
 
 TOOLS = ROOT / ".tools" / "hadoop"
 JARS = TOOLS / "s3a"
+LARDER_JAR = ROOT / "hadoop" / "target" / "larder-hadoop.jar"
+QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 
 def settings(larder):
@@ -62,7 +64,7 @@ def java(directory, site):
     properties = "".join(f"<property><name>{name}</name><value>{value}</value></property>"
                          for name, value in site.items())
     (directory / "core-site.xml").write_text(f"<configuration>{properties}</configuration>")
-    return ["java", "-cp", f"{directory}:{JARS}/*:{jars}/*"]
+    return ["java", "-cp", f"{directory}:{JARS}/*:{jars}/*:{LARDER_JAR}"]
 
 
 def shell_of(larder, directory):
@@ -141,18 +143,26 @@ NOT_KEPT = {
     ("classic", ["Open", "Seek", "Unbuffer", "VectoredRead"], 90),
 ])
 def test_hadoops_own_contract(writable, tmp_path, stream, classes, least):
-    site = {
-        **settings(writable), "fs.contract.test.fs.s3a": "s3a://lake/",
-        "fs.s3a.input.stream.type": stream, "hadoop.tmp.dir": tmp_path / "tmp",
-        "fs.s3a.paging.maximum": 3,  # so that listings have many pages
-        "fs.s3a.retry.interval": "20ms", "fs.s3a.retry.limit": 2,
-    }
-    contract = ROOT / "tests" / "system" / "hadoop" / "Contract.java"
-    command = [*java(tmp_path, site), "-XX:TieredStopAtLevel=1", contract, *classes]
-    environment = {**clean_environment(), "AWS_EC2_METADATA_DISABLED": "true"}
-    done = subprocess.run(command, timeout=400, capture_output=True, text=True, env=environment)
-    assert done.returncode == 0, done.stderr[-4000:]
-    lines = [line.split(" ", 2) for line in done.stdout.splitlines()]
-    failed = {name: why for what, name, why in lines if what == "failed" and name not in NOT_KEPT}
+    site = {**settings(writable), "fs.contract.test.fs.s3a": "s3a://lake/"}
+    site |= {f"fs.s3a.{name}": value for name, value in contract_tuning(stream).items()}
+    results = contract(tmp_path, site, "s3a", classes)
+    failed = {name: why for what, name, why in results if what == "failed" and name not in NOT_KEPT}
     assert not failed, failed
-    assert sum(what == "passed" for what, *_ in lines) >= least
+    assert sum(what == "passed" for what, *_ in results) >= least
+
+
+def contract_tuning(stream):
+    """Settings of S3A with which listings have many pages, and failures come soon."""
+    return {"input.stream.type": stream, "paging.maximum": 3, "retry.interval": "20ms",
+            "retry.limit": 2}
+
+
+def contract(directory, site, scheme, classes=()):
+    """Runs the contract tests, and returns the outcome, name and reason of each."""
+    source = ROOT / "tests" / "system" / "hadoop" / "Contract.java"
+    command = java(directory, {**site, "hadoop.tmp.dir": directory / "tmp"})
+    command += [*QUICK_JVM, f"-Dscheme={scheme}", source, *classes]
+    run = {"timeout": 400, "capture_output": True, "text": True, "env": clean_environment()}
+    done = subprocess.run(command, cwd=directory, **run)
+    assert done.returncode == 0, done.stderr[-4000:]
+    return [line.split(" ", 2) for line in done.stdout.splitlines()]

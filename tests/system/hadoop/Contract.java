@@ -15,11 +15,14 @@ import org.junit.platform.launcher.core.LauncherDiscoveryRequestBuilder;
 import org.junit.platform.launcher.core.LauncherFactory;
 
 /**
- * Hadoop's contract of file systems, held against the one that `fs.contract.test.fs.s3a` names in
- * core-site.xml. ALL THAT LIES THERE IS DELETED. Its arguments are names of classes below; without
- * any, all of them run. Prints a line a test: `passed`, `failed` or `skipped`, its name, and why.
+ * Hadoop's contract of file systems, held against the one that `fs.contract.test.fs.SCHEME` names
+ * in core-site.xml. ALL THAT LIES THERE IS DELETED. SCHEME is the system property `scheme`. The
+ * arguments are names of classes below; without any, all of them run. Prints a line a test:
+ * `passed`, `failed` or `skipped`, its name, and why.
  */
 public class Contract {
+    static final String SCHEME = System.getProperty("scheme", "s3a");
+
     public static void main(String[] names) {
         var wanted = List.of(names);
         var classes = Arrays.stream(Contract.class.getDeclaredClasses())
@@ -78,12 +81,12 @@ public class Contract {
         }
 
         @Override
-        public String getScheme() { return "s3a"; }
+        public String getScheme() { return SCHEME; }
     }
 
     static class BulkDelete extends AbstractContractBulkDeleteTest {
         protected AbstractFSContract createContract(Configuration conf) { return new S3a(conf); }
-        protected int getExpectedPageSize() { return 250; }
+        protected int getExpectedPageSize() { return SCHEME.equals("s3a") ? 250 : 1; }
     }
 
     static class ContentSummary extends AbstractContractContentSummaryTest {
