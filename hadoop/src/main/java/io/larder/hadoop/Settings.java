@@ -87,6 +87,8 @@ final class Settings {
         properties.put(S3A + "endpoint.region", "us-east-1");
         properties.put(S3A + "block.size", Long.toString(BLOCK_SIZE));
         properties.put(S3A + "directory.marker.retention", "keep");
+        // As in Hadoop 3.5. The 20 of Hadoop 3.3 multiply with S3A's own retries.
+        properties.put(S3A + "attempts.maximum", "5");
         // S3A's committers accept only S3A itself, so nothing would complete a magic file.
         properties.put(S3A + "committer.magic.enabled", "false");
         for (String name : job.getPropsWithPrefix(TUNING).keySet()) {
