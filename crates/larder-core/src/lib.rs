@@ -32,6 +32,7 @@ pub mod signal;
 pub mod size;
 pub mod status;
 mod store_kind;
+pub mod table_layout;
 pub mod token_bucket;
 pub mod tree;
 pub mod version;
