@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks files for truncation and corruption using their format's own structure. The format is
-//! chosen by file name. Also locates the tensors of a model file, for prefetching.
+//! chosen by file name. Also locates the tensors of a model file and the columns of a Parquet file.
 //!
 //! For tables and tensors only the structure is read; archives are read in full because they have
 //! checksums. The parsers are written here because the formats' libraries allocate whatever a file
@@ -11,15 +11,17 @@ mod compression;
 pub mod fuzz;
 mod model_header;
 mod parquet;
+mod parquet_columns;
 mod reader;
 mod tables;
 mod tar;
 mod tensors;
 mod zip;
 
-use larder_core::{Error, Result};
+use larder_core::{ByteRange, Error, Result};
 pub use model_header::model_tensors;
 pub use parquet::footer_length as parquet_footer_length;
+pub use parquet_columns::ColumnFilter;
 pub use reader::Fetch;
 use reader::{ParseResult, RangeReader};
 
@@ -95,4 +97,19 @@ pub async fn schema(length: u64, fetch: Fetch) -> Result<Vec<String>> {
     RangeReader::read(length, fetch, parquet::columns)
         .await?
         .map_err(|why| Error::corrupt(why.to_string()))
+}
+
+/// Returns the ranges of a Parquet file that a query of some columns reads: their chunks and Bloom
+/// filters, the page indexes and the footer. If the footer is encrypted, that is the whole file.
+///
+/// # Errors
+/// See [`check`].
+pub async fn parquet_column_ranges(
+    length: u64,
+    fetch: Fetch,
+    is_wanted: ColumnFilter,
+) -> Result<Vec<ByteRange>> {
+    RangeReader::read(length, fetch, move |file| parquet_columns::ranges(file, &is_wanted))
+        .await?
+        .map_err(|why| Error::corrupt(format!("truncated or corrupt Parquet file: {why}")))
 }

@@ -11,7 +11,7 @@ const TEXT_MAX: u64 = 4 << 10;
 /// Maximum memory for a file's columns.
 const SCHEMA_MAX: usize = 8 << 20;
 const DAMAGED: &str = "invalid footer";
-const STRUCT: u64 = 12;
+pub(crate) const STRUCT: u64 = 12;
 /// The nonce and tag that follow the plaintext footer of a file with encrypted columns.
 const SIGNATURE: u64 = 28;
 
@@ -24,7 +24,7 @@ const CONVERTED: &str = "String Map Map List Enum Decimal Date Time,UTC,ms Time,
     Interval";
 
 /// A value in the footer, visited with the path of field ids that leads to it.
-enum ThriftValue<'a> {
+pub(crate) enum ThriftValue<'a> {
     /// An integer, or 1 and 0 for true and false.
     Number(i64),
     Text(&'a [u8]),
@@ -89,7 +89,7 @@ pub fn footer_length(end: &[u8], length: u64) -> Result<u64, &'static str> {
 
 /// Seeks to the footer. Returns the number of bytes available for pages, or `None` if the footer is
 /// encrypted.
-fn seek_to_footer(file: &mut RangeReader) -> ParseResult<Option<u64>> {
+pub(crate) fn seek_to_footer(file: &mut RangeReader) -> ParseResult<Option<u64>> {
     let (start, end) = (file.read_bytes(4)?, file.read_tail(8)?);
     let length = footer_length(&end, file.length)?;
     ensure(start == b"PAR1" || end.ends_with(&start), "missing PAR1 magic number")?;
@@ -105,7 +105,7 @@ type Visitor<'a> = dyn FnMut(&[i64], ThriftValue<'_>) -> ParseResult + 'a;
 
 /// Visits one value of the given Thrift type. Every value takes at least one byte, so the file
 /// length bounds the work.
-fn walk(
+pub(crate) fn walk(
     file: &mut RangeReader,
     (kind, depth): (u64, usize),
     path: &mut Vec<i64>,
