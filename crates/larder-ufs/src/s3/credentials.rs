@@ -105,9 +105,19 @@ impl S3Signer {
     /// Adds the Signature Version 4 headers. The payload is not signed, because bodies are
     /// streamed.
     pub(super) async fn sign(&self, parts: &mut Parts, region: &str) -> Result<()> {
+        self.sign_for("s3", parts, region).await
+    }
+
+    /// Like [`S3Signer::sign`], for any AWS service.
+    pub(super) async fn sign_for(
+        &self,
+        service: &str,
+        parts: &mut Parts,
+        region: &str,
+    ) -> Result<()> {
         let Some(loader) = &self.0 else { return Ok(()) };
         let credential = loader.credential().await?;
-        sign(loader.chain.context(), &credential, parts, region).await
+        sign(loader.chain.context(), &credential, parts, (service, region)).await
     }
 
     /// The credential in use, if one has been loaded.
@@ -297,19 +307,20 @@ pub(super) async fn sign_as(keys: &Credentials, parts: &mut Parts, region: &str)
         secret_access_key: keys.secret_access_key.to_string(),
         ..Credential::default()
     };
-    sign(&Context::new(), &credential, parts, region).await
+    sign(&Context::new(), &credential, parts, ("s3", region)).await
 }
 
 async fn sign(
     context: &Context,
     credential: &Credential,
     parts: &mut Parts,
-    region: &str,
+    (service, region): (&str, &str),
 ) -> Result<()> {
     let spaced = collapse_spaces(&mut parts.headers);
     let wide = super::unicode::take_non_ascii(&mut parts.headers);
-    let signed =
-        RequestSigner::new("s3", region).sign_request(context, parts, Some(credential), None).await;
+    let signed = RequestSigner::new(service, region)
+        .sign_request(context, parts, Some(credential), None)
+        .await;
     super::unicode::restore_and_sign(parts, wide, &credential.secret_access_key);
     parts.headers.extend(spaced);
     signed.map_err(|error| {

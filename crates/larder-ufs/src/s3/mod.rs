@@ -22,6 +22,7 @@
 //!   enforces; `probe`: tests the store to find out; `precondition_check`: evaluates unenforced
 //!   preconditions for S3 clients
 //! - `order`: corrects listings that are sorted by directory; `marker`: ETags of directory markers
+//! - `sqs`: the queue to which a bucket sends its change notifications
 //! - `validation`: rejects requests that the store would apply to a different object
 //! - `error_response`: converts error responses to Larder errors; `xml`: shared XML documents
 
@@ -52,6 +53,7 @@ mod preconditions;
 mod probe;
 mod read;
 mod resumable;
+mod sqs;
 mod store;
 mod transcoding;
 mod unicode;
@@ -74,5 +76,6 @@ pub use open_upload::OpenS3Upload;
 pub use part_reader::{LocalPart, ReadPart};
 pub use preconditions::PreconditionKind;
 pub use resumable::{ReadyUpload, ResumableFile, SaveUploadToken};
+pub use sqs::{SqsMessage, SqsQueue};
 pub(crate) use store::{S3Store, S3StoreContext};
 pub use write::{needs_multipart, requests_to_write};
