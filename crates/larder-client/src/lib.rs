@@ -71,5 +71,5 @@ pub use read::{BodyBytes, ChecksummedChunk, ChunkChecksumKind, ReadOptions, Read
 // Wire types re-exported for front ends, which depend only on this crate and core.
 pub use larder_protocol::{
     mounts::MountRecord,
-    wire::{advice, message, waiting, write},
+    wire::{advice, message, peer::PIECE_SIZE, table, waiting, write},
 };

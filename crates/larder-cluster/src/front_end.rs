@@ -56,8 +56,9 @@ use crate::{
     timing,
     tls::ClusterTls,
     wire::{
-        ASK, BATCH, BODY_PROOF, CACHED, HELLO, Hello, JOBS, MARKS, MISSING, MOUNT_CHANGE, MOUNTS,
-        MountSource, PIECE, PROOF, REGISTER, REPLICATE, REQUEST_MAX, UPLOADS, VIEW,
+        ASK, BATCH, BODY_PROOF, CACHED, HELLO, Hello, JOB_FILES, JOBS, MARKS, MISSING,
+        MOUNT_CHANGE, MOUNTS, MountSource, PIECE, PROOF, REGISTER, REPLICATE, REQUEST_MAX, UPLOADS,
+        VIEW,
     },
 };
 
@@ -250,6 +251,7 @@ impl PeerServer {
                     | MOUNTS
                     | MOUNT_CHANGE
                     | JOBS
+                    | JOB_FILES
                     | REGISTER
                     | REPLICATE
                     | VIEW
@@ -282,6 +284,7 @@ impl PeerServer {
                 MOUNTS => self.mounts(&body),
                 MOUNT_CHANGE => self.mount_question(body).await,
                 JOBS => self.jobs(&body),
+                JOB_FILES => self.job_files(&body).await,
                 REGISTER | REPLICATE => self.replicate(&path, &body).await,
                 VIEW => self.view(&body).await,
                 UPLOADS => self.uploads(body, reply_proof.clone()).await,
@@ -321,6 +324,12 @@ impl PeerServer {
     fn jobs(&self, body: &[u8]) -> Result<Response<Body>> {
         self.services.jobs.on_update(parse(body)?);
         json_response(&())
+    }
+
+    async fn job_files(&self, body: &[u8]) -> Result<Response<Body>> {
+        let (jobs, request) = (Arc::clone(&self.services.jobs), parse(body)?);
+        let part = self.runtime.spawn(async move { jobs.file_list_part(request).await });
+        json_response(&part.await.map_err(join_error)??)
     }
 
     async fn replicate(&self, route: &str, body: &[u8]) -> Result<Response<Body>> {

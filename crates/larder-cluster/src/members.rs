@@ -390,6 +390,12 @@ impl Membership {
         owners.find(|id| self.is_reachable(*id)).filter(|id| *id != self.me.id)
     }
 
+    /// Implements [`larder_protocol::wire::peer::Peers::owner_address`].
+    pub(crate) fn owner_address(&self, slot: Slot) -> String {
+        let owner = self.owner(slot).and_then(|id| self.peers.get(&id));
+        owner.map_or(&self.me, |peer| &peer.member).address.clone()
+    }
+
     /// Implements [`larder_protocol::wire::peer::Peers::holders`].
     pub(crate) fn holders(&self, slot: Slot) -> Vec<WorkerId> {
         let Rings { current: now, previous: before, .. } = &*self.rings.1;

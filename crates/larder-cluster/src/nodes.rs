@@ -417,6 +417,10 @@ impl Peers for Cluster {
         self.members().owner(slot)
     }
 
+    fn owner_address(&self, slot: Slot) -> Option<String> {
+        Some(self.members().owner_address(slot))
+    }
+
     fn holders(&self, slot: Slot) -> Vec<WorkerId> {
         self.members().holders(slot)
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use fuser::{FileAttr, FileType, INodeNo};
-use larder_core::{FileStatus, Freshness, PAGE_SIZE, PosixMetadata};
+use larder_core::{FileStatus, Freshness, PAGE_SIZE, PosixMetadata, table_layout::CommitFile};
 use larder_staging::StatFields;
 
 use crate::inode::Inode;
@@ -120,6 +120,7 @@ pub(crate) enum UsePosixMetadata {
 pub(crate) fn entry_ttl(freshness: Freshness, inode: &Inode, age: Duration) -> Duration {
     match (freshness, inode) {
         (Freshness::Always, _) | (_, Inode::Draft(_)) => Duration::ZERO,
+        (_, Inode::File(path, _)) if CommitFile::of(path.key.as_str()).is_some() => Duration::ZERO,
         (Freshness::Immutable, Inode::File(..)) => IMMUTABLE_TTL,
         (Freshness::Immutable, Inode::Root | Inode::Directory(_)) => ENTRY_TTL_MAX,
         (Freshness::MaxAge(limit), _) => limit.saturating_sub(age).min(ENTRY_TTL_MAX),

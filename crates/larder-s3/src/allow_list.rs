@@ -338,7 +338,8 @@ fn has_parameter(operation: Operation, name: &str) -> bool {
             _ => "continuation-token id",
         },
         CopyObject | CreateBucket | DeleteBucket | HeadBucket | ListBuckets | ListObjects
-        | ListObjectsV2 | PostObject | Sts | BatchRead | BatchPrefetch | BatchInfo => return false,
+        | ListObjectsV2 | PostObject | Sts | BatchRead | BatchPrefetch | BatchLocate
+        | BatchInfo => return false,
     };
     in_list(names, name)
 }

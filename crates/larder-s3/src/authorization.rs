@@ -139,7 +139,9 @@ fn action_of(operation: Operation, has_version: bool) -> &'static str {
         CreateBucket => "s3:CreateBucket",
         DeleteBucket => "s3:DeleteBucket",
         HeadObject | GetObject | GetObjectAttributes | SelectObjectContent | GetObjectTorrent
-        | BatchRead | BatchPrefetch | BatchInfo => or(action::GET, action::GET_VERSION),
+        | BatchRead | BatchPrefetch | BatchLocate | BatchInfo => {
+            or(action::GET, action::GET_VERSION)
+        }
         PutObject
         | PostObject
         | CopyObject

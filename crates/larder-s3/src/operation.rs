@@ -51,6 +51,7 @@ pub(crate) enum Operation {
     Sts,
     BatchRead,
     BatchPrefetch,
+    BatchLocate,
     BatchInfo,
 }
 
@@ -178,6 +179,7 @@ impl Operation {
         match (method, call) {
             (&Method::POST, "v1/read") => Some(Self::BatchRead),
             (&Method::POST, "v1/prefetch") => Some(Self::BatchPrefetch),
+            (&Method::POST, "v1/locate") => Some(Self::BatchLocate),
             (&Method::POST, "v1/info") => Some(Self::BatchInfo),
             _ => None,
         }
@@ -258,6 +260,7 @@ impl Operation {
             Self::Sts => (StoreRead, "Sts", "REST.POST.SERVICE"),
             Self::BatchRead => (Read, "BatchRead", "REST.POST.BATCH_READ"),
             Self::BatchPrefetch => (Read, "BatchPrefetch", "REST.POST.BATCH_PREFETCH"),
+            Self::BatchLocate => (Read, "BatchLocate", "REST.POST.BATCH_LOCATE"),
             Self::BatchInfo => (Read, "BatchInfo", "REST.POST.BATCH_INFO"),
             Self::RestoreObject => (Change, "RestoreObject", "REST.POST.RESTORE"),
             Self::SelectObjectContent => (StoreRead, "SelectObjectContent", "REST.POST.SELECT"),
@@ -281,7 +284,7 @@ impl Operation {
 
     /// Returns whether the operation belongs to the batch API.
     pub(crate) fn is_batch(self) -> bool {
-        matches!(self, Self::BatchRead | Self::BatchPrefetch | Self::BatchInfo)
+        matches!(self, Self::BatchRead | Self::BatchPrefetch | Self::BatchLocate | Self::BatchInfo)
     }
 
     /// Returns whether the reply carries object data.

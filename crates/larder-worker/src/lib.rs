@@ -53,5 +53,5 @@ mod write;
 
 pub use mount::OpenedMount;
 pub use resident::ResidencyIndex;
-pub use rules::{RULES_MAX, Rule, RulePath, check_rules};
+pub use rules::{RULES_MAX, Rule, RulePath, TableFormat, check_rules};
 pub use worker::{Worker, WorkerParts};

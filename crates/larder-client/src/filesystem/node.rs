@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The methods of [`Filesystem`] that inspect and manage this node's cache.
 
-use larder_core::{Path, Result};
+use larder_core::{Key, MountName, Path, Result, UnixMillis};
 use larder_protocol::wire::message::{
     CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, StatRequest,
     WorkerReport,
 };
+use larder_protocol::wire::table::PinnedTables;
 
 use super::Filesystem;
 use crate::{Caller, access::Action, corrupt_parquet::FooterParser, models::HeaderParser};
@@ -28,6 +29,33 @@ impl Filesystem {
         self.authorizer.admit(caller, Action::Stat, path)?;
         let request = StatRequest::new(path.clone());
         self.worker.with_timeout(self.worker.explain(request)).await
+    }
+
+    /// Returns the peer address of the owner of each piece of a file of `length` bytes. Returns
+    /// nothing if the file is not placed in a cluster, or the caller may not read it.
+    #[must_use]
+    pub fn locate(&self, caller: &Caller, path: &Path, length: u64) -> Vec<String> {
+        let access = self.authorizer.admit(caller, Action::Stat, path);
+        access.map(|_| self.worker.locate(path, length)).unwrap_or_default()
+    }
+
+    /// Has all nodes revalidate these files before their next use. Cached data is kept.
+    pub async fn expire(&self, mount: &MountName, keys: Vec<Key>) {
+        self.worker.expire(mount, keys).await;
+    }
+
+    /// Returns when a peer last passed on a call of [`Filesystem::expire`].
+    #[must_use]
+    pub fn last_expired_by_peer(&self) -> Option<UnixMillis> {
+        self.worker.last_expired_by_peer()
+    }
+
+    /// Replaces the pinned tables of this node. Blocks for a time that grows with their files.
+    ///
+    /// # Errors
+    /// If the page store has no free class.
+    pub fn set_pinned_tables(&self, pinned: PinnedTables) -> Result<()> {
+        self.worker.set_pinned_tables(pinned)
     }
 
     /// Hands resident data over to other nodes and reports progress. See

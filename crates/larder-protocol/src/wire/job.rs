@@ -5,14 +5,15 @@
 //! on any node. Progress is the union of the completed ranges, so nodes reconcile their views of a
 //! job by merging them.
 
-use std::{collections::BTreeMap, fmt::Debug};
+use std::collections::BTreeMap;
 
-use async_trait::async_trait;
-use larder_core::{ErrorKind, MountName, Result, UnixMillis, Version};
+use larder_core::{ErrorKind, MountName, UnixMillis, Version};
 use serde::{Deserialize, Serialize};
 
 pub use super::job_options::{Hit, JobOptions, PatternHits, SkipCriterion};
+pub use super::job_peers::{FileListRequest, JobPeers, JobUpdateListener};
 pub use super::load_progress::LoadProgress;
+pub use super::table::{LoadedSnapshot, TableOptions};
 use crate::member::WorkerId;
 
 /// The maximum number of failures listed individually per job. All failures are counted.
@@ -338,25 +339,6 @@ pub struct JobUpdate {
     /// Set by a node that was unreachable to its own id, to request the job's full state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<WorkerId>,
-}
-
-/// Receives job updates from other nodes.
-pub trait JobUpdateListener: Debug + Send + Sync {
-    /// Handles an update from another node.
-    fn on_update(&self, update: JobUpdate);
-}
-
-/// The interface through which a node shares jobs with its peers.
-#[async_trait]
-pub trait JobPeers: Debug + Send + Sync {
-    /// Returns the peers that are believed to be reachable, or were very recently.
-    fn reachable(&self) -> Vec<WorkerId>;
-
-    /// Sends an update to a peer.
-    ///
-    /// # Errors
-    /// If the peer is unreachable or does not support jobs.
-    async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()>;
 }
 
 /// A job's status and progress, for display.

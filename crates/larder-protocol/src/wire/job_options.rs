@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::table::TableOptions;
+
 /// A job's options: file filters, rate limits, dry run and copy behaviour. Unknown fields are
 /// rejected, because ignoring one could make the job do more than was requested.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -43,6 +45,9 @@ pub struct JobOptions {
     /// request stores the list and sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_files: Option<u64>,
+    /// The SHA-256 of that list, if other nodes may fetch it to take part in the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named_files_digest: Option<String>,
     /// Overrides the default criterion for skipping files that are already up to date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub same_by: Option<SkipCriterion>,
@@ -61,6 +66,9 @@ pub struct JobOptions {
     /// Extra files are removed only if their number does not exceed this limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_delete_files: Option<u64>,
+    /// Set if the path of a load is a table, whose live files are loaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table: Option<Box<TableOptions>>,
     /// The revision of the job's filter, copy and removal rules, set by the node. Older nodes
     /// reject the job because they don't know this field, so they can't apply outdated rules to it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -157,6 +157,14 @@ pub struct LoadReply {
     pub not_kept_bytes: u64,
 }
 
+impl std::ops::AddAssign for LoadReply {
+    fn add_assign(&mut self, other: Self) {
+        self.length += other.length;
+        self.fetched_bytes += other.fetched_bytes;
+        self.not_kept_bytes += other.not_kept_bytes;
+    }
+}
+
 /// A request to evict a file, or everything below a prefix, from the cache.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct FreeRequest {

@@ -185,6 +185,9 @@ pub enum PeerOperation {
     Free(FreeRequest),
     /// Invalidate the cached metadata of these files, because they were modified.
     Changed(Vec<Key>),
+    /// Revalidate these files before their next use, because the store has reported a change.
+    /// Earlier releases reject this.
+    Expire(Vec<Key>),
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
     CachedBytes {
@@ -265,6 +268,11 @@ pub trait Peers: Debug + Send + Sync {
     /// Returns the peer to query for `slot`. `None` if this node owns the slot or no other owner is
     /// reachable.
     fn owner(&self, slot: Slot) -> Option<WorkerId>;
+
+    /// Returns the address of the reachable node that owns `slot`, which may be this one.
+    fn owner_address(&self, _slot: Slot) -> Option<String> {
+        None
+    }
 
     /// Returns other nodes that may cache data for a slot that this node owns, such as its previous
     /// owner.

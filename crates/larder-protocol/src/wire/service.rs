@@ -5,7 +5,8 @@ use std::{fmt::Debug, path::PathBuf};
 
 use async_trait::async_trait;
 use larder_core::{
-    Attributes, Error, Extent, FileContent, FileStatus, MountName, Path, Result, Version,
+    Attributes, Error, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
+    Version,
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -16,6 +17,7 @@ use super::message::{
     ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest, WorkerReport,
 };
 use super::prefetch::{PrefetchRequest, Prefetched};
+use super::table::PinnedTables;
 use super::write::{
     AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
     OpenUpload, UploadRequest, WriteRequest,
@@ -101,6 +103,21 @@ pub trait Service: Send + Sync + Debug {
     /// Returns the capacity of the cache in bytes.
     fn cache_capacity(&self) -> u64 {
         0
+    }
+    /// Returns the peer address of the owner of each piece of a file, or nothing if the file is not
+    /// placed in a cluster. Does not block.
+    fn locate(&self, _path: &Path, _length: u64) -> Vec<String> {
+        Vec::new()
+    }
+    /// Has all nodes revalidate these files before their next use. Cached data is kept.
+    async fn expire(&self, _mount: &MountName, _keys: Vec<Key>) {}
+    /// Returns when a peer last passed on a call of [`Service::expire`].
+    fn last_expired_by_peer(&self) -> Option<UnixMillis> {
+        None
+    }
+    /// Replaces the pinned tables of this node. Blocks for a time that grows with their files.
+    fn set_pinned_tables(&self, _pinned: PinnedTables) -> Result<()> {
+        Err(Error::unsupported("this worker does not pin tables"))
     }
     /// Evicts a file or a prefix from the cache.
     async fn free(&self, request: FreeRequest) -> Result<FreeReply>;

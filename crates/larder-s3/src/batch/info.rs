@@ -28,7 +28,7 @@ pub(super) fn describe(
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     Ok(json_reply(&json!({
         "release": env!("CARGO_PKG_VERSION"),
-        "calls": ["read", "prefetch", "info"],
+        "calls": ["read", "prefetch", "info", "locate"],
         "limits": {"entries": ENTRIES_MAX, "request_bytes": BODY_MAX, "queued_entries": QUEUED_MAX},
         "http": state.endpoints.http_url(host),
         "nodes": state.endpoints.peers.get().map(|peers| peers()).unwrap_or_default(),

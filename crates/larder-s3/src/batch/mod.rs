@@ -3,11 +3,12 @@
 //!
 //! `route` checks its requests and `request` receives and parses their bodies. For a read,
 //! `entry` starts each entry as a GetObject, and `reply` streams them as `frames` or as a `tar`
-//! archive. `prefetch` and `info` answer the other two calls.
+//! archive. `prefetch`, `locate` and `info` answer the other calls.
 
 mod entry;
 mod frames;
 mod info;
+mod locate;
 mod prefetch;
 mod reply;
 mod request;

@@ -142,7 +142,7 @@ pub(super) fn json_reply(value: &impl Serialize) -> Reply {
     reply
 }
 
-fn too_large() -> ErrorReply {
+pub(super) fn too_large() -> ErrorReply {
     let message = format!(
         "A request may have at most {ENTRIES_MAX} entries and {} MiB; split it",
         BODY_MAX >> 20

@@ -7,7 +7,7 @@ use http::{HeaderMap, header};
 use larder_client::rights::sigv4::SIGNATURE_PARAMETER;
 use s3s::{Body, S3Request};
 
-use super::{info, prefetch, reply, request};
+use super::{info, locate, prefetch, reply, request};
 use crate::{
     client,
     error::ErrorReply,
@@ -21,7 +21,7 @@ pub(crate) fn check_head(call: &S3Call, headers: &HeaderMap) -> Result<(), Error
     if !call.operation.is_some_and(Operation::is_batch) {
         return Err(ErrorReply::not_implemented(
             "This node has no such call; it accepts POST on /_larder/v1/read, \
-             /_larder/v1/prefetch and /_larder/v1/info",
+             /_larder/v1/prefetch, /_larder/v1/locate and /_larder/v1/info",
         ));
     }
     let mut hashes = headers.get_all("x-amz-content-sha256").iter().map(|it| it.as_bytes());
@@ -57,6 +57,7 @@ pub(crate) async fn handle(
         Some(Operation::BatchPrefetch) => {
             Ok(prefetch::announce(state, &caller, request::parse(&body)?).await)
         }
+        Some(Operation::BatchLocate) => locate::owners(state, &caller, request::parse(&body)?),
         _ => info::describe(state, &headers, &body),
     }
 }

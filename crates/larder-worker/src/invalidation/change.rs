@@ -11,7 +11,7 @@ use super::invalidator::Invalidator;
 pub(crate) enum NewFileState {
     /// The file may have been replaced or removed, so the next access queries the store.
     Unknown,
-    /// The content is unchanged, but attributes or tags may differ.
+    /// Attributes or tags may differ. The cached content is kept until the store shows another.
     AttributesChanged,
     /// The file was removed.
     Removed,

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, ErrorKind, Freshness, Path, Result};
+use larder_core::{
+    Clock, Error, ErrorKind, Freshness, Key, Path, Result,
+    table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
+};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
 use larder_ufs::{
@@ -29,6 +32,7 @@ use crate::{
     peers::PeerRouter,
     replaced::{PageInheritance, VERIFY_BYTES_MAX},
     resources::Resources,
+    rules::{LOG_LISTING_AGE_MAX, RuleEngine},
     single_flight::SingleFlight,
 };
 
@@ -42,6 +46,17 @@ pub(super) enum ListingRecency {
     /// The page must not have expired under the mount's freshness setting.
     Fresh,
     /// The page must come from a store request that started at or after this time.
+    Since(Duration),
+}
+
+/// What a caller needs of a listing page, beyond what its request says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ListingNeed {
+    /// What the mount's freshness allows.
+    Fresh,
+    /// The store's current state, unless the store is unavailable.
+    Current,
+    /// A page from a request at or after this time, except under `stale_if_error`.
     Since(Duration),
 }
 
@@ -66,6 +81,7 @@ pub(crate) struct Lister {
     inheritance: Arc<PageInheritance>,
     invalidator: Arc<Invalidator>,
     plans: Arc<PlanGuard>,
+    rules: Arc<RuleEngine>,
 }
 
 impl Lister {
@@ -86,6 +102,7 @@ impl Lister {
             inheritance: Arc::clone(&foundation.inheritance),
             invalidator: Arc::clone(&foundation.invalidator),
             plans: Arc::clone(plans),
+            rules: Arc::clone(&foundation.rules),
         })
     }
 
@@ -94,14 +111,17 @@ impl Lister {
     pub(crate) async fn handle_list(self: &Arc<Self>, request: ListRequest) -> Result<ListReply> {
         let mount = self.mounts.get(&request.mount)?;
         let is_empty = |page: &ListPage| page.first().is_none();
+        let need = self.need_of_listing(&mount, &request);
         if !request.current {
-            return Ok(self.list_reply(&self.checked_listing(&mount, request, is_empty).await?));
+            return Ok(
+                self.list_reply(&self.checked_listing(&mount, request, need, is_empty).await?)
+            );
         }
         let started = self.clock.elapsed();
-        let mut listed = self.checked_listing(&mount, request.clone(), is_empty).await?;
+        let mut listed = self.checked_listing(&mount, request.clone(), need, is_empty).await?;
         if listed.requested_at < started && !self.plans.record_served(&mount, &listed) {
             let request = ListRequest { now: true, ..request };
-            listed = Box::pin(self.get_or_fetch_listing(&mount, request, None)).await?;
+            listed = Box::pin(self.get_or_fetch_listing(&mount, request, need)).await?;
         }
         if listed.requested_at >= started {
             let keys = listed.page.entries.iter().map(|entry| &entry.key);
@@ -120,7 +140,42 @@ impl Lister {
     ) -> Result<ListReply> {
         let mount = self.mounts.get(&request.mount)?;
         let lacks_key = |page: &ListPage| lacks(page, key);
-        Ok(self.list_reply(&self.checked_listing(&mount, request, lacks_key).await?))
+        let need = self.need_of_lookup(&mount, &request, key);
+        Ok(self.list_reply(&self.checked_listing(&mount, request, need, lacks_key).await?))
+    }
+
+    /// A listing that shows the commits of a table must be current.
+    fn need_of_listing(&self, mount: &Mount, request: &ListRequest) -> ListingNeed {
+        let has_commit = |page: &ListPage| {
+            page.entries.iter().any(|entry| CommitFile::of(entry.key.as_str()).is_some())
+        };
+        let directory = request.prefix.rsplit('/').nth(1);
+        let shows_commits = delta_log_of(&request.prefix).is_some()
+            || (directory == Some(ICEBERG_METADATA) && {
+                let cached = ListRequest { current: false, now: false, ..request.clone() };
+                self.fresh_page(mount, cached).is_some_and(|it| has_commit(&it.page))
+            });
+        let is_table = |key| self.rules.may_be_table(mount, &Path::new(request.mount.clone(), key));
+        match shows_commits && Key::new(&request.prefix).is_ok_and(is_table) {
+            true => ListingNeed::Current,
+            false => ListingNeed::Fresh,
+        }
+    }
+
+    /// A cached page can't show that a table has no newer commit.
+    fn need_of_lookup(&self, mount: &Mount, request: &ListRequest, key: &str) -> ListingNeed {
+        let path = CommitFile::of(key).and_then(|_| Key::new(key).ok());
+        let path = path.map(|key| Path::new(request.mount.clone(), key));
+        let Some(file) = path.and_then(|it| self.rules.commit_file(mount, &it)) else {
+            return ListingNeed::Fresh;
+        };
+        let listed = self.fresh_page(mount, request.clone()).filter(|it| !lacks(&it.page, key));
+        let age = listed.map(|it| self.clock.elapsed().saturating_sub(it.requested_at));
+        match (file, age) {
+            (CommitFile::CatalogTarget, Some(_)) => ListingNeed::Fresh,
+            (CommitFile::LogEntry, Some(age)) if age <= LOG_LISTING_AGE_MAX => ListingNeed::Fresh,
+            _ => ListingNeed::Current,
+        }
     }
 
     /// Returns whether [`Self::handle_lookup`] would be served from the cache.
@@ -136,33 +191,35 @@ impl Lister {
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         request: ListRequest,
+        need: ListingNeed,
         shows_absence: impl Fn(&ListPage) -> bool,
     ) -> Result<CachedListing> {
         let watermark = mount.history.watermark.elapsed();
-        let listed = self.get_or_fetch_listing(mount, request.clone(), None).await?;
+        let listed = self.get_or_fetch_listing(mount, request.clone(), need).await?;
         if listed.complete_at >= watermark
             || !shows_absence(&listed.page)
             || !self.is_fresh(mount, &listed)
         {
             return Ok(listed);
         }
-        Box::pin(self.get_or_fetch_listing(mount, request, Some(watermark))).await
+        Box::pin(self.get_or_fetch_listing(mount, request, ListingNeed::Since(watermark))).await
     }
 
     /// Returns a listing page from the cache or the store. If the caller needs the store's current
     /// state, a request already in flight is too old to join. All such callers wait for the next
-    /// request and share it. A page from before `since` is used only under `stale_if_error`.
+    /// request and share it.
     async fn get_or_fetch_listing(
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         request: ListRequest,
-        since: Option<Duration>,
+        need: ListingNeed,
     ) -> Result<CachedListing> {
         let now = request.now;
-        let recency = if now || mount.bypasses_listing_cache(request.current) {
-            ListingRecency::Since(self.clock.elapsed())
-        } else {
-            since.map_or(ListingRecency::Fresh, ListingRecency::Since)
+        let is_current = now || mount.bypasses_listing_cache(request.current);
+        let recency = match need {
+            ListingNeed::Fresh if !is_current => ListingRecency::Fresh,
+            ListingNeed::Since(time) if !is_current => ListingRecency::Since(time),
+            _ => ListingRecency::Since(self.clock.elapsed()),
         };
         let request = ListRequest { current: false, now: false, ..request };
         let key = (mount.history.generation.load(Ordering::SeqCst), request);
@@ -172,9 +229,11 @@ impl Lister {
         {
             return Ok(listed.clone());
         }
-        let fallback = cached.filter(|listed| match since {
-            Some(_) => mount.allows_stale(self.clock.now().since(listed.checked)),
-            None => !now && self.may_serve_stale_listing(mount, listed),
+        let fallback = cached.filter(|listed| match need {
+            ListingNeed::Since(_) => mount.allows_stale(self.clock.now().since(listed.checked)),
+            ListingNeed::Fresh | ListingNeed::Current => {
+                !now && self.may_serve_stale_listing(mount, listed)
+            }
         });
         let fetch = self.fetch_listing_shared(mount, &key, recency, Requester::ThisNode);
         let result = tokio::select! {
@@ -311,6 +370,7 @@ impl Lister {
                 );
             }
             if !pending.is_outdated(&listed) {
+                self.rules.record_listing(&mount, &request.prefix, listed.requested_at);
                 return Ok(listed);
             }
             self.listings.remove(&key);

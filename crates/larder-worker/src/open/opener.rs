@@ -6,8 +6,11 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, Error, ErrorKind, FileStatus, Freshness, Path, Result};
-use larder_meta::{FreshnessVerdict, PathState, check_freshness};
+use larder_core::{
+    Clock, Error, ErrorKind, FileStatus, Freshness, Path, Result,
+    table_layout::CommitFile::CatalogTarget,
+};
+use larder_meta::PathState;
 use larder_pages::PageStore;
 use larder_protocol::{member::WorkerId, wire::message::CacheOutcome};
 use larder_ufs::priority::Priority;
@@ -76,10 +79,11 @@ impl Opener {
         }
         let owner = self.owner_for_open(mount, path, intent);
         let file = || FileToOpen { mount: Arc::clone(mount), path: path.clone(), intent, owner };
-        // Opens for writing and opens on always-revalidate mounts never join an in-flight request:
-        // they need one that starts after this call.
+        // Opens for writing and opens that always revalidate never join an in-flight request: they
+        // need one that starts after this call.
         let is_for_write = intent.from_store && intent.span.is_none();
-        if mount.record.freshness == Freshness::Always || is_for_write {
+        let is_commit = self.rules.commit_file(mount, path).is_some_and(|it| it != CatalogTarget);
+        if mount.record.freshness == Freshness::Always || is_commit || is_for_write {
             return Arc::clone(self).open_in_store(file(), Priority::new(intent.urgency)).await;
         }
         let watermark = mount.history.watermark.wall();
@@ -126,16 +130,13 @@ impl Opener {
             .metadata
             .cached_metadata(path)
             .filter(|known| !mount.bucket_changed_since(known.checked_at))
-            .filter(|known| !self.invalidator.is_outdated_absence(mount, known))?;
-        let (verdict, _age) = check_freshness(&known, mount.record.freshness, self.clock.now());
-        match (verdict, known.state) {
-            (FreshnessVerdict::Fresh, PathState::Absent) => Some(Err(no_such_file(path))),
-            (FreshnessVerdict::Fresh, PathState::Present(status))
-                if intent.is_satisfied_by(&status) =>
-            {
-                Some(Ok(ResolvedFile::new(status, known.checked_at, CacheOutcome::Hit)))
-            }
-            _ => None,
+            .filter(|known| !self.invalidator.is_outdated_absence(mount, known))
+            .filter(|known| self.rules.is_fresh(mount, path, known))?;
+        match known.state {
+            PathState::Absent => Some(Err(no_such_file(path))),
+            PathState::Present(status) => intent
+                .is_satisfied_by(&status)
+                .then(|| Ok(ResolvedFile::new(status, known.checked_at, CacheOutcome::Hit))),
         }
     }
 

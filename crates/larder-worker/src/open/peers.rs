@@ -4,8 +4,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, Error, ErrorKind, Key, PAGE_SIZE, Path, RangeSpec, Result};
-use larder_meta::{MetadataEntry, PathState};
+use larder_core::{
+    ByteRange, Error, ErrorKind, FileStatus, Key, PAGE_SIZE, Path, RangeSpec, Result,
+};
+use larder_meta::PathState;
 use larder_protocol::{
     member::WorkerId,
     wire::{
@@ -43,6 +45,9 @@ impl Opener {
         &self,
         FileToOpen { mount, path, intent, owner }: &FileToOpen,
     ) -> OpenStrategy {
+        if let Some((status, age)) = self.write_once_status_at_owner(mount, path, *intent).await {
+            return OpenStrategy::FromPeer(Some(status), age);
+        }
         let Some(span) = intent.span else { return OpenStrategy::Status };
         let locally =
             |span| if mount.has_index() { OpenStrategy::Status } else { OpenStrategy::Bytes(span) };
@@ -63,6 +68,33 @@ impl Opener {
             Ok(PeerResponse::Status(status, age)) => OpenStrategy::FromPeer(status, age),
             Ok(_) | Err(_) => OpenStrategy::Status,
         }
+    }
+
+    /// Returns whether a file is never written twice, and this node or its owner has fresh metadata
+    /// for it.
+    pub(crate) async fn knows_write_once(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        intent: OpenIntent,
+    ) -> bool {
+        self.rules.write_once_freshness(mount, path).is_some()
+            && (self.open_from_cache(mount, path, intent).is_some_and(|it| it.is_ok())
+                || self.write_once_status_at_owner(mount, path, intent).await.is_some())
+    }
+
+    /// Returns the owner's metadata of a file that is never written twice, so that one node's
+    /// request to the store serves all nodes.
+    async fn write_once_status_at_owner(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        intent: OpenIntent,
+    ) -> Option<(FileStatus, Duration)> {
+        let rule = self.rules.write_once_freshness(mount, path).filter(|_| !intent.from_store)?;
+        let (status, age) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
+        let is_fresh = age != Duration::MAX && rule.allows(age);
+        (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
     pub(crate) async fn open_for_peer(
@@ -99,17 +131,18 @@ impl Opener {
         }
     }
 
-    /// Returns the cached version of a file, if its first page is cached.
+    /// Returns the cached version of a file, if its first page is cached. Expired metadata has
+    /// the maximum age.
     pub(crate) fn cached_version(&self, mount: &Mount, path: &Path) -> Option<PeerResponse> {
-        let MetadataEntry { state: PathState::Present(status), checked_at: checked, .. } =
-            self.metadata.cached_metadata(path)?
-        else {
-            return None;
-        };
+        let known = self.metadata.cached_metadata(path)?;
+        let is_fresh = self.rules.is_fresh(mount, path, &known)
+            && !mount.bucket_changed_since(known.checked_at);
+        let age = if is_fresh { self.clock.now().since(known.checked_at) } else { Duration::MAX };
+        let PathState::Present(status) = known.state else { return None };
         let content = mount.content(&path.key, &status);
         let first = ByteRange::new(0, status.length.min(PAGE_SIZE));
         let is_cached = self.pages.cached_prefix(content, first).cached > 0;
-        is_cached.then(|| PeerResponse::Status(Some(status), self.clock.now().since(checked)))
+        is_cached.then_some(PeerResponse::Status(Some(status), age))
     }
 }
 

@@ -81,7 +81,7 @@ impl Opener {
         let request = self.send_open_request(&file, before.as_ref(), &priority);
         let present = known.as_ref().filter(|_| before.is_some());
         let allows_stale =
-            present.is_some_and(|known| mount.allows_stale(requested_at.since(known.checked_at)));
+            present.is_some_and(|known| self.bridges_outage(mount, path, known.checked_at));
         let result = tokio::select! {
             biased;
             result = request => result,
@@ -310,6 +310,14 @@ impl Opener {
         stretches.iter().all(|stretch| matches!(stretch, RangePart::Resident { .. }))
     }
 
+    /// Returns whether metadata from the time `checked` is served while the store is unavailable.
+    /// For a table's commit files, the mount's freshness still allows that.
+    fn bridges_outage(&self, mount: &Mount, path: &Path, checked: UnixMillis) -> bool {
+        let age = self.clock.now().since(checked);
+        let is_commit = checked != UnixMillis(0) && self.rules.commit_file(mount, path).is_some();
+        mount.allows_stale(age) || (is_commit && mount.record.freshness.allows(age))
+    }
+
     /// Handles a failed open: caches "not found", and serves stale metadata during an outage if
     /// allowed.
     fn handle_open_error(
@@ -326,7 +334,7 @@ impl Opener {
             }
             ErrorKind::Unavailable | ErrorKind::Exhausted => match (before, known) {
                 (Some(status), Some(MetadataEntry { checked_at: checked, .. }))
-                    if mount.allows_stale(self.clock.now().since(checked)) =>
+                    if self.bridges_outage(mount, path, checked) =>
                 {
                     Ok(ResolvedFile::new(status, checked, CacheOutcome::StaleIfError))
                 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests to peers: to load or free data, and to report what they have cached.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{ByteRange, Error, FileStatus, Path, Result, UnixMillis};
@@ -9,7 +9,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::{
         message::{FreeReply, FreeRequest, LoadReply, NodeResidency},
-        peer::{PeerOperation, PeerResponse, Piece},
+        peer::{PeerOperation, PeerResponse, Peers, Piece},
     },
 };
 
@@ -129,6 +129,34 @@ impl PeerRouter {
         holders
     }
 
+    /// Asks the owner of a file for the metadata of the version that it has cached, and its age.
+    pub(crate) async fn status_cached_by_owner(
+        &self,
+        mount: &Mount,
+        path: &Path,
+    ) -> Option<(FileStatus, Duration)> {
+        let peers = self.peers(mount)?;
+        let slot = Piece::at(0, 0).slot(mount.file_id(&path.key));
+        let owner = self.responsive_owner(mount, peers, slot)?;
+        match self.cached_version_at((peers, owner), mount, path).await? {
+            PeerResponse::Status(status, age) => Some((status?, age)),
+            _ => None,
+        }
+    }
+
+    async fn cached_version_at(
+        &self,
+        peer: (&Arc<dyn Peers>, WorkerId),
+        mount: &Mount,
+        path: &Path,
+    ) -> Option<PeerResponse> {
+        let request = peer_request(mount, PeerOperation::CachedVersion { key: path.key.clone() });
+        tokio::select! {
+            response = self.batcher.ask(peer, request) => response.ok(),
+            () = self.clock.sleep(PEER_VERSION_TIMEOUT) => None,
+        }
+    }
+
     /// Asks peers which version of a file they have cached. Called on the file's owner: if the
     /// store confirms that version, the data can come from a peer instead of the store.
     pub(crate) async fn version_cached_by_peer(
@@ -138,16 +166,8 @@ impl PeerRouter {
     ) -> Option<FileStatus> {
         let peers = self.peers(mount)?;
         let holders = peers.holders(Piece::at(0, 0).slot(mount.file_id(&path.key)));
-        let request = peer_request(mount, PeerOperation::CachedVersion { key: path.key.clone() });
-        let responses = holders.into_iter().map(|node| {
-            let response = self.batcher.ask((peers, node), request.clone());
-            async {
-                tokio::select! {
-                    response = response => response.ok(),
-                    () = self.clock.sleep(PEER_VERSION_TIMEOUT) => None,
-                }
-            }
-        });
+        let responses =
+            holders.into_iter().map(|node| self.cached_version_at((peers, node), mount, path));
         join_all(responses).await.into_iter().find_map(|response| match response {
             Some(PeerResponse::Status(cached, _)) => cached,
             _ => None,

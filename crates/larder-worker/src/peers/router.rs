@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, Key, Result};
+use larder_core::{Clock, Error, Key, Result, page::FILE_LENGTH_MAX};
 use larder_protocol::{
     member::WorkerId,
     ring::Slot,
-    wire::peer::{PeerOperation, PeerRequest, Peers, Piece},
+    wire::peer::{PIECE_SIZE, PeerOperation, PeerRequest, Peers, Piece},
 };
 
 use super::batch::CallBatcher;
@@ -44,6 +44,19 @@ impl PeerRouter {
     pub(crate) fn owner_of(&self, mount: &Mount, key: &Key) -> WorkerId {
         let slot = || Piece::at(0, 0).slot(mount.file_id(key));
         self.peers(mount).and_then(|all| all.owner(slot())).unwrap_or(self.id)
+    }
+
+    /// Returns the address of the owner of each piece of a file, or nothing if it has no owners.
+    pub(crate) fn locate(&self, mount: &Mount, key: &Key, length: u64) -> Vec<String> {
+        let Some(peers) = self.peers(mount) else { return Vec::new() };
+        let owners = slots(mount, key, length).map(|slot| peers.owner_address(slot));
+        owners.collect::<Option<_>>().unwrap_or_default()
+    }
+
+    /// Returns whether this node owns a piece of a file.
+    pub(crate) fn owns(&self, mount: &Mount, key: &Key, length: u64) -> bool {
+        let Some(peers) = self.peers(mount) else { return true };
+        slots(mount, key, length).any(|slot| peers.owner(slot).is_none())
     }
 
     /// Returns the peer that owns a ring slot, unless that peer recently timed out for this mount.
@@ -83,6 +96,13 @@ impl PeerRouter {
     pub(crate) fn cluster(&self) -> Option<&Arc<dyn Peers>> {
         self.peers.get()
     }
+}
+
+/// Returns the ring slot at each multiple of the piece size in a file. An empty file has one.
+fn slots(mount: &Mount, key: &Key, length: u64) -> impl Iterator<Item = Slot> {
+    let (file, length) = (mount.file_id(key), length.min(FILE_LENGTH_MAX));
+    let pieces = 0..length.div_ceil(PIECE_SIZE).max(1);
+    pieces.map(move |number| Piece::at(number * PIECE_SIZE, length).slot(file))
 }
 
 /// Builds a peer request for `mount`.

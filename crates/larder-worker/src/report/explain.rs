@@ -49,7 +49,7 @@ impl Explainer {
     pub(crate) async fn handle_explain(&self, path: &Path) -> Result<Explanation> {
         let mount = self.mounts.get(&path.mount)?;
         let known = self.meta.status(path)?;
-        let freshness = self.explain_freshness(&mount, known.as_ref());
+        let freshness = self.explain_freshness(&mount, path, known.as_ref());
         let age = known.as_ref().map(|known| self.clock.now().since(known.checked_at));
         let status = match known {
             Some(MetadataEntry { state: PathState::Present(status), .. }) => Some(status),
@@ -83,7 +83,12 @@ impl Explainer {
         Ok(explanation)
     }
 
-    fn explain_freshness(&self, mount: &Mount, known: Option<&MetadataEntry>) -> String {
+    fn explain_freshness(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        known: Option<&MetadataEntry>,
+    ) -> String {
         let Some(known) = known else {
             return "no metadata is cached; the next open queries the store".into();
         };
@@ -92,13 +97,21 @@ impl Explainer {
                     result; the next open queries the store"
                 .into();
         }
-        let (verdict, age) = check_freshness(known, mount.record.freshness, self.clock.now());
+        let of_table = self.rules.table_freshness(mount, path, &known.state);
+        let freshness = of_table.unwrap_or(mount.record.freshness);
+        let (verdict, age) = check_freshness(known, freshness, self.clock.now());
         let age = age.as_secs();
         let what = match known.state {
             PathState::Present(_) => "the metadata",
             PathState::Absent => "the cached 'not found' result",
         };
-        let rule = match mount.record.freshness {
+        let rule = match freshness {
+            Freshness::MaxAge(limit) if of_table.is_some() => {
+                format!("this file of a table allows {} s", limit.as_secs())
+            }
+            Freshness::Always if of_table.is_some() => {
+                "a table's commit files are revalidated on every open".to_owned()
+            }
             Freshness::Immutable => "the mount is immutable".to_owned(),
             Freshness::MaxAge(limit) => format!("the mount allows {} s", limit.as_secs()),
             Freshness::Always => "the mount revalidates on every open".to_owned(),

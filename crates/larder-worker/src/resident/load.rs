@@ -6,8 +6,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_core::{
-    ByteRange, Clock, ErrorKind, FileContent, FileStatus, Path, RangeSpec, Result, SEGMENT_SIZE,
-    TransferProgress,
+    ByteRange, Clock, ErrorKind, FileContent, FileStatus, MissingAttributes, Path, RangeSpec,
+    Result, SEGMENT_SIZE, TransferProgress,
 };
 use larder_meta::PathState;
 use larder_pages::{PageStore, RangePart};
@@ -38,6 +38,15 @@ const PEER_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of pieces of one file that are loaded concurrently.
 const CONCURRENT_PIECES: usize = 4;
+
+/// The intent of a load that needs only a file's metadata.
+const METADATA: OpenIntent = OpenIntent {
+    attributes: None,
+    span: None,
+    urgency: Urgency::Bulk,
+    from_store: false,
+    is_range_read: false,
+};
 
 /// Loads files into the cache, either on this node or on the nodes that own them.
 #[derive(Debug)]
@@ -76,8 +85,11 @@ impl Loader {
         })
     }
 
-    pub(crate) async fn handle_load(&self, request: LoadRequest) -> Result<LoadReply> {
+    pub(crate) async fn handle_load(&self, mut request: LoadRequest) -> Result<LoadReply> {
         let mount = self.mounts.get(&request.path.mount)?;
+        let complete = OpenIntent { attributes: Some(MissingAttributes::Checksums), ..METADATA };
+        request.revalidates = request.revalidates
+            && !self.opener.knows_write_once(&mount, &request.path, complete).await;
         match self.router.peers(&mount).filter(|_| request.at_owners) {
             Some(peers) if request.revalidates => self.load_current(&mount, peers, request).await,
             Some(peers) => self.load_at_owners(&mount, peers, request).await,
@@ -131,13 +143,8 @@ impl Loader {
         path: &Path,
         from_store: bool,
     ) -> Result<ResolvedFile> {
-        let intent = OpenIntent {
-            attributes: None,
-            span: (!self.rules.bypasses_cache(path)).then_some(RangeSpec::All),
-            urgency: Urgency::Bulk,
-            from_store,
-            is_range_read: false,
-        };
+        let span = (!self.rules.bypasses_cache(path)).then_some(RangeSpec::All);
+        let intent = OpenIntent { span, from_store, ..METADATA };
         self.opener.open_file(mount, path, intent).await
     }
 
@@ -241,13 +248,7 @@ impl Loader {
         request: LoadRequest,
     ) -> Result<LoadReply> {
         let LoadRequest { path, part, revalidates, .. } = request;
-        let intent = OpenIntent {
-            attributes: None,
-            span: None,
-            urgency: Urgency::Bulk,
-            from_store: revalidates,
-            is_range_read: false,
-        };
+        let intent = OpenIntent { from_store: revalidates, ..METADATA };
         let ResolvedFile { status, checked, .. } = match &part {
             Some(part) => self.opener.open_pinned(&path, &part.status),
             None => self.opener.open_file(mount, &path, intent).await?,
@@ -302,10 +303,7 @@ impl Loader {
     }
 }
 
-fn add(one: LoadReply, other: LoadReply) -> LoadReply {
-    LoadReply {
-        length: one.length + other.length,
-        fetched_bytes: one.fetched_bytes + other.fetched_bytes,
-        not_kept_bytes: one.not_kept_bytes + other.not_kept_bytes,
-    }
+fn add(mut one: LoadReply, other: LoadReply) -> LoadReply {
+    one += other;
+    one
 }

@@ -90,6 +90,11 @@ impl ActiveRules {
         pending.clone()
     }
 
+    /// Adds paths to the pending set.
+    pub(super) fn extend_pending(&self, paths: impl Iterator<Item = RulePath>) {
+        self.lock_pending().extend(paths);
+    }
+
     fn lock_pending(&self) -> MutexGuard<'_, BTreeSet<RulePath>> {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -18,6 +18,8 @@ use larder_protocol::wire::message::RuleReport;
 
 use super::{
     active::{ActiveRules, RulesRevision},
+    freshness::LogListings,
+    pins::PinnedFiles,
     rule::{CacheDecision, Rule, RulePath, RuleSet},
 };
 use crate::{
@@ -39,6 +41,7 @@ pub(crate) struct RuleEngine {
     meta: Arc<MetaStore>,
     pages: Arc<PageStore>,
     pub(super) clock: Clock,
+    pub(super) log_listings: LogListings,
 }
 
 impl RuleEngine {
@@ -49,6 +52,7 @@ impl RuleEngine {
             meta: Arc::clone(&resources.meta),
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
+            log_listings: LogListings::default(),
         })
     }
 
@@ -63,6 +67,20 @@ impl RuleEngine {
         self.replace_rules(shares, |rule| !rule.is_share())
     }
 
+    /// Replaces the pinned files, and reclassifies the cached files in the `changed` directories.
+    pub(crate) fn set_pinned(
+        self: &Arc<Self>,
+        pinned: PinnedFiles,
+        changed: &[Path],
+    ) -> Result<()> {
+        let _guard = self.active.update_lock.lock();
+        let by_length = self.active.current().by_length.clone();
+        let rules = Arc::new(RuleSet { by_length, pinned: Arc::new(pinned) });
+        self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
+        self.active.extend_pending(changed.iter().filter_map(|it| it.to_string().parse().ok()));
+        self.spawn_reclassification(&[])
+    }
+
     fn replace_rules(
         self: &Arc<Self>,
         mut rules: Vec<Rule>,
@@ -70,7 +88,8 @@ impl RuleEngine {
     ) -> Result<()> {
         let _guard = self.active.update_lock.lock();
         rules.extend(self.active.current().by_length.iter().filter(|rule| stays(rule)).cloned());
-        let rules = Arc::new(RuleSet::new(rules)?);
+        let pinned = Arc::clone(&self.active.current().pinned);
+        let rules = Arc::new(RuleSet { pinned, ..RuleSet::new(rules)? });
         let previous = self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
         self.spawn_reclassification(&[&previous, &rules])
     }
@@ -78,7 +97,12 @@ impl RuleEngine {
     /// Returns the settings and usage of each rule.
     pub(crate) fn rule_reports(&self) -> Vec<RuleReport> {
         let rules = self.active.current();
-        rules.by_length.iter().rev().map(|rule| self.rule_report(rule)).collect()
+        let PinnedFiles { rule, tables, .. } = &*rules.pinned;
+        let pinned = (!tables.is_empty()).then(|| RuleReport {
+            path: format!("{}: {}", rule.path, tables.join(", ")),
+            ..self.rule_report(rule)
+        });
+        rules.by_length.iter().rev().map(|rule| self.rule_report(rule)).chain(pinned).collect()
     }
 
     pub(crate) fn rule_report(&self, rule: &Rule) -> RuleReport {

@@ -5,10 +5,12 @@
 //! The page store does not know paths. Instead, each rule has a *class* in the page store,
 //! identified by a hash of the rule's path. Every page is written together with its class.
 
-use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
+use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 
 use larder_core::{ByteSize, Error, FileId, Key, MountName, Path, Priority, Result};
 use larder_pages::{ClassRule, ContentClass};
+
+use super::pins::PinnedFiles;
 
 /// Maximum number of rules. The page store identifies a class by one byte, and the class of a
 /// removed rule stays in use until its files are reclassified.
@@ -23,6 +25,8 @@ enum RuleScope {
     All,
     /// Files cached on behalf of the access key with this name.
     Share(String),
+    /// The live files of pinned tables.
+    PinnedTables,
     Below {
         mount: MountName,
         key: Key,
@@ -30,6 +34,8 @@ enum RuleScope {
 }
 
 impl RulePath {
+    pub(super) const PINNED_TABLES: Self = Self(RuleScope::PinnedTables);
+
     pub(crate) fn for_access_key(name: String) -> Self {
         Self(RuleScope::Share(name))
     }
@@ -43,14 +49,14 @@ impl RulePath {
     #[must_use]
     pub fn mount(&self) -> Option<&MountName> {
         match &self.0 {
-            RuleScope::All | RuleScope::Share(_) => None,
+            RuleScope::All | RuleScope::Share(_) | RuleScope::PinnedTables => None,
             RuleScope::Below { mount, .. } => Some(mount),
         }
     }
 
     pub(crate) fn key(&self) -> &str {
         match &self.0 {
-            RuleScope::All | RuleScope::Share(_) => "",
+            RuleScope::All | RuleScope::Share(_) | RuleScope::PinnedTables => "",
             RuleScope::Below { key, .. } => key.as_str(),
         }
     }
@@ -88,10 +94,25 @@ impl fmt::Display for RulePath {
         match &self.0 {
             RuleScope::All => f.write_str("/"),
             RuleScope::Share(name) => write!(f, "key {name}"),
+            RuleScope::PinnedTables => f.write_str("pinned tables"),
             RuleScope::Below { mount, key } if key.is_root() => write!(f, "/{mount}"),
             RuleScope::Below { mount, key } => write!(f, "/{mount}/{key}"),
         }
     }
+}
+
+/// The format of the tables under a path, which decides how fresh their files must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum TableFormat {
+    /// Files are recognized by the names that common table writers generate.
+    #[default]
+    Auto,
+    /// Iceberg tables. No name with a UUID is written twice.
+    Iceberg,
+    /// Delta tables. No name with a UUID is written twice.
+    Delta,
+    /// All files have the mount's freshness.
+    None,
 }
 
 /// The cache policy for the files that a path covers.
@@ -111,6 +132,8 @@ pub struct Rule {
     pub quota: Option<ByteSize>,
     /// Maximum number of cached files. Beyond it, files under this rule evict each other.
     pub quota_files: Option<u64>,
+    /// The format of the tables under the path.
+    pub table: TableFormat,
 }
 
 impl Rule {
@@ -125,6 +148,7 @@ impl Rule {
             ttl: None,
             quota: None,
             quota_files: None,
+            table: TableFormat::Auto,
         }
     }
 
@@ -194,6 +218,7 @@ pub(crate) enum CacheDecision {
 pub(crate) struct RuleSet {
     /// Sorted by path length, longest first.
     pub(crate) by_length: Vec<Rule>,
+    pub(crate) pinned: Arc<PinnedFiles>,
 }
 
 impl RuleSet {
@@ -213,11 +238,17 @@ impl RuleSet {
         }
         let length = |rule: &Rule| (rule.path.mount().is_some(), rule.path.key().len());
         rules.sort_by_key(|rule| std::cmp::Reverse(length(rule)));
-        Ok(Self { by_length: rules })
+        Ok(Self { by_length: rules, pinned: Arc::default() })
     }
 
-    /// Returns the rule that applies to a file.
+    /// Returns the rule that applies to a file. A table's pin replaces any rule that caches it.
     pub(crate) fn find(&self, path: &Path) -> Option<&Rule> {
+        let by_path = self.find_by_path(path);
+        let is_pinned = by_path.is_none_or(|rule| rule.cache) && self.pinned.contains(path);
+        if is_pinned { Some(&self.pinned.rule) } else { by_path }
+    }
+
+    pub(super) fn find_by_path(&self, path: &Path) -> Option<&Rule> {
         self.by_length.iter().find(|rule| rule.path.covers(path))
     }
 
@@ -235,7 +266,7 @@ impl RuleSet {
 
     pub(crate) fn classes(&self) -> Vec<ClassRule> {
         let cached = self.by_length.iter().filter(|rule| rule.cache);
-        cached.map(Rule::class_rule).collect()
+        cached.chain([&self.pinned.rule]).map(Rule::class_rule).collect()
     }
 }
 
@@ -297,7 +328,7 @@ mod tests {
         let never = Rule { cache: false, ..rule("/lake/a/tmp") };
         let rules = RuleSet::new(vec![other, never]).unwrap();
         assert_eq!(rules.cache_decision(&"/lake/a/tmp/x".parse().unwrap()), CacheDecision::Bypass);
-        assert_eq!(rules.classes().len(), 1);
+        assert_eq!(rules.classes().len(), 2, "one rule, and the pinned tables");
     }
 
     #[test]

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, ErrorKind, Key, Path, Result};
-use larder_meta::{FreshnessVerdict, MetadataEntry, PathState, check_freshness};
+use larder_core::{ErrorKind, Key, Path, Result};
+use larder_meta::{MetadataEntry, PathState};
 use larder_protocol::wire::message::{
     CacheOutcome, LeafRequest, ListRequest, ListStart, OnExpired, StatReply, StatRequest,
 };
@@ -18,13 +18,14 @@ use crate::{
     mount::{Mount, WorkerMounts},
     open::ResolvedFile,
     resources::Resources,
+    rules::RuleEngine,
 };
 
 /// Serves name lookups that need no listing of the parent directory.
 #[derive(Debug)]
 pub(crate) struct LeafResolver {
     mounts: Arc<WorkerMounts>,
-    clock: Clock,
+    rules: Arc<RuleEngine>,
     metadata: Arc<MetadataCache>,
     invalidator: Arc<Invalidator>,
     lister: Arc<Lister>,
@@ -40,7 +41,7 @@ impl LeafResolver {
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),
-            clock: resources.clock.clone(),
+            rules: Arc::clone(&foundation.rules),
             metadata: Arc::clone(&foundation.metadata),
             invalidator: Arc::clone(&foundation.invalidator),
             lister: Arc::clone(lister),
@@ -56,13 +57,12 @@ impl LeafResolver {
         if !known.is_leaf && !self.has_no_children(&mount, &path, &known) {
             return Ok(None);
         }
-        let (verdict, _age) = check_freshness(&known, mount.record.freshness, self.clock.now());
-        let expired =
-            if verdict == FreshnessVerdict::Fresh { OnExpired::Revalidate } else { expired };
+        let is_fresh = self.rules.is_fresh(&mount, &path, &known);
+        let expired = if is_fresh { OnExpired::Revalidate } else { expired };
         if expired == OnExpired::Skip || self.is_listed(&mount, &path) {
             return Ok(None);
         }
-        if let (FreshnessVerdict::Fresh, PathState::Present(status)) = (verdict, &known.state) {
+        if is_fresh && let PathState::Present(status) = &known.state {
             let opened = ResolvedFile::new(status.clone(), known.checked_at, CacheOutcome::Hit);
             return Ok(Some(self.stats.stat_reply(&mount, &opened)));
         }

@@ -34,7 +34,7 @@ use crate::{
         CacheDirectories, Evictor, Loader, OrphanRemover, Prefetcher, Purger, ResidencyIndex, disks,
     },
     resources::Resources,
-    rules::{Rule, RuleEngine, RuleSet},
+    rules::{PinnedFiles, Rule, RuleEngine, RuleSet},
     status::{LeafResolver, StatResolver},
     write::{ChangePublisher, CopySources, Forwarder, PreconditionChecker, WriteCache, Writer},
 };
@@ -108,7 +108,11 @@ impl Worker {
     /// Fails if a directory is unusable or in use by another process.
     pub fn open(parts: WorkerParts) -> Result<Arc<Self>> {
         let WorkerParts { id, metadata, mut pages, stores, rules, budget, clock, metrics } = parts;
-        let rules = Arc::new(RuleSet::new(rules)?);
+        // The pinned tables are set later. Until then, the pages that were pinned stay so.
+        let capacity =
+            pages.directories.iter().fold(0, |sum, it| it.capacity.0.saturating_add(sum));
+        let pinned = Arc::new(PinnedFiles::new(Vec::new(), std::iter::empty(), capacity, &rules));
+        let rules = Arc::new(RuleSet { pinned, ..RuleSet::new(rules)? });
         pages.clock = clock.clone();
         pages.classes = rules.classes();
         let meta = larder_meta::MetaStoreOptions::new(metadata);

@@ -77,6 +77,10 @@ impl PeerService for Worker {
                 self.publisher.persist_change_marker(&mount).await;
                 Ok(PeerResponse::Ack)
             }
+            PeerOperation::Expire(keys) => {
+                self.publisher.expire_for_peer(&mount, &keys).await;
+                Ok(PeerResponse::Ack)
+            }
             PeerOperation::CachedBytes { key, version, length } => {
                 let content = FileContent { id: mount.content_id(&key, &version), length };
                 Ok(PeerResponse::CachedBytes(self.pages.presence(content).bytes))

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, MountName, Path, Result, Version,
+    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis, Version,
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -18,6 +18,7 @@ use larder_protocol::wire::{
     },
     prefetch::{PrefetchRequest, Prefetched},
     service::{ChangeListener, Service},
+    table::{PinnedTables, TableFile},
     write::{
         AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply,
         ForwardRequest, OpenUpload, UploadRequest, WriteRequest,
@@ -25,6 +26,7 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
+use crate::rules::PinnedFiles;
 
 #[async_trait]
 impl Service for Worker {
@@ -102,6 +104,34 @@ impl Service for Worker {
 
     fn charge(&self, path: Path, key: &str) {
         self.rules.charge_to(&path, Some(key));
+    }
+
+    fn locate(&self, path: &Path, length: u64) -> Vec<String> {
+        let mount = self.mounts.get(&path.mount);
+        mount.map(|mount| self.router.locate(&mount, &path.key, length)).unwrap_or_default()
+    }
+
+    async fn expire(&self, mount: &MountName, keys: Vec<Key>) {
+        if let Ok(mount) = self.mounts.get(mount) {
+            self.publisher.expire(mount, keys).await;
+        }
+    }
+
+    fn last_expired_by_peer(&self) -> Option<UnixMillis> {
+        self.publisher.last_expired_by_peer()
+    }
+
+    fn set_pinned_tables(&self, PinnedTables { tables, changed }: PinnedTables) -> Result<()> {
+        // Replicas are not pinned, so that the pins of all nodes add up.
+        let is_owned = |TableFile { path, length }: &&TableFile| {
+            self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
+        };
+        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
+        let names = tables.iter().map(|(directory, _)| directory.to_string()).collect();
+        let capacity = if tables.is_empty() { 0 } else { self.serving_capacity() };
+        let rules = self.rules.current();
+        let pinned = PinnedFiles::new(names, files.map(|it| &it.path), capacity, &rules.by_length);
+        self.rules.set_pinned(pinned, &changed)
     }
 
     async fn free(&self, request: FreeRequest) -> Result<FreeReply> {

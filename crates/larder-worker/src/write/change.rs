@@ -4,11 +4,20 @@
 //!
 //! Peers are notified before the writer gets its response. A peer that does not acknowledge within
 //! a second is notified later (`redelivery`).
+//!
+//! A store's change notification takes the same path, but only *expires* a file. Its pages stay
+//! until the store shows another version, so a late or repeated notification costs one request.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::future::join_all;
-use larder_core::{Clock, Key, Path};
+use larder_core::{Clock, Key, Path, UnixMillis};
 use larder_meta::MetaStore;
 use larder_protocol::wire::peer::PeerOperation;
 
@@ -26,6 +35,8 @@ use crate::{
 
 /// Timeout for a peer to acknowledge a change notification.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a change notification waits for peers, so that a slow one does not hold up the next.
+const EXPIRE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How long the first change to a mount waits for the mount's "modified" marker to be written to
 /// disk.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,6 +52,8 @@ pub(crate) struct ChangePublisher {
     opener: Arc<Opener>,
     lister: Arc<Lister>,
     redeliverer: Arc<Redeliverer>,
+    /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
+    expired_by_peer_at: AtomicI64,
 }
 
 impl ChangePublisher {
@@ -59,6 +72,7 @@ impl ChangePublisher {
             opener: Arc::clone(opener),
             lister: Arc::clone(lister),
             redeliverer: Redeliverer::new(resources, &foundation.router),
+            expired_by_peer_at: AtomicI64::new(0),
         })
     }
 
@@ -72,9 +86,48 @@ impl ChangePublisher {
             self.apply_change_locally(mount, key, now.clone());
         }
         self.persist_change_marker(mount).await;
+        if self.router.peers(mount).is_some() {
+            let keys: Vec<Key> = files.iter().map(|(key, _)| key.clone()).collect();
+            self.notify_peers(mount, &keys, PeerOperation::Changed).await;
+        }
+    }
+
+    /// Has all nodes revalidate files before their next use.
+    pub(crate) async fn expire(self: &Arc<Self>, mount: Arc<Mount>, keys: Vec<Key>) {
+        self.expire_locally(&mount, &keys).await;
+        let this = Arc::clone(self);
+        let notified = async move { this.notify_peers(&mount, &keys, PeerOperation::Expire).await };
+        tokio::select! {
+            _ = tokio::spawn(notified) => {}
+            () = self.clock.sleep(EXPIRE_WAIT_MAX) => {}
+        }
+    }
+
+    pub(crate) async fn expire_for_peer(&self, mount: &Mount, keys: &[Key]) {
+        self.expired_by_peer_at.store(self.clock.now().0, Ordering::Relaxed);
+        self.expire_locally(mount, keys).await;
+    }
+
+    pub(crate) fn last_expired_by_peer(&self) -> Option<UnixMillis> {
+        Some(UnixMillis(self.expired_by_peer_at.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
+    }
+
+    async fn expire_locally(&self, mount: &Mount, keys: &[Key]) {
+        for key in keys {
+            self.apply_change_locally(mount, key, NewFileState::AttributesChanged);
+        }
+        self.persist_change_marker(mount).await;
+    }
+
+    /// Sends an operation on `keys` to all peers. Those that miss it are notified later.
+    async fn notify_peers(
+        &self,
+        mount: &Mount,
+        keys: &[Key],
+        operation: fn(Vec<Key>) -> PeerOperation,
+    ) {
         let Some(peers) = self.router.peers(mount) else { return };
-        let keys: Vec<Key> = files.iter().map(|(key, _)| key.clone()).collect();
-        let request = peer_request(mount, PeerOperation::Changed(keys));
+        let request = peer_request(mount, operation(keys.to_vec()));
         let notified = peers.reachable().into_iter().map(|node| {
             let request = request.clone();
             async move {
@@ -92,10 +145,9 @@ impl ChangePublisher {
         let mut missed = peers.others();
         missed.retain(|node| !notified.contains(&Some(*node)));
         if !missed.is_empty() {
-            let path =
-                |(key, _): &(Key, NewFileState)| Path::new(mount.record.name.clone(), key.clone());
+            let path = |key: &Key| Path::new(mount.record.name.clone(), key.clone());
             self.redeliverer
-                .queue_notifications(&missed, &files.iter().map(path).collect::<Vec<_>>());
+                .queue_notifications(&missed, &keys.iter().map(path).collect::<Vec<_>>());
         }
     }
 

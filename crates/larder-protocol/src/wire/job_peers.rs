@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The messages about jobs that nodes exchange outside of replication.
+
+use std::fmt::Debug;
+
+use async_trait::async_trait;
+use larder_core::Result;
+use serde::{Deserialize, Serialize};
+
+use super::job::JobUpdate;
+use crate::member::WorkerId;
+
+/// Asks a peer for the part of a job's file list that starts at a byte offset.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FileListRequest {
+    /// The job's id.
+    pub id: String,
+    /// The offset in the serialized list.
+    pub offset: u64,
+}
+
+/// Receives the messages of other nodes about jobs.
+#[async_trait]
+pub trait JobUpdateListener: Debug + Send + Sync {
+    /// Handles an update from another node.
+    fn on_update(&self, update: JobUpdate);
+
+    /// Returns a part of a serialized file list, which is empty at the end of the list.
+    ///
+    /// # Errors
+    /// If this node does not have the list.
+    async fn file_list_part(&self, request: FileListRequest) -> Result<String>;
+}
+
+/// The interface through which a node shares jobs with its peers.
+#[async_trait]
+pub trait JobPeers: Debug + Send + Sync {
+    /// Returns the peers that are believed to be reachable, or were very recently.
+    fn reachable(&self) -> Vec<WorkerId>;
+
+    /// Sends an update to a peer.
+    ///
+    /// # Errors
+    /// If the peer is unreachable or does not support jobs.
+    async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()>;
+
+    /// Calls [`JobUpdateListener::file_list_part`] on a peer.
+    ///
+    /// # Errors
+    /// If the peer is unreachable or does not have the list.
+    async fn fetch_file_list(&self, node: WorkerId, request: &FileListRequest) -> Result<String>;
+}
