@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 25] = [
+const ALLOWED: [(&str, &[&str]); 27] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -30,9 +30,12 @@ const ALLOWED: [(&str, &[&str]); 25] = [
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
+    ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
+    ("larder-notifications", &["larder-core", "larder-ufs", "larder-client", "larder-control"]),
     (
         "larder-jobs",
         &[
+            "larder-tables",
             "larder-snapshots",
             "larder-core",
             "larder-formats",
@@ -54,6 +57,7 @@ const ALLOWED: [(&str, &[&str]); 25] = [
             "larder-jobs",
             "larder-snapshots",
             "larder-overview",
+            "larder-notifications",
             "larder-ufs",
             "larder-replication",
         ],
@@ -88,6 +92,8 @@ const LIBRARIES: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
+    "larder-tables",
+    "larder-notifications",
     "larder-snapshots",
     "larder-overview",
 ];
