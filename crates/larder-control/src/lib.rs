@@ -8,6 +8,7 @@
 mod admin;
 mod bodies;
 mod client;
+mod feeds;
 mod mounts;
 mod problem;
 mod requests;
@@ -22,6 +23,7 @@ pub use bodies::{
     RetryBody, StatResponse, TransferReport,
 };
 pub use client::{ControlClient, ControlError, ControlResponse, JsonLines, socket_path};
+pub use feeds::{FeedKind, FeedReport};
 pub use larder_protocol::wire::{job, job_health};
 pub use mounts::{MountChangeBody, MountChangeResult, MountListing, MountOperation, MountOrigin};
 pub use problem::Problem;

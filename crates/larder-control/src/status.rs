@@ -48,6 +48,9 @@ pub struct StatusDocument {
     /// Job and schedule failures that need an operator's attention.
     #[serde(default)]
     pub job_failures: Vec<JobFailure>,
+    /// The feeds of change notifications that are configured on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notifications: Vec<crate::FeedReport>,
     /// Local data that has not been uploaded yet. `None` if the disk that holds it is not
     /// responding.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -43,7 +43,7 @@ use crate::{
 
 const BODY_MAX: usize = 64 << 10;
 /// Timeout for receiving a request body, and for checking whether a path is a directory.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn router<S>(facts: HttpContext) -> Router<S> {
     let openapi = ([(CONTENT_TYPE, "application/json")], include_str!("page/openapi.json"));

@@ -36,10 +36,11 @@ use crate::problem::{ApiError, LoggedError};
 /// Maximum size of a request body that is logged.
 const BODY_MAX: usize = 16 << 10;
 /// Body fields whose string values are logged. Any other field could contain a secret.
-const LOGGED_FIELDS: [&str; 23] = [
+const LOGGED_FIELDS: [&str; 24] = [
     "access_key_id",
     "backup_dir",
     "change",
+    "columns",
     "course",
     "diff",
     "directory",

@@ -19,6 +19,7 @@ mod scrape;
 mod serve;
 mod status;
 mod timing;
+mod webhook;
 
 pub use control::{AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe};
 pub use public::{HttpSettings, PublicFrontEnd};

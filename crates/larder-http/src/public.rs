@@ -31,6 +31,7 @@ use crate::{
     serve::serve,
     status::{redact_for_public, status_document},
     timing::with_timing,
+    webhook,
 };
 
 /// Settings of the public listener.
@@ -120,6 +121,7 @@ fn router(context: HttpContext) -> Router {
         .route("/metrics", get(metrics))
         .route("/api/v1/status", get(status))
         .merge(api::router(state.context.clone()))
+        .merge(webhook::router(state.context.clone()))
         .fallback(handle_fallback)
         .layer(middleware::from_fn_with_state(Arc::clone(&state), count_request))
         .with_state(state)

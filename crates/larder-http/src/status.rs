@@ -26,6 +26,8 @@ pub struct HttpContext {
     pub admin: AdminSlot,
     /// Background jobs.
     pub jobs: Jobs,
+    /// The feeds of change notifications.
+    pub feeds: Arc<larder_notifications::Feeds>,
     /// The replicated store of access keys and purges.
     pub key_store: Arc<ReplicatedKeyStore>,
     /// Current and historical statistics.
@@ -49,6 +51,7 @@ pub(crate) async fn status_document(context: &HttpContext) -> Result<StatusDocum
         broken,
         last_reload: context.admin.last_reload(),
         job_failures: context.jobs.failures(),
+        notifications: context.feeds.reports(),
         version: context.version.to_owned(),
         pid: std::process::id(),
         ready: reason.is_none(),
@@ -74,6 +77,9 @@ pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument 
     for failure in &mut document.job_failures {
         failure.what.clear();
         failure.why.clear();
+    }
+    for problem in document.notifications.iter_mut().filter_map(|feed| feed.problem.as_mut()) {
+        "the feed is failing; see the log".clone_into(problem);
     }
     document.faces.retain(|face| face.face != "control");
     for worker in &mut document.workers {

@@ -66,6 +66,7 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
     HttpContext {
         admin: larder_http::AdminSlot::default(),
         snapshots: None,
+        feeds: larder_notifications::Feeds::new(Arc::clone(&filesystem), Vec::new()),
         observer: larder_overview::StatsRecorder::new(&filesystem, directory.join("history")),
         key_store: key_store.expect("empty key store opens"),
         filesystem,

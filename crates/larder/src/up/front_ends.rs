@@ -11,6 +11,7 @@ use larder_cluster::ClusterKey;
 use larder_control::FrontEndAddress;
 use larder_core::{Error, Result};
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
+use larder_notifications::Feeds;
 use larder_s3::S3FrontEnd;
 use larder_snapshots::Snapshots;
 use larder_staging::StagingBacklog;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     components::ServerComponents,
+    feeds,
     mounts::{MountCommands, WorkerSnapshotHost},
     precondition_probe,
     restart::Restarter,
@@ -78,6 +80,8 @@ impl FrontEnds {
         let control = control.with_probe(precondition_probe::on_request(&components));
         let control = control.with_mounts(Arc::new(MountCommands(Arc::clone(mounts))));
         let tls = TlsConfigs::load(config, filesystem.clock())?;
+        let feeds =
+            Feeds::new(Arc::clone(filesystem), feeds::from_config(config, filesystem.clock())?);
         let http = takeover.http_front_end(config)?.with_tls(tls.http.clone());
         let (credentials, cluster_credentials) = write_credentials_files(state, secret)?;
         let own = [Some(&credentials), cluster_credentials.as_ref()];
@@ -108,6 +112,7 @@ impl FrontEnds {
             filesystem: Arc::clone(filesystem),
             admin: components.admin.clone(),
             jobs: jobs.clone(),
+            feeds,
             readiness: readiness.clone(),
             front_ends: addresses.clone(),
             version: env!("CARGO_PKG_VERSION"),
@@ -192,11 +197,12 @@ fn spawn(
     let mut running = JoinSet::new();
     running.spawn(named("history", Arc::clone(observer).run(Arc::clone(&context.waiting), end())));
     running.spawn(named("control", control.run(context.clone(), end())));
-    running.spawn(named("http", http.run(context, end())));
+    running.spawn(named("http", http.run(context.clone(), end())));
     for (name, work) in [
         ("replication", Arc::clone(replicator).run()),
         ("key store", Arc::clone(key_store).run().boxed()),
         ("mounts", Arc::clone(mounts).run().boxed()),
+        ("notifications", context.feeds.run()),
         ("snapshots", snapshots.run().boxed()),
     ] {
         running.spawn(named(name, stopping.clone().run_until_cancelled_owned(work).map(drop)));

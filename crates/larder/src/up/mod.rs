@@ -17,6 +17,7 @@ mod auth;
 mod caches;
 mod cluster;
 mod components;
+mod feeds;
 mod front_ends;
 mod handover;
 mod mounts;

@@ -8,7 +8,7 @@ use larder_pages::DIRECTORIES_MAX;
 use larder_ufs::mount::StoreContext;
 
 use super::{
-    auth, cluster,
+    auth, cluster, feeds,
     mounts::{check_selector, check_store, open_stores},
     rules, schedules,
     tls::TlsConfigs,
@@ -43,6 +43,7 @@ pub(crate) fn check(config: &Config) -> Result<()> {
     rules::check(config)?;
     auth::implicit_keys(config)?;
     auth::issuers(config, &Clock::system())?;
+    feeds::from_config(config, &Clock::system())?;
     cluster::check(&config.cluster)?;
     TlsConfigs::load(config, &Clock::system())?;
     schedules::from_config(config)?;

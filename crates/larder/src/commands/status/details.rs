@@ -24,6 +24,10 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
     for face in &status.faces {
         output::line(&format!("  {:8} {}", face.face, face.address))?;
     }
+    let now = Clock::system().now();
+    for feed in &status.notifications {
+        output::line(&format!("  {:8} {}", "events", super::feeds::describe(feed, now)))?;
+    }
     status.workers.iter().try_for_each(worker)?;
     if status.waiting_requests.count > 0 {
         output::line(&format!("waiting requests: {}", status.waiting_requests.count))?;
@@ -37,7 +41,6 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
             .iter()
             .try_for_each(|it| output::line(&format!("  {}", display::sanitize(it))))?;
     }
-    let now = Clock::system().now();
     let waiting = status.waiting.as_ref().and_then(|it| pending_uploads::render(it, now));
     let mut uploads = waiting.into_iter().chain(failed_uploads::messages(kept));
     uploads.try_for_each(|text| output::line(&text))

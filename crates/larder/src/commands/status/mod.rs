@@ -3,6 +3,7 @@
 //! follows (`summary`), or the full tables with `--verbose` (`details`).
 
 mod details;
+mod feeds;
 mod problems;
 mod summary;
 

@@ -64,6 +64,9 @@ impl Problems {
         all.add_requests(&status.waiting_requests);
         status.last_reload.iter().for_each(|it| all.add_reload(it));
         status.job_failures.iter().for_each(|it| all.add_job(it));
+        for problem in status.notifications.iter().filter_map(super::feeds::problem) {
+            all.add(Severity::Warning, "notifications", &problem);
+        }
         if status.broken_files > 0 {
             let example = status.broken.first().map(|it| format!(", such as {it}"));
             let files = count(status.broken_files as u64, "corrupt file");

@@ -8,9 +8,9 @@ use std::{cmp::Reverse, time::Duration};
 
 use larder_client::message::{MountReport, NodeReport, WorkerReport};
 use larder_control::StatusDocument;
-use larder_core::ByteSize;
+use larder_core::{ByteSize, Clock};
 
-use super::problems::Problems;
+use super::{feeds, problems::Problems};
 use crate::{
     commands::{
         display::{self, count},
@@ -29,6 +29,8 @@ const MOUNT_ROWS_MIN: usize = 2;
 const NODE_ROWS_MIN: usize = 3;
 /// The maximum number of lines about waiting requests.
 const WAITING_LINES_MAX: usize = 3;
+/// The maximum number of lines about feeds of change notifications.
+const FEED_LINES_MAX: usize = 2;
 const FOOTER: &str = "Run `larder status --verbose` for details.";
 
 pub(super) fn render(
@@ -86,6 +88,8 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
         let bytes = ByteSize(waiting.files.bytes.saturating_add(waiting.uploads.bytes));
         facts.push(("uploads", format!("{} pending, {bytes}", kinds.join(" and "))));
     }
+    let feeds = status.notifications.iter().take(FEED_LINES_MAX);
+    facts.extend(feeds.map(|feed| ("events", feeds::describe(feed, Clock::system().now()))));
     let waiting = waiting_requests::summary(&status.waiting_requests, WAITING_LINES_MAX);
     facts.extend(waiting.into_iter().map(|line| ("waiting", line)));
     facts.into_iter().map(|(label, value)| [label.to_owned(), value]).collect()
