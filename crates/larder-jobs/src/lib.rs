@@ -15,7 +15,7 @@
 //! | `safety` | rejects locations that overlap, or contain snapshots or Larder's own directories |
 //! | `task` | a running job's locations, limits, per-file outcomes and progress |
 //! | `location` | reads, writes and lists a directory in a mount or on this machine |
-//! | `state` | the registry of jobs, their ranges, their files on disk, the ledger of copies |
+//! | `state` | the registry of jobs, their ranges and files, the ledger of copies, table pins |
 //! | `select` | filters and explicit file lists |
 //!
 //! To add a kind of job, add a variant to [`JobKind`], a file in `kinds` with its line in

@@ -94,8 +94,8 @@ pub(crate) enum Command {
     Mv(Copy),
     /// Remove a file, or a directory with `--recursive`.
     Rm(Remove),
-    /// Load a file or directory into the cache.
-    Load(Load),
+    /// Load a file, a directory or a table into the cache.
+    Load(crate::table_arguments::LoadArgs),
     /// Copy new and changed files from one directory to another.
     ///
     /// Removes nothing without `--delete`.

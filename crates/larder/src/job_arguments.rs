@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion};
+use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion, TableOptions};
 use larder_core::ByteSize;
 
 use crate::{
@@ -52,6 +52,9 @@ pub(crate) struct JobArgs {
     /// The `--max-delete` limit, if it was given as a file count.
     #[arg(skip)]
     pub(crate) max_delete_files: Option<u64>,
+    /// Set by `load --table`.
+    #[arg(skip)]
+    pub(crate) table: Option<Box<TableOptions>>,
     /// Process only this percentage of the files, with a different sample on each run.
     #[arg(long, value_name = "PERCENT%", value_parser = parse_percentage, help_heading = FILTERS)]
     sample: Option<u32>,
@@ -163,6 +166,7 @@ impl JobArgs {
             is_dry_run: self.dry_run,
             window: self.window.clone(),
             named_files: None,
+            named_files_digest: None,
             sample: self.sample,
             same_by: (self.checksum.then_some(SkipCriterion::Checksum))
                 .or(self.size_only.then_some(SkipCriterion::Length))
@@ -172,6 +176,7 @@ impl JobArgs {
             links: self.links,
             backup_dir: self.backup_dir.clone(),
             max_delete_files: self.max_delete_files,
+            table: self.table.clone(),
             revision: None,
         }
     }
@@ -210,13 +215,17 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
         ("bwlimit", choice.bytes_per_second.as_ref().map(size)),
         ("sample", choice.sample.map(|it| format!("{}%", f64::from(it) / 1e4))),
         ("window", choice.window.clone()),
-        ("files-from", choice.named_files.map(|count| format!("({count})"))),
+        (
+            "files-from",
+            choice.named_files.filter(|_| choice.table.is_none()).map(|count| format!("({count})")),
+        ),
         ("backup-dir", choice.backup_dir.clone()),
         ("max-delete", choice.max_delete_files.map(|count| format!("{count}files"))),
         ("metadata", choice.with_tags.then(|| "tags".to_owned())),
         ("metadata", choice.with_storage_class.then(|| "storage-class".to_owned())),
     ];
-    let mut flags = String::new();
+    let mut flags =
+        choice.table.as_deref().map(crate::table_arguments::format_flags).unwrap_or_default();
     let patterns = [("include", include), ("exclude", exclude)];
     for (name, patterns) in patterns {
         let shown = patterns.iter().take(PATTERNS_SHOWN);

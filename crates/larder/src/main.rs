@@ -27,6 +27,7 @@ mod output;
 mod paths;
 mod snapshot_arguments;
 mod state;
+mod table_arguments;
 mod telemetry;
 mod up;
 

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::{
     engine::scheduler::{Scheduler, report_of},
-    state::{ledger::Ledger, registry::JobRegistry, store::JobStore},
+    state::{ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore},
 };
 
 /// Polling interval for progress reports.
@@ -70,6 +70,7 @@ impl Jobs {
             registry.merge(update);
         }
         Ok(Self(Arc::new(Scheduler {
+            pins: TablePins::open(id, &state, &filesystem)?,
             id,
             registry,
             filesystem,

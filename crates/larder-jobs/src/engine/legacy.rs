@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use larder_core::{Error, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{JobUpdate, JobUpdateListener},
+    wire::job::{FileListRequest, JobUpdate, JobUpdateListener},
 };
 use larder_replication::{LegacyProtocol, Peer, Record};
 use serde_json::Value;
@@ -24,7 +24,12 @@ const REPLY_WAIT: Duration = Duration::from_millis(500);
 /// Timeout for sending a message to a peer.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[async_trait]
 impl JobUpdateListener for Jobs {
+    async fn file_list_part(&self, request: FileListRequest) -> Result<String> {
+        self.0.file_list_part(request).await
+    }
+
     fn on_update(&self, update: JobUpdate) {
         let (scheduler, id, requester) =
             (Arc::clone(&self.0), update.job.id.clone(), update.asked_by);

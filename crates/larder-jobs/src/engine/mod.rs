@@ -4,6 +4,7 @@
 
 mod audit;
 mod control;
+mod file_lists;
 mod health;
 pub(crate) mod jobs;
 mod legacy;
@@ -19,3 +20,4 @@ mod scheduler;
 pub(crate) mod start;
 mod steps;
 mod supervisor;
+mod tables;

@@ -121,7 +121,7 @@ pub(crate) async fn plan(
     }
 }
 
-/// Builds the next range from an explicit file list.
+/// Builds the next ranges from an explicit file list.
 async fn look_up(
     task: &Task,
     file_list: &FileList,
@@ -132,6 +132,17 @@ async fn look_up(
         true => (keys.iter().cloned().map(Entry::unknown).collect(), Vec::new()),
         false => task.from.look_up(keys.to_vec()).await?,
     };
+    if file_list.is_sorted() && task.options.named_files_digest.is_some() {
+        // Split by size too, so that a few large files are spread across nodes.
+        let mut ranges = split_page(entries, after, true, |entry| task.includes(entry));
+        let count = ranges.len();
+        // The bounds of a range must differ, so an empty rest joins the range before it.
+        ranges.pop_if(|(range, _)| count > 1 && Some(&range.after) == end.as_ref());
+        if let Some((last, _)) = ranges.last_mut() {
+            (last.end, last.omitted) = (end, left_out);
+        }
+        return Ok(ranges);
+    }
     let taken = entries.iter().filter(|entry| task.includes(entry));
     let (files, bytes) = (taken.clone().count() as u64, taken.map(|it| it.status.length).sum());
     Ok(vec![(

@@ -30,6 +30,7 @@ impl Jobs {
     /// Fails on a disk error.
     pub async fn purge(&self, path: &Path) -> Result<Vec<String>> {
         let (scheduler, path) = (Arc::clone(&self.0), path.clone());
+        scheduler.pins.purge(&path).await?;
         scheduler.flush().await;
         let _guard = self.0.store.writing.lock().await;
         let done = tokio::task::spawn_blocking(move || scheduler.purge(&path)).await;

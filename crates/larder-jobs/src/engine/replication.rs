@@ -47,6 +47,7 @@ impl Jobs {
         let _ = self.0.peers.set(peers);
         let _ = self.0.replicator.set(Arc::clone(replicator));
         replicator.register(&self.0);
+        self.0.pins.replicate(replicator);
     }
 
     /// Pushes this node's changes to all peers, until the future is dropped.

@@ -85,6 +85,9 @@ impl Jobs {
         scheduler.registry.schedules.started(key);
         scheduler.wait_until_ended(&id).await;
         let report = self.report(&id)?;
+        if let Err(error) = scheduler.evict_dead_files(&report.job).await {
+            tracing::warn!(id, %error, "failed to evict the files that a table no longer has");
+        }
         let why = report.why.as_ref().or(report.counters.errors.first()).map(|it| it.why.as_str());
         let is_empty = report.files_found + report.counters.excluded_files == 0;
         if let Some(why) = why.or(is_empty.then_some("the source is empty")) {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::{Clock, Result};
+use larder_core::Clock;
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobError, JobPeers, JobReport, JobState},
@@ -19,9 +19,9 @@ use tokio::sync::watch;
 
 use crate::{
     kinds,
-    select::file_list::FileList,
     state::{
         ledger::Ledger,
+        pins::TablePins,
         registry::{JobRegistry, TrackedJob},
         store::JobStore,
     },
@@ -40,6 +40,7 @@ pub(crate) struct Scheduler {
     /// shuts down before the scheduler.
     pub(crate) snapshots: OnceLock<Weak<Snapshots>>,
     pub(crate) ledger: Ledger,
+    pub(crate) pins: Arc<TablePins>,
     /// The peers, if this node is part of a cluster.
     pub(crate) peers: OnceLock<Arc<dyn JobPeers>>,
     pub(crate) replicator: OnceLock<Arc<Replicator>>,
@@ -75,6 +76,7 @@ impl Scheduler {
             // job.
             seams: StoreContext { budgets: Budgets::default(), ..self.seams.clone() },
             state: self.state.clone(),
+            pins: Arc::clone(&self.pins),
             mountpoint: self.mountpoint.get().cloned(),
             snapshots: self.snapshots.get().cloned().unwrap_or_default(),
         }
@@ -118,15 +120,6 @@ impl Scheduler {
         {
             let _ = changes.changed().await;
         }
-    }
-
-    /// Loads a job's explicit file list, if it has one.
-    pub(crate) async fn file_list(&self, job: &Job) -> Result<Option<FileList>> {
-        if job.options.named_files.is_none() {
-            return Ok(None);
-        }
-        let id = job.id.clone();
-        self.store.unblock(move |store| store.read_file_list(&id)).await.map(Some)
     }
 }
 

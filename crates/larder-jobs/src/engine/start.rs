@@ -51,6 +51,9 @@ impl JobSpec {
         Filter::new(options, UnixMillis(0), &[])?;
         Throttle::from_options(options, &Clock::system())?;
         options.window.as_deref().map(str::parse::<TimeWindow>).transpose()?;
+        if options.table.is_some() && !matches!(work, JobKind::Load { .. }) {
+            return Err(Error::invalid("--table only applies to load"));
+        }
         kinds::of(work).check_options(options, files.as_deref())
     }
 }
@@ -86,28 +89,33 @@ impl Jobs {
         schedule: Option<String>,
     ) -> Result<JobReport> {
         spec.validate()?;
-        let (scheduler, JobSpec { work, options, files, reports_files: names_files }) =
-            (&self.0, spec);
+        let scheduler = &self.0;
+        scheduler.discover(&spec.work).await?;
+        let JobSpec { work, options, files, reports_files: names_files } =
+            scheduler.resolve_table(uid, spec).await?;
         let kind = kinds::of(&work);
         let Properties { changes_files, is_cache_only, keeps_list_order, .. } = kind.properties();
         let order = if keeps_list_order { FileList::in_given_order } else { FileList::sorted };
         let file_list = files.map(order).transpose()?;
-        scheduler.discover(&work).await?;
         let (places, is_alone) = scheduler.resolve_mounts(&work, &options)?;
         let named_files = file_list.as_ref().map(|it| it.keys.len() as u64);
+        // A per-file report is stored on one node only.
+        let is_local = is_alone || names_files;
+        let is_shared =
+            |list: &&FileList| !is_local && list.keys.len() > 1 && scheduler.peers.get().is_some();
+        let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);
         let has_patterns = !options.include.is_empty() || !options.exclude.is_empty();
         let revision = (changes_files || has_patterns || options.links).then_some(REVISION);
         let job = Job {
             id: scheduler.new_job_id(),
-            // File lists and per-file reports are stored on one node only.
-            is_local: is_alone || names_files || file_list.is_some(),
+            is_local: is_local || (file_list.is_some() && named_files_digest.is_none()),
             places,
             work,
             uid,
             began: scheduler.clock().now(),
             node: scheduler.id,
             names_files,
-            options: JobOptions { named_files, revision, ..options },
+            options: JobOptions { named_files, named_files_digest, revision, ..options },
             schedule,
         };
         let context = scheduler.context(&job);
@@ -161,6 +169,8 @@ impl Jobs {
         scheduler.check_mounts(job)?;
         let options = options_for_retry(job, scheduler.clock().now());
         let (files, options) = match failed_keys(&report) {
+            // A table is resolved again, because its snapshot may have expired.
+            _ if options.table.is_some() => (None, options),
             None => {
                 (scheduler.file_list(job).await?.map(|file_list| file_list.keys.to_vec()), options)
             }

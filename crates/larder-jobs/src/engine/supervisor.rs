@@ -31,6 +31,8 @@ impl Jobs {
         tasks.spawn(self.clone().run());
         tasks.spawn(self.clone().flush_periodically());
         tasks.spawn(self.clone().push_changes());
+        let scheduler = Arc::clone(&self.0);
+        tasks.spawn(async move { scheduler.pins.run(|| scheduler.live_peers()).await });
         tasks
     }
 
@@ -77,6 +79,9 @@ impl Scheduler {
         let Some(job) = self.registry.with_job(id, |tracked| tracked.job.clone()) else { return };
         if !self.can_run(&job) {
             return self.wait_until_ended(id).await;
+        }
+        if !self.wait_for_file_list(&job).await {
+            return;
         }
         if let Err(error) = self.open_and_run(job).await {
             self.set_state(id, JobState::Stopped, Some(JobError::new("", &error)));

@@ -60,6 +60,12 @@ impl Operation for Free {
         let request = FreeRequest { path: self.path.parse()?, recursive: self.recursive };
         let grant = caller(&context.job);
         progress.checkpoint().await?;
+        if self.recursive {
+            let Path { mount, key } = &request.path;
+            let is_freed =
+                |it: &Path| it.mount == *mount && it.key.as_str().starts_with(key.as_str());
+            context.pins.release(is_freed).await?;
+        }
         let FreeReply { files, bytes, unconfirmed } = tokio::select! {
             freed = context.filesystem.free(&grant, request) => freed?,
             stopped = progress.stopped() => return Err(stopped),

@@ -8,15 +8,19 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
     Filesystem, Grant,
-    message::{Explanation, LoadPart, LoadReply},
+    message::{Explanation, LoadPart, LoadReply, StatRequest},
 };
-use larder_core::{ByteRange, Error, Path, Result};
-use larder_protocol::wire::job::JobCounters;
+use larder_core::{ByteRange, FileStatus, Path, Result};
+use larder_protocol::wire::job::{JobCounters, JobOptions};
 
 use crate::{
-    kinds::kind::{FileWork, Kind, Properties, Work},
+    kinds::{
+        kind::{FileWork, Kind, Properties, Work, reject_copy_options},
+        load_table::{self, TableLoader},
+    },
     location::directory::Entry,
     state::{
         range_table::{Coverage, RangeTable},
@@ -34,15 +38,17 @@ use crate::{
 /// Minimum and maximum part size for loading a file.
 const PART_MIN: u64 = 1 << 20;
 const PART_MAX: u64 = 16 << 20;
+/// Ranges of one file that are loaded at once, without a bandwidth limit.
+const CONCURRENT_RANGES: usize = 4;
 
 pub(super) struct Load {
     pub(super) path: String,
 }
 
-struct Loader {
-    task: Task,
-    filesystem: Arc<Filesystem>,
-    caller: Grant,
+pub(super) struct Loader {
+    pub(super) task: Task,
+    pub(super) filesystem: Arc<Filesystem>,
+    pub(super) caller: Grant,
 }
 
 #[async_trait]
@@ -56,6 +62,11 @@ impl Kind for Load {
         }
     }
 
+    fn check_options(&self, options: &JobOptions, files: Option<&[String]>) -> Result<()> {
+        options.table.iter().try_for_each(|_| load_table::check_options(options, files))?;
+        reject_copy_options(options)
+    }
+
     async fn validate(&self, context: &JobContext) -> Result<()> {
         context.filesystem.mount(&self.path.parse::<Path>()?.mount).map(drop)
     }
@@ -66,7 +77,7 @@ impl Kind for Load {
         let needs_metadata =
             task.options.is_dry_run || task.throttle.is_some() || task.filters_by_metadata();
         let skips_lookups = is_ordered && !needs_metadata;
-        Ok(Work::PerFile(Box::new(Loader {
+        let loader = Loader {
             task: Task {
                 from: task.from.with_cached_metadata(),
                 is_ordered,
@@ -75,7 +86,13 @@ impl Kind for Load {
             },
             filesystem: Arc::clone(&context.filesystem),
             caller: caller(&context.job),
-        })))
+        };
+        Ok(Work::PerFile(
+            match context.job.options.table.as_ref().and_then(|it| it.snapshot.as_ref()) {
+                Some(snapshot) => Box::new(TableLoader::new(loader, snapshot)),
+                None => Box::new(loader),
+            },
+        ))
     }
 
     fn counters(&self, table: &RangeTable) -> JobCounters {
@@ -94,19 +111,8 @@ impl FileWork for Loader {
     }
 
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
-        let result = if self.task.options.is_dry_run {
-            self.estimate(file).await
-        } else if step.round == FIRST {
-            self.load(file).await
-        } else {
-            let uncached = self.uncached_bytes(file).await;
-            uncached.map(|not_kept_bytes| JobCounters { not_kept_bytes, ..JobCounters::default() })
-        };
-        let mut outcome = self.task.conclude(file, step, result);
-        if let Some(line) = outcome.line.as_mut().filter(|_| self.task.skips_lookups) {
-            line.length = outcome.counters.bytes;
-        }
-        outcome
+        let result = async { self.run(self.task.from.path(&file.key)?, file, step.round).await };
+        self.conclude(file, step, result.await)
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
@@ -115,47 +121,84 @@ impl FileWork for Loader {
 }
 
 impl Loader {
-    async fn load(&self, file: &Entry) -> Result<JobCounters> {
-        let Self { task, filesystem, caller } = self;
-        let LoadReply { length, fetched_bytes, not_kept_bytes, .. } = match &task.throttle {
-            None if task.skips_lookups => {
-                filesystem.load_current(caller, task.from.path(&file.key)?).await?
-            }
-            None => filesystem.load_file(caller, task.from.path(&file.key)?).await?,
-            Some(throttle) => self.load_throttled(file, throttle).await?,
-        };
-        Ok(JobCounters { fetched_bytes, not_kept_bytes, ..count_processed(length) })
+    /// Processes the file at `path` in one round.
+    pub(super) async fn run(&self, path: Path, file: &Entry, round: u8) -> Result<JobCounters> {
+        if self.task.options.is_dry_run {
+            self.estimate(&path, file).await
+        } else if round == FIRST {
+            self.load(path, file).await.map(count_loaded)
+        } else {
+            let not_kept_bytes = self.uncached_bytes(&path, file).await?;
+            Ok(JobCounters { not_kept_bytes, ..JobCounters::default() })
+        }
     }
 
-    /// Loads a file part by part, within the bandwidth limit.
-    async fn load_throttled(&self, entry: &Entry, throttle: &Throttle) -> Result<LoadReply> {
-        let Self { task: Task { from: location, .. }, filesystem, caller } = self;
-        let most = throttle.bytes_per_second.clamp(PART_MIN, PART_MAX) / PART_MIN * PART_MIN;
-        let _permit = throttle.acquire(most.min(entry.status.length)).await;
-        let path = location.path(&entry.key)?;
-        if entry.status.length <= most {
-            let reply = filesystem.load_file(caller, path).await?;
-            throttle.spend(reply.fetched_bytes).await;
-            return Ok(reply);
+    pub(super) fn conclude(
+        &self,
+        file: &Entry,
+        step: Step<'_>,
+        result: Result<JobCounters>,
+    ) -> StepOutcome {
+        let mut outcome = self.task.conclude(file, step, result);
+        if let Some(line) = outcome.line.as_mut().filter(|_| self.task.skips_lookups) {
+            line.length = outcome.counters.bytes;
         }
-        // The listed metadata may be outdated, so stat the file again.
-        let found = location.stat(&entry.key).await?;
-        let status = found.ok_or_else(|| Error::not_found("file no longer exists"))?.status;
-        let mut sum = LoadReply::default();
-        while sum.length < status.length {
-            let range = ByteRange::new(sum.length, status.length.min(sum.length + most));
+        outcome
+    }
+
+    async fn load(&self, path: Path, file: &Entry) -> Result<LoadReply> {
+        let Self { task, filesystem, caller } = self;
+        match &task.throttle {
+            None if task.skips_lookups => filesystem.load_current(caller, path).await,
+            None => filesystem.load_file(caller, path).await,
+            Some(throttle) if file.status.length <= part_length(throttle) => {
+                let _permit = throttle.acquire(file.status.length).await;
+                let reply = filesystem.load_file(caller, path).await?;
+                throttle.spend(reply.fetched_bytes).await;
+                Ok(reply)
+            }
+            Some(_) => {
+                // The listed metadata may be outdated, so stat the file again.
+                let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };
+                let status = filesystem.stat(caller, request).await?.status;
+                self.load_ranges(&path, &status, vec![ByteRange::new(0, status.length)]).await
+            }
+        }
+    }
+
+    /// Loads ranges of one version of a file, within the bandwidth limit.
+    pub(super) async fn load_ranges(
+        &self,
+        path: &Path,
+        status: &FileStatus,
+        ranges: Vec<ByteRange>,
+    ) -> Result<LoadReply> {
+        let load = |range| {
             let part = LoadPart { status: status.clone(), range };
-            let reply = filesystem.load_part(caller, path.clone(), part).await?;
-            throttle.spend(reply.fetched_bytes).await;
-            sum.length += range.length();
-            sum.fetched_bytes += reply.fetched_bytes;
-            sum.not_kept_bytes += reply.not_kept_bytes;
+            self.filesystem.load_part(&self.caller, path.clone(), part)
+        };
+        let mut sum = LoadReply::default();
+        let Some(throttle) = &self.task.throttle else {
+            let mut replies = stream::iter(ranges).map(load).buffer_unordered(CONCURRENT_RANGES);
+            while let Some(reply) = replies.try_next().await? {
+                sum += reply;
+            }
+            return Ok(sum);
+        };
+        let most = part_length(throttle);
+        let _permit = throttle.acquire(most.min(status.length)).await;
+        for ByteRange { start, end } in ranges {
+            for start in (start..end).step_by(most as usize) {
+                let reply = load(ByteRange::new(start, end.min(start + most))).await?;
+                throttle.spend(reply.fetched_bytes).await;
+                sum += reply;
+            }
         }
         Ok(sum)
     }
 
-    async fn estimate(&self, file: &Entry) -> Result<JobCounters> {
-        let fetched_bytes = self.uncached_bytes(file).await?;
+    async fn estimate(&self, path: &Path, file: &Entry) -> Result<JobCounters> {
+        let fetched_bytes = self.uncached_bytes(path, file).await?;
         let requests = match fetched_bytes {
             0 => RequestEstimate::default(),
             bytes => RequestEstimate::read(bytes),
@@ -164,12 +207,21 @@ impl Loader {
     }
 
     /// Returns how many bytes of a file are not cached on any node.
-    async fn uncached_bytes(&self, file: &Entry) -> Result<u64> {
-        let path = self.task.from.path(&file.key)?;
+    async fn uncached_bytes(&self, path: &Path, file: &Entry) -> Result<u64> {
         let Explanation { resident_bytes, holders, status, .. } =
-            self.filesystem.explain(&self.caller, &path).await?;
+            self.filesystem.explain(&self.caller, path).await?;
         let held = holders.iter().fold(resident_bytes, |sum, holder| sum + holder.bytes);
         let status = status.as_ref().filter(|_| self.task.skips_lookups).unwrap_or(&file.status);
         Ok(status.length.saturating_sub(held))
     }
+}
+
+pub(super) fn count_loaded(
+    LoadReply { length, fetched_bytes, not_kept_bytes }: LoadReply,
+) -> JobCounters {
+    JobCounters { fetched_bytes, not_kept_bytes, ..count_processed(length) }
+}
+
+fn part_length(throttle: &Throttle) -> u64 {
+    throttle.bytes_per_second.clamp(PART_MIN, PART_MAX) / PART_MIN * PART_MIN
 }

@@ -7,6 +7,7 @@ pub(crate) mod free;
 pub(crate) mod kind;
 mod leave;
 mod load;
+pub(crate) mod load_table;
 mod remove;
 mod scan;
 pub(crate) mod snapshot;

@@ -8,7 +8,9 @@
 
 use std::{collections::HashSet, ops::Range, sync::Arc};
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use larder_core::{Key, Result};
+use ring::digest::{Context, SHA256};
 
 /// Distinct keys, relative to the job's directory.
 #[derive(Debug, Clone)]
@@ -38,6 +40,20 @@ impl FileList {
         keys.retain(|_| is_first.next() == Some(true));
         // The list is sorted if only repeated keys were out of order.
         Ok(Self { is_sorted: keys.is_sorted(), keys: keys.into() })
+    }
+
+    /// Returns a hash of the keys and their order.
+    pub(crate) fn digest(&self) -> String {
+        let mut hash = Context::new(&SHA256);
+        self.keys
+            .iter()
+            .for_each(|key| [key.as_bytes(), b"\0"].iter().for_each(|it| hash.update(it)));
+        BASE64_STANDARD.encode(hash.finish())
+    }
+
+    /// Returns whether the keys ascend, so that any of them can bound a range.
+    pub(crate) fn is_sorted(&self) -> bool {
+        self.is_sorted
     }
 
     /// Returns whether the job's locations are single files.

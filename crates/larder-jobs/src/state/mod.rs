@@ -2,6 +2,7 @@
 //! The state of jobs, in memory and on disk. Nothing here contacts a store or a peer.
 
 pub(crate) mod ledger;
+pub(crate) mod pins;
 pub(crate) mod range_table;
 pub(crate) mod rate;
 pub(crate) mod registry;

@@ -23,6 +23,8 @@ const EXTENSION: &str = "json";
 const NATIVE_MARKER: &str = "native";
 /// Maximum bytes of the per-file report to read at once.
 const LINES_MAX: u64 = 1 << 20;
+/// Maximum bytes of a file list in one message to a peer.
+const LIST_PART_MAX: u64 = 512 << 10;
 /// A file without a job record is considered orphaned after this long. A newer one may belong to a
 /// job that is still starting.
 const STRAY_AFTER: Duration = Duration::from_secs(60);
@@ -143,6 +145,17 @@ impl JobStore {
         let path = self.file_list_path(id);
         let keys = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         FileList::in_given_order(keys.map_err(|error| io_error(&path, error))?)
+    }
+
+    /// Reads a part of a serialized file list, from a byte offset to the end of a character.
+    pub(crate) fn read_file_list_part(&self, id: &str, offset: u64) -> Result<String> {
+        let (path, mut bytes) = (self.file_list_path(id), Vec::new());
+        let read = File::open(&path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(LIST_PART_MAX).read_to_end(&mut bytes)
+        });
+        read.map_err(|error| io_error(&path, error))?;
+        Ok(bytes.utf8_chunks().next().map(|it| it.valid().to_owned()).unwrap_or_default())
     }
 
     fn replace(&self, path: PathBuf, text: &[u8]) -> Result<()> {

@@ -15,6 +15,7 @@ use larder_ufs::mount::StoreContext;
 use crate::{
     location::directory::{Location, is_local},
     select::file_list::FileList,
+    state::pins::TablePins,
 };
 
 /// Everything that is needed to validate or open one job on this node.
@@ -27,6 +28,7 @@ pub(crate) struct JobContext {
     pub(crate) seams: StoreContext,
     /// This node's state directory.
     pub(crate) state: PathBuf,
+    pub(crate) pins: Arc<TablePins>,
     /// This node's FUSE mount point, if any.
     pub(crate) mountpoint: Option<PathBuf>,
     /// This node's snapshot service, while the node is serving.
@@ -50,5 +52,10 @@ impl JobContext {
 
 /// Returns the identity that a job runs as, on any node.
 pub(crate) fn caller(job: &Job) -> Grant {
-    Grant::deferred(Caller::new(FrontEndKind::Control, Principal::User(job.uid)))
+    user(job.uid)
+}
+
+/// Returns the identity that the jobs of a user run as.
+pub(crate) fn user(uid: u32) -> Grant {
+    Grant::deferred(Caller::new(FrontEndKind::Control, Principal::User(uid)))
 }

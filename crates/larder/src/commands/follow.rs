@@ -108,7 +108,12 @@ impl JobSubmission<'_> {
     ) -> Result<JobReport, ControlError> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
         let body = JobBody { work, seen, names_files: self.needs_file_results(), options, files };
-        ControlClient::connect(self.state).await?.post("/v1/jobs", &body).await
+        let control = ControlClient::connect(self.state).await?;
+        match body.options.table {
+            // The server reads the table's metadata before it replies.
+            Some(_) => control.post_long_running("/v1/jobs", &body).await,
+            None => control.post("/v1/jobs", &body).await,
+        }
     }
 
     pub(super) async fn watch(
@@ -118,6 +123,7 @@ impl JobSubmission<'_> {
     ) -> Result<(), CliError> {
         let is_load = self.is_load();
         let &Self { state, missing, detach, format, .. } = self;
+        announce_snapshot(&started.job.options, format);
         if detach {
             return print_started(&started, format);
         }
@@ -209,6 +215,21 @@ pub(super) async fn start_detached(
     let options = JobOptions::default();
     let body = JobBody { work, seen: None, names_files: false, options, files: None };
     print_started(&control.post("/v1/jobs", &body).await?, format)
+}
+
+/// Says which snapshot of a table a job loads.
+fn announce_snapshot(options: &JobOptions, format: Format) {
+    match options.table.as_ref().and_then(|table| table.snapshot.as_ref()) {
+        Some(snapshot) if snapshot.is_guess => output::message(&format!(
+            "loading {}, the latest in the directory; if the table's catalog names another file, \
+             load that one",
+            display::sanitize(&snapshot.description)
+        )),
+        Some(snapshot) if format == Format::Text => {
+            output::message(&format!("loading {}", display::sanitize(&snapshot.description)));
+        }
+        _ => {}
+    }
 }
 
 fn print_started(started: &JobReport, format: Format) -> Result<(), CliError> {

@@ -6,13 +6,15 @@ use std::path::Path;
 use larder_control::job::JobKind;
 
 use super::follow::JobSubmission;
-use crate::{arguments::Load, exit::CliError, output::Format};
+use crate::{arguments::Load, exit::CliError, output::Format, table_arguments::LoadArgs};
 
-pub(super) async fn run(state: &Path, options: &Load, format: Format) -> Result<(), CliError> {
-    let Load { path, detach, choose } = options;
+pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> Result<(), CliError> {
+    let table = options.table();
+    let Load { path, detach, mut choose } = options.job;
+    choose.table = table;
     let missing = format!("no files found at or under {path}");
-    let (work, seen) = (JobKind::Load { path: path.clone() }, None);
-    JobSubmission { state, work, seen, choose, missing: &missing, detach: *detach, format }
+    let (work, seen) = (JobKind::Load { path }, None);
+    JobSubmission { state, work, seen, choose: &choose, missing: &missing, detach, format }
         .run()
         .await
 }

@@ -127,7 +127,7 @@ fn dispatch(
             let cat = async |control| cat::run(control, &options).await;
             with_file(state()?, verb, &options.path, cat)
         }
-        Command::Load(options) => block_on(load::run(&state()?, &options, format)),
+        Command::Load(options) => block_on(load::run(&state()?, options, format)),
         Command::Sync(options) => block_on(sync::sync(&state()?, &options, format)),
         Command::Verify(options) => block_on(sync::verify(&state()?, &options, format)),
         Command::Jobs(options) => block_on(jobs::run(&state()?, &options, format)),

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::value::{
     Authorize, FreshnessSetting, HumanDuration, Listen, LogFormat, LogLevel, MountSelector, Prefix,
-    Price,
+    Price, TableSetting,
 };
 use crate::max_delete::MaxDelete;
 
@@ -177,6 +177,7 @@ written! {
     ByteSize => "size",
     HumanDuration => "duration",
     Authorize => "`policy` or `store`",
+    TableSetting => "`auto`, `iceberg`, `delta` or `none`",
     Price => "price",
     MaxDelete => "percentage or count",
     MountSelector => "mount name",

@@ -23,5 +23,9 @@ pub(crate) use file::{FileProblems, resolve_paths};
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
 pub(crate) use mount_setting::{check_mount_setting, parse_mount_setting};
 pub(crate) use reference::{reference, setting_docs};
-pub(crate) use settings::{Cache, Cluster, Config, Mount, ScheduledSync};
-pub(crate) use value::{Authorize, FreshnessSetting, HumanDuration, LogFormat, MountSelector};
+pub(crate) use settings::{
+    Cache, Cluster, Config, Mount, Notifications, ScheduledLoad, ScheduledSync,
+};
+pub(crate) use value::{
+    Authorize, FreshnessSetting, HumanDuration, LogFormat, MountSelector, TableSetting,
+};

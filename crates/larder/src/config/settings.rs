@@ -11,7 +11,7 @@ use super::{
     describe::{sections, settings},
     value::{
         Authorize, FreshnessSetting, HumanDuration, Listen, LogFormat, LogLevel, MountSelector,
-        Prefix, Price,
+        Prefix, Price, TableSetting,
     },
 };
 
@@ -34,6 +34,8 @@ sections! {
             rules: PathRule,
             sync: ScheduledSync,
             check: ScheduledCheck,
+            load: ScheduledLoad,
+            notifications: Notifications,
             issuer: Issuer,
         }
     }
@@ -289,6 +291,10 @@ settings! {
         quota: Option<ByteSize>,
         /// Maximum number of these files in the cache. At the limit they evict each other.
         quota_files: Option<u64>,
+        /// How [the files of tables](tables.md#freshness) are recognized. `auto` knows the names
+        /// that common writers generate. With `iceberg` or `delta`, every name with a UUID counts
+        /// as written once. With `none`, all files have the mount's freshness.
+        table: TableSetting = "auto",
     }
 }
 
@@ -350,5 +356,40 @@ settings! {
         path: String,
         /// Interval between the starts of runs.
         every: HumanDuration,
+    }
+}
+
+settings! {
+    /// Runs `larder load --table` on a schedule, and then evicts the files that are no longer live.
+    /// If several nodes have the same entry, one of the live nodes starts each run.
+    ScheduledLoad {
+        /// Directory of an Iceberg or Delta table, as `/MOUNT/DIRECTORY`.
+        table: String,
+        /// Interval between the starts of runs, at least `1s`.
+        every: HumanDuration,
+        /// Load only these top-level columns. If unset, whole files are loaded.
+        columns: Option<Vec<String>>,
+        /// Protect the live files from eviction. If `false`, each run ends an earlier pin.
+        pin: Option<bool>,
+    }
+}
+
+settings! {
+    /// A feed of [change notifications](notifications.md) from an S3 store. Set either `token_file`
+    /// or `queue_url`.
+    Notifications {
+        /// Name of the feed in `larder status` and in the log.
+        name: String,
+        /// File with the token that the store sends to the webhook, `/api/v1/notifications` on the
+        /// HTTP endpoint.
+        token_file: Option<PathBuf>,
+        /// URL of an SQS queue. Larder deletes its messages, so each cluster needs its own queue.
+        queue_url: Option<String>,
+        /// Region of the queue. Defaults to the one in its URL, and then as for a mount.
+        region: Option<String>,
+        /// Profile whose credentials poll the queue, as for a mount.
+        profile: Option<String>,
+        /// AWS credentials file for the queue, as for a mount.
+        credentials_file: Option<PathBuf>,
     }
 }

@@ -152,6 +152,16 @@ pub(crate) enum Authorize {
     Store,
 }
 
+/// How the files of tables are recognized under a rule's path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TableSetting {
+    Auto,
+    Iceberg,
+    Delta,
+    None,
+}
+
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {

@@ -16,6 +16,7 @@ use crate::{
     exit::CliError,
     job_arguments::JobArgs,
     snapshot_arguments::SnapshotCommand,
+    table_arguments::LoadArgs,
 };
 pub(crate) use resolver::is_explicitly_local;
 use resolver::{Resolver, ends_with_dots, first_name};
@@ -40,7 +41,7 @@ pub(crate) fn resolve(
         Command::Rm(it) => resolver.larder_path(&mut it.path),
         Command::Stat(PathArg { path })
         | Command::Purge(PathArg { path })
-        | Command::Load(Load { path, .. })
+        | Command::Load(LoadArgs { job: Load { path, .. }, .. })
         | Command::Free(Free { path, .. })
         | Command::Explain(Explain { path, .. }) => resolver.larder_path(path),
         Command::Put(it) => {

@@ -2,10 +2,10 @@
 //! Converts `[[rules]]` tables into the worker's cache rules.
 
 use larder_core::{ByteSize, Error, Result};
-use larder_worker::{Rule, check_rules};
+use larder_worker::{Rule, TableFormat, check_rules};
 
 use super::mounts::may_exist;
-use crate::config::{Config, Mount, MountSelector};
+use crate::config::{Config, Mount, MountSelector, TableSetting};
 
 /// Converts the configured rules into the worker's representation.
 pub(super) fn from_config(config: &Config) -> Vec<Rule> {
@@ -17,6 +17,12 @@ pub(super) fn from_config(config: &Config) -> Vec<Rule> {
         ttl: rule.ttl.map(|ttl| ttl.0),
         quota: rule.quota,
         quota_files: rule.quota_files,
+        table: match rule.table {
+            TableSetting::Auto => TableFormat::Auto,
+            TableSetting::Iceberg => TableFormat::Iceberg,
+            TableSetting::Delta => TableFormat::Delta,
+            TableSetting::None => TableFormat::None,
+        },
     });
     rules.collect()
 }

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Converts `[[sync]]` and `[[check]]` tables into scheduled jobs.
+//! Converts `[[sync]]`, `[[check]]` and `[[load]]` tables into scheduled jobs.
 
 use std::{path::PathBuf, time::Duration};
 
-use larder_control::job::{CopySpec, JobKind, JobOptions};
+use larder_control::job::{CopySpec, JobKind, JobOptions, TableOptions};
 use larder_core::{Error, Path, Result};
 use larder_jobs::{JobSpec, Jobs, Schedule};
 use tokio::task::JoinSet;
 
 use super::mounts::may_exist;
-use crate::config::{Config, MountSelector, ScheduledSync};
+use crate::config::{Config, MountSelector, ScheduledLoad, ScheduledSync};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
 
@@ -35,7 +35,11 @@ pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
             every: it.every.0.max(EVERY_MIN),
         })
     });
-    let schedules = config.sync.iter().map(one).chain(checks).collect::<Result<_>>()?;
+    let loads = config.load.iter().map(|load| {
+        table_load(load, config).map_err(|error| error.context(format!("load of {}", load.table)))
+    });
+    let schedules =
+        config.sync.iter().map(one).chain(checks).chain(loads).collect::<Result<_>>()?;
     Ok(ScheduleConfig { schedules, mountpoint: config.fuse.mountpoint.clone() })
 }
 
@@ -83,6 +87,21 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
     let spec = JobSpec { options, ..JobSpec::new(work) };
     spec.validate()?;
     Ok(Schedule { spec, every: sync.every.0 })
+}
+
+fn table_load(load: &ScheduledLoad, config: &Config) -> Result<Schedule> {
+    if load.every.0 < EVERY_MIN {
+        return Err(Error::invalid("every must be at least 1s"));
+    }
+    if !load.table.starts_with('/') || load.table.ends_with(".metadata.json") {
+        return Err(Error::invalid("table must be the table's directory, as /MOUNT/DIRECTORY"));
+    }
+    let (path, _) = resolve_directory(&load.table, config)?;
+    let (columns, pin) = (load.columns.clone().unwrap_or_default(), load.pin);
+    let table = Some(TableOptions { columns, pin, ..TableOptions::default() }.into());
+    let options = JobOptions { table, ..JobOptions::default() };
+    let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
+    Ok(Schedule { spec, every: load.every.0 })
 }
 
 /// Returns a directory in canonical form, and whether it is writable as far as is known.

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The options of `larder load` for Iceberg and Delta tables.
+
+use clap::Args;
+use larder_control::job::TableOptions;
+
+const TABLES: &str = "Tables";
+
+/// Arguments of `load`.
+#[derive(Debug, Args)]
+pub(crate) struct LoadArgs {
+    #[command(flatten)]
+    pub(crate) job: crate::arguments::Load,
+    /// Load the live files of the current snapshot of an Iceberg or Delta table. PATH is the
+    /// table's directory, or an Iceberg metadata file.
+    #[arg(long, help_heading = TABLES)]
+    table: bool,
+    /// Load only these top-level columns of the Parquet data files.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(requires = "table", help_heading = TABLES)]
+    columns: Vec<String>,
+    /// Protect the snapshot's files from eviction, in place of those of an earlier snapshot.
+    #[arg(long, requires = "table", help_heading = TABLES)]
+    pin: bool,
+    /// End the table's pin. Its files stay cached until they are evicted.
+    #[arg(long, requires = "table", conflicts_with = "pin", help_heading = TABLES)]
+    unpin: bool,
+}
+
+impl LoadArgs {
+    pub(crate) fn table(&self) -> Option<Box<TableOptions>> {
+        let columns = self.columns.iter().map(|name| name.trim().to_owned()).collect();
+        let pin = (self.pin || self.unpin).then_some(self.pin);
+        self.table.then(|| TableOptions { columns, pin, ..TableOptions::default() }.into())
+    }
+}
+
+/// Formats the options as command-line flags, each with a leading space.
+pub(crate) fn format_flags(TableOptions { columns, pin, snapshot, .. }: &TableOptions) -> String {
+    let columns = (!columns.is_empty()).then(|| format!(" --columns {}", columns.join(",")));
+    let pin = pin.map(|is_pinned| if is_pinned { " --pin" } else { " --unpin" }.to_owned());
+    let snapshot = snapshot.as_ref().map(|it| format!(" ({})", it.description));
+    [Some(" --table".to_owned()), columns, pin, snapshot].into_iter().flatten().collect()
+}
