@@ -225,6 +225,8 @@ def test_s3_operations(site, unchanged, who, bucket):
     assert batches.read(site.larder, entries, pair) == [(403, "AccessDenied")] * 2
     dropped = batches.ask(site.larder, "v1/prefetch", {"entries": entries}, pair)["dropped"]
     assert [it["code"] for it in dropped] == ["AccessDenied"] * 2
+    sized = [{"path": it, "size": 1} for it in entries]
+    assert batches.ask(site.larder, "v1/locate", {"entries": sized}, pair)["files"] == [[], []]
     assert_no_secret(str(batches.ask(site.larder, "v1/info", {}, pair)), "info")
     asked = {name for name, count in s3_counts(site.larder).items() if count > before.get(name, 0)}
     assert routes.s3_operations() - asked == set(), "this test has no request for these"
@@ -237,6 +239,7 @@ HTTP = {
     ("GET", "/api/v1/status"): OPEN, ("GET", "/api/v1/overview"): OPEN, ("GET", "/api/v1/openapi.json"): OPEN,
     ("GET", "/api/v1/explain"): LISTERS, ("GET", "/api/v1/snapshots"): LISTERS,
     ("POST", "/api/v1/free"): OWNERS, ("POST", "/api/v1/load"): OWNERS, ("POST", "/api/v1/jobs/order"): OWNERS,
+    ("POST", "/api/v1/notifications"): "needs a feed's token, which no key replaces",
 }
 
 
@@ -372,8 +375,8 @@ def test_fuse_operations(site, unchanged, bucket):
 
 # --- the same requests with the rights for them; these change the data, so they come last ---------
 def test_the_requests_succeed_with_rights(site):
-    for route in HTTP:
-        assert http_answer(site, "owner", route, REPORT)[0] != 403, route
+    for route, decision in HTTP.items():
+        assert (http_answer(site, "owner", route, REPORT)[0] != 403) == (decision in (OPEN, LISTERS, OWNERS)), route
     shown = http_answer(site, "owner", ("GET", "/api/v1/overview"), REPORT)[1]
     assert all(it in shown for it in ["blue-name", "blue-snapshot", "blue-key"])
     if os.geteuid() == 0:
