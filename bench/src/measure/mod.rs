@@ -19,6 +19,7 @@ pub mod pages;
 pub mod parquet;
 mod peers;
 pub mod plan;
+mod python;
 pub mod range_reader;
 pub mod remote_store;
 pub mod restart;

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Settings shared by all benchmarks: run length, binary and scratch space.
+//! Settings shared by all benchmarks: run length, binary, scratch space and order of rounds.
 
 use std::{path::PathBuf, time::Duration};
+
+use anyhow::Result;
 
 use crate::process::larder::Store;
 
@@ -69,4 +71,17 @@ impl Plan {
     pub fn scratch_folder(&self) -> std::io::Result<tempfile::TempDir> {
         tempfile::Builder::new().prefix("larder-bench-").tempdir_in(&self.scratch)
     }
+}
+
+/// Measures Larder and its reference once. Which goes first alternates between rounds.
+pub(super) fn alternate<A, B>(
+    round: usize,
+    larder: impl FnOnce() -> Result<A>,
+    reference: impl FnOnce() -> Result<B>,
+) -> Result<(A, B)> {
+    if round.is_multiple_of(2) {
+        return Ok((larder()?, reference()?));
+    }
+    let reference = reference()?;
+    Ok((larder()?, reference))
 }

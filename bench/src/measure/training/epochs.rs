@@ -235,6 +235,6 @@ impl<'a> Samples<'a> {
 
 impl Spec {
     fn run(&self, s3: Option<&Signer>) -> Result<Epoch> {
-        script::run("epoch.py", &[&serde_json::to_string(self)?], s3)
+        script::PYTHON.run("epoch.py", &[&serde_json::to_string(self)?], s3)
     }
 }

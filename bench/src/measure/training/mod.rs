@@ -11,7 +11,7 @@ mod script;
 
 use anyhow::{Result, bail};
 
-use super::plan::Plan;
+use super::plan::{Plan, alternate};
 use crate::{proxy::control::Throttle, report::row::Row};
 
 /// A store that is 20 ms away, on a link without a bandwidth limit.
@@ -33,7 +33,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     if !PARTS.iter().any(|(name, _)| is_chosen(*name)) {
         bail!("unknown --part; use one of {}", PARTS.map(|(name, _)| name).join(", "));
     }
-    script::ensure_installed()?;
+    script::PYTHON.ensure_installed()?;
     let mut rows = Vec::new();
     for (_, measure) in PARTS.iter().filter(|(name, _)| is_chosen(name)) {
         rows.extend(measure(plan)?);
@@ -43,17 +43,4 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 
 fn row(case: impl Into<String>, figure: &'static str) -> Row {
     Row { bench: "training", case: case.into(), figure, ..Row::default() }
-}
-
-/// Measures Larder and its reference once. Which goes first alternates between rounds.
-fn alternate<A, B>(
-    round: usize,
-    larder: impl FnOnce() -> Result<A>,
-    reference: impl FnOnce() -> Result<B>,
-) -> Result<(A, B)> {
-    if round.is_multiple_of(2) {
-        return Ok((larder()?, reference()?));
-    }
-    let reference = reference()?;
-    Ok((larder()?, reference))
 }
