@@ -13,7 +13,7 @@ use larder_bench::{
         access_log, amplification, baseline, cluster, fast_link, fuse_read, growth, jobs, memory,
         miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
-        restart, rights, s3_get, small_files, snapshot, stat, steps, store_proxy, streams,
+        restart, rights, s3_get, small_files, snapshot, stat, steps, store_proxy, streams, tables,
         training, trees, walk, warm_mount, write,
     },
     policy,
@@ -103,6 +103,9 @@ enum Benchmark {
     Memory,
     /// A cluster of Larder nodes: peer reads, node failure and scaling.
     Cluster,
+    /// Queries of loaded Iceberg and Delta tables, compared with direct store access, and the delay
+    /// of change notifications.
+    Tables,
     /// A sync between two stores, compared with rclone and s5cmd, which must be on the PATH.
     Jobs,
     /// `rsync -a`, `tar x`, `mv` and `rm -r` on the mount, compared with an rclone mount.
@@ -155,7 +158,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 28] = [
+const BENCHES: [(Benchmark, Measure); 29] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -181,6 +184,7 @@ const BENCHES: [(Benchmark, Measure); 28] = [
     (Benchmark::Amplification, amplification::measure),
     (Benchmark::Memory, memory::measure),
     (Benchmark::Cluster, cluster::measure),
+    (Benchmark::Tables, tables::measure),
     (Benchmark::Jobs, jobs::measure),
     (Benchmark::Trees, trees::measure),
     (Benchmark::Training, training::measure),

@@ -31,6 +31,7 @@ pub mod stat;
 pub mod steps;
 pub mod store_proxy;
 pub mod streams;
+pub mod tables;
 pub mod training;
 pub mod trees;
 pub mod walk;

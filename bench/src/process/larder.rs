@@ -52,6 +52,8 @@ pub struct Settings<'a> {
 pub struct LaunchOptions {
     /// The IP address to listen on.
     pub address: IpAddr,
+    /// The address of the HTTP endpoint, if it must be known before the start.
+    pub http: Option<SocketAddr>,
     /// A command prefix for starting the process, such as `ip netns exec NAME`.
     pub launcher: Vec<String>,
     /// The cache capacity.
@@ -63,7 +65,7 @@ pub struct LaunchOptions {
 impl Default for LaunchOptions {
     fn default() -> Self {
         let address = Ipv4Addr::LOCALHOST.into();
-        Self { address, launcher: Vec::new(), cache: "64GiB", arguments: Vec::new() }
+        Self { address, http: None, launcher: Vec::new(), cache: "64GiB", arguments: Vec::new() }
     }
 }
 
@@ -111,7 +113,8 @@ impl Larder {
         let (state, cache) = (settings.folder.join("state"), settings.folder.join("cache"));
         fs::create_dir_all(&state)?;
         fs::create_dir_all(&cache)?;
-        let (s3, http) = (options.listen_address(9710)?, options.listen_address(9711)?);
+        let s3 = options.listen_address(9710)?;
+        let http = options.http.map_or_else(|| options.listen_address(9711), Ok)?;
         let mut command = match &options.launcher[..] {
             [] => command_in(settings.memory_group.as_deref(), settings.program),
             [first, rest @ ..] => {
@@ -153,8 +156,13 @@ impl Larder {
     /// Runs `larder load` to completion and returns its final progress. Fails unless everything was
     /// loaded and cached.
     pub fn load(&self, path: &str) -> Result<LoadProgress> {
+        self.load_with(path, &[])
+    }
+
+    /// Runs `larder load` like [`Self::load`], with further options.
+    pub fn load_with(&self, path: &str, options: &[&str]) -> Result<LoadProgress> {
         let mut command = Command::new(&self.program);
-        command.args(["--json", "load", path, "--state"]).arg(&self.state);
+        command.args(["--json", "load", path, "--state"]).arg(&self.state).args(options);
         let done = command.output()?;
         let stdout = String::from_utf8_lossy(&done.stdout);
         let last = stdout.lines().last().map(serde_json::from_str::<LoadProgress>);

@@ -26,6 +26,11 @@ pub struct Minio {
 impl Minio {
     /// Starts a MinIO that stores its files in `folder`, and creates `bucket`.
     pub fn start(folder: &Path, bucket: &str) -> Result<Self> {
+        Self::start_with(folder, bucket, &[])
+    }
+
+    /// Starts a MinIO like [`Self::start`], with further environment variables.
+    pub fn start_with(folder: &Path, bucket: &str, variables: &[(&str, &str)]) -> Result<Self> {
         fs::create_dir_all(folder)?;
         let keys = S3Credentials { access: "larder".into(), secret: "larder-secret".into() };
         let s3 = Signer { address: free_address()?, keys };
@@ -33,6 +38,7 @@ impl Minio {
         command.args(["server", "--quiet", "--address", &s3.address.to_string()]);
         command.arg(folder.join("data")).envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")]);
         command.env("MINIO_ROOT_USER", &s3.keys.access).env("MINIO_ROOT_PASSWORD", &s3.keys.secret);
+        command.envs(variables.iter().copied());
         let mut server = Server::start("minio", &mut command, folder)
             .context("install it first: ./check --only tools")?;
         let create = s3.put(&format!("/{bucket}"), &[])?;

@@ -39,8 +39,8 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 }
 
 /// A cluster whose nodes all serve the same directory or bucket.
-struct Cluster {
-    nodes: Vec<Larder>,
+pub(super) struct Cluster {
+    pub(super) nodes: Vec<Larder>,
 }
 
 impl Cluster {
@@ -53,7 +53,7 @@ impl Cluster {
         Self::start_on(plan, folder, (&format!("file://{}", files.display()), None), node_options)
     }
 
-    fn start_on(
+    pub(super) fn start_on(
         plan: &Plan,
         folder: &Path,
         (uri, store): (&str, Option<Store>),

@@ -1,0 +1,165 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Measures the first query after `larder load --table`, once the mount's freshness has expired.
+//!
+//! Each round has new nodes, so that no earlier query can make up for what the load left out.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use larder_core::Clock;
+use serde::Deserialize;
+
+use super::{
+    NODES, Site, row,
+    table::{QueryResult, Table},
+};
+use crate::{
+    load::signing::Signer,
+    measure::plan::alternate,
+    process::{larder::Larder, wait::wait_for},
+    report::row::{Bound, Row},
+};
+
+const CONFIG: &str = "freshness = \"1s\"";
+/// The time from the load to the query, which exceeds the freshness.
+const AGE: Duration = Duration::from_millis(1200);
+const MAX_REQUESTS: f64 = 5.0;
+/// A quarter of the table's bytes. They are adjacent, because a load includes small gaps.
+const COLUMNS: [&str; 2] = ["id", "a"];
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What reached the store during one step.
+struct StoreTraffic {
+    requests: f64,
+    /// Bytes of the table's data files.
+    data_bytes: f64,
+    /// The lines of the proxy's log.
+    log: String,
+}
+
+/// A query, and the traffic that it caused.
+struct Query {
+    result: QueryResult,
+    traffic: StoreTraffic,
+}
+
+/// The traffic of a load, and the query after it.
+struct Round {
+    load: StoreTraffic,
+    query: Query,
+}
+
+pub(super) fn measure(site: &Site<'_>, table: &Table) -> Result<Vec<Row>> {
+    let name = &table.name;
+    let (mut whole, mut direct) = (Vec::new(), Vec::new());
+    let (mut columns, mut cluster) = (Vec::new(), Vec::new());
+    for round in 0..site.plan.rounds() {
+        let reference = || query(site, table, &[], &site.distant());
+        let (larder, reference) = alternate(round, || on_one_node(site, table, &[]), reference)?;
+        whole.push(larder);
+        direct.push(reference);
+        columns.push(on_one_node(site, table, &COLUMNS)?);
+        cluster.push(on_another_node(site, table)?);
+    }
+    let seconds = |case: &str, rounds: &[Round]| Row {
+        larder: rounds.iter().map(|it| it.query.result.seconds).collect(),
+        reference: direct.iter().map(|it| it.result.seconds).collect(),
+        ..row(case, "seconds")
+    };
+    let mut rows = vec![Row {
+        larder: direct.iter().map(|it| it.traffic.requests).collect(),
+        ..row(format!("{name}, query directly at the store"), "store requests")
+    }];
+    for (case, rounds) in [
+        (format!("{name}, query after a load"), &whole),
+        (format!("{name}, query on another of {NODES} nodes"), &cluster),
+    ] {
+        rows.extend(traffic_rows(&case, rounds, &direct[0])?);
+        rows.push(seconds(&case, rounds));
+    }
+    rows.push(Row {
+        larder: columns.iter().map(|it| it.load.data_bytes / 1e6).collect(),
+        reference: whole.iter().map(|it| it.load.data_bytes / 1e6).collect(),
+        bound: Some(Bound::AtMost(0.5)),
+        ..row(format!("{name}, load of a quarter of the columns"), "data MB fetched")
+    });
+    let reference = query(site, table, &COLUMNS, &site.distant())?;
+    rows.extend(traffic_rows(&format!("{name}, query of those columns"), &columns, &reference)?);
+    Ok(rows)
+}
+
+/// Checks each round's result against the `direct` query, and reports the worst traffic.
+fn traffic_rows(case: &str, rounds: &[Round], direct: &Query) -> Result<[Row; 2]> {
+    ensure!(direct.traffic.data_bytes > 0.0, "{case}: found no data file in the proxy's log");
+    let (mut requests, mut data_bytes) = (0.0_f64, 0.0_f64);
+    for Round { query: Query { result, traffic }, .. } in rounds {
+        ensure!(result.checksum == direct.result.checksum, "{case}: the result is wrong");
+        if traffic.requests > MAX_REQUESTS || traffic.data_bytes > 0.0 {
+            eprintln!("bench: {case}: the store received:\n{}", traffic.log);
+        }
+        requests = requests.max(traffic.requests);
+        data_bytes = data_bytes.max(traffic.data_bytes);
+    }
+    let worst =
+        |figure, value, bound| Row { larder: vec![value], bound: Some(bound), ..row(case, figure) };
+    Ok([
+        worst("data bytes fetched, worst", data_bytes, Bound::Always(0.0)),
+        worst("store requests, worst", requests, Bound::AtMost(MAX_REQUESTS)),
+    ])
+}
+
+fn on_one_node(site: &Site<'_>, table: &Table, columns: &[&str]) -> Result<Round> {
+    let home = site.plan.scratch_folder()?;
+    let larder = site.start_node(home.path(), CONFIG)?;
+    let load = load(site, table, columns, &larder)?;
+    Ok(Round { load, query: query(site, table, columns, &larder.s3)? })
+}
+
+fn on_another_node(site: &Site<'_>, table: &Table) -> Result<Round> {
+    let home = site.plan.scratch_folder()?;
+    let nodes = site.start_cluster(home.path(), CONFIG, None)?;
+    let load = load(site, table, &[], &nodes[0])?;
+    Ok(Round { load, query: query(site, table, &[], &nodes[1].s3)? })
+}
+
+/// Loads the table, and waits until the freshness has expired.
+fn load(site: &Site<'_>, table: &Table, columns: &[&str], larder: &Larder) -> Result<StoreTraffic> {
+    let list = columns.join(",");
+    let options: &[&str] =
+        if columns.is_empty() { &["--table"] } else { &["--table", "--columns", &list] };
+    site.proxy.reset()?;
+    larder.load_with(&table.path, options)?;
+    let clock = Clock::system();
+    let expiry = clock.elapsed() + AGE;
+    wait_for("the freshness to expire", TIMEOUT, || Ok((clock.elapsed() > expiry).then_some(())))?;
+    traffic(site)
+}
+
+fn query(site: &Site<'_>, table: &Table, columns: &[&str], s3: &Signer) -> Result<Query> {
+    site.proxy.reset()?;
+    Ok(Query { result: table.query(columns, s3)?, traffic: traffic(site)? })
+}
+
+/// Returns the traffic since the proxy's last reset, once no request is in flight.
+fn traffic(site: &Site<'_>) -> Result<StoreTraffic> {
+    #[derive(Deserialize)]
+    struct LogLine {
+        path: String,
+        bytes: f64,
+    }
+
+    let requests = wait_for("the store's last reply", TIMEOUT, || {
+        let traffic = site.proxy.traffic()?;
+        Ok((traffic.in_flight == 0).then_some(traffic.requests))
+    })?;
+    let log = site.proxy.last_requests(usize::try_from(requests)?)?;
+    let mut data_bytes = 0.0;
+    for line in log.lines() {
+        let LogLine { path, bytes } = serde_json::from_str(line)?;
+        let key = path.split_once('?').map_or(&*path, |(key, _)| key);
+        if key.ends_with(".parquet") && !key.contains("/_delta_log/") {
+            data_bytes += bytes;
+        }
+    }
+    Ok(StoreTraffic { requests: u32::try_from(requests)?.into(), data_bytes, log })
+}
