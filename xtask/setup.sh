@@ -32,6 +32,15 @@ have_packages() {
         || complain "apt-get install ${missing[*]} failed"
 }
 
+# have_cross_compiler amd64|arm64: gcc, the C library and an emulator for another architecture.
+have_cross_compiler() {
+    local machine=aarch64
+    [ "$1" = arm64 ] || machine=x86-64
+    have_packages "gcc-$machine-linux-gnu" "libc6-dev-$1-cross" qemu-user
+}
+
+other_architecture() { [ "$(dpkg --print-architecture)" = amd64 ] && echo arm64 || echo amd64; }
+
 # have_python NAME: .tools/NAME as tests/system/requirements-NAME.txt says; made anew when that changes.
 have_python() {
     local place=.tools/$1 wish=tests/system/requirements-$1.txt python=/usr/bin/python3
@@ -126,7 +135,7 @@ have_kubernetes_tools() {
     done
 }
 
-# have_server PROGRAM PACKAGE=VERSION [GO_MODULE@VERSION]: an S3 server for the system tests, as
+# have_server PROGRAM PACKAGE=VERSION [GO_MODULE@VERSION]: an S3 server or another tool of the tests, as
 # .tools/bin/PROGRAM. It comes from conda-forge. Without a conda client it is taken from PATH or
 # built with Go, and its version may differ from the one that docs/stores.md describes.
 have_server() {
@@ -149,7 +158,7 @@ have_server() {
         rm -f "$link"
         CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1500 go install "$module" && return 0
     fi
-    complain "the tests need the S3 server '$program'; install micromamba, mamba or conda, which fetch $package from conda-forge, or put '$program' on PATH"
+    complain "the tests need the program '$program'; install micromamba, mamba or conda, which fetch $package from conda-forge, or put '$program' on PATH"
 }
 
 have_minio() {

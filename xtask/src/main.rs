@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Development tasks that need more than one shell line. `cargo xtask tidy` runs the checks that
 //! the compiler and clippy do not; `cargo xtask config-docs` regenerates `docs/configuration.md`
-//! and `docs/commands.md`; `cargo xtask dist` builds the packages.
+//! and `docs/commands.md`; `cargo xtask dist` builds the packages and the image.
 //!
 //! This crate only reads the source tree and links no Larder crate, so it builds in seconds.
 
@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Result, bail};
 
-const USAGE: &str = "usage: cargo xtask tidy | config-docs [--check] | dist [BINARY DIRECTORY]";
+const USAGE: &str = "usage: cargo xtask tidy | config-docs [--check] | dist [--help]";
 
 fn main() -> ExitCode {
     match run() {
