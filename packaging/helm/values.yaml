@@ -19,15 +19,23 @@ envFrom: []
 volumes: []
 volumeMounts: []
 
+# The account of the servers and the mount nodes, unless their `pod` names another.
+serviceAccount:
+  create: true
+  # Defaults to the name of the StatefulSet. With `create: false`, an existing account.
+  name: ""
+  # For workload identity, such as eks.amazonaws.com/role-arn or iam.gke.io/gcp-service-account.
+  annotations: {}
+
 server:
   replicas: 3
-  # Leave a tenth of the volume for the state.
-  cacheSize: 90GiB
+  # A quantity such as 90Gi or 90GiB, at most the claim. Leave a tenth of the volume for the state.
+  cacheSize: 90Gi
   # The persistent volume claim of each pod.
   claim:
     accessModes: [ReadWriteOnce]
     resources: {requests: {storage: 100Gi}}
-  # A host directory owned by user 65532, instead of the claim. Spread such pods with `affinity`.
+  # A host directory owned by user 65532, instead of the claim. Each server then needs a machine of its own.
   hostPath: ""
   # Hand a pod's cached data to its peers before it terminates. Disable for faster restarts.
   leave: true
@@ -42,6 +50,7 @@ server:
   labels: {}
   annotations: {}
   # Any pod spec fields: nodeSelector, tolerations, affinity, serviceAccountName, imagePullSecrets …
+  # Servers avoid each other's machines, unless you set affinity.podAntiAffinity.
   pod:
     terminationGracePeriodSeconds: 600
     securityContext:
@@ -53,10 +62,17 @@ server:
 
 # A DaemonSet: one extra node per machine, which serves the FUSE mount at `path`/data.
 mount:
+  # Implied by csi.enabled.
   enabled: false
-  path: /mnt/larder
+  # Defaults to the path of the installed release, and else to /var/lib/larder-files.
+  path: ""
+  # The host directory for the state and the cache.
   hostPath: /var/lib/larder-mount
-  cacheSize: 10GiB
+  cacheSize: 10Gi
+  # Cache what is read here, but own no share of the data. For machines that come and go.
+  cacheOnly: false
+  # Create the ResourceQuota without which GKE refuses critical pods outside kube-system.
+  priorityQuota: true
   # Additional lines for [fuse].
   settings: ""
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
@@ -66,7 +82,47 @@ mount:
   securityContext: {privileged: true, runAsUser: 0}
   labels: {}
   annotations: {}
+  # Any pod spec fields. Each replaces its default:
+  #   tolerations: [{operator: Exists}]
+  #   priorityClassName: system-node-critical
+  #   nodeSelector: {kubernetes.io/os: linux}
   pod: {}
+
+# The CSI driver: a second DaemonSet, which gives pods volumes and holds the mount while its node restarts.
+csi:
+  enabled: false
+  # Each release in a cluster needs its own name, and its own mount.path and mount.hostPath.
+  driverName: csi.larder.io
+  # The kubelet's --root-dir.
+  kubeletDir: /var/lib/kubelet
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+  labels: {}
+  annotations: {}
+  # Any pod spec fields. Placement, priority and imagePullSecrets default to those of mount.pod.
+  pod: {}
+
+# The Service for clients: S3 on port 9710, HTTP on 9711.
+service:
+  type: ClusterIP
+  annotations: {}
+  # Any other Service spec fields: loadBalancerSourceRanges, trafficDistribution …
+  spec: {}
+
+ingress:
+  enabled: false
+  className: ""
+  # The host names of the two endpoints. One without a name is not exposed.
+  s3Host: ""
+  httpHost: ""
+  annotations: {}
+  tls: []
+
+# Closes the port for peers to all pods but Larder's.
+networkPolicy:
+  enabled: false
+  # Who may reach S3 and HTTP, as the `from` of an ingress rule. If empty, everyone.
+  clients: []
 
 # A ThinRuntimeProfile, for Fluid datasets in this namespace.
 fluid:

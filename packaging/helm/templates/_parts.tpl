@@ -8,6 +8,11 @@ app.kubernetes.io/name: larder
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{- define "larder.image" -}}
+image: {{ print .Values.image.repository ":" (default .Chart.AppVersion .Values.image.tag) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
 {{- define "larder.args" -}}
 - up
 - --config=/etc/larder/config/larder.toml
@@ -42,11 +47,13 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The parts shared by the StatefulSet and the DaemonSet. Takes the root, and "server" or "mount". */}}
+{{/* The parts shared by the StatefulSet and the mount's DaemonSet. Takes the root, and "server" or "mount". */}}
 {{- define "larder.pods" -}}
-{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $own := get $root.Values $role }}{{ $image := $root.Values.image }}
+{{- $root := index . 0 }}{{ $role := index . 1 }}{{ $own := get $root.Values $role }}
+{{- $path := "" }}{{ $settings := "" }}
+{{- if eq $role "mount" }}{{ $path = include "larder.mountPath" $root }}{{ $settings = include "larder.fuseSettings" $root }}{{ end }}
 {{- $labels := set (include "larder.labels" $root | fromYaml) "app.kubernetes.io/component" $role }}
-{{- $sum := print $root.Values.config $own.settings | sha256sum -}}
+{{- $sum := print $root.Values.config $settings | sha256sum -}}
 updateStrategy: {{ toJson $own.updateStrategy }}
 selector:
   matchLabels: {{ toJson $labels }}
@@ -55,17 +62,22 @@ template:
     labels: {{ merge (dict) $labels $own.labels | toJson }}
     annotations: {{ merge (dict "checksum/config" $sum) $own.annotations | toJson }}
   spec:
-    {{- mergeOverwrite (dict "enableServiceLinks" false) $own.pod | toYaml | nindent 4 }}
+    {{- include (print "larder.pod." $role) $root | nindent 4 }}
     containers:
       - name: larder
-        image: {{ print $image.repository ":" (default $root.Chart.AppVersion $image.tag) | quote }}
-        imagePullPolicy: {{ $image.pullPolicy }}
+        {{- include "larder.image" $root | nindent 8 }}
         args:
           {{- include "larder.args" $root | nindent 10 }}
-          - --cache=/var/lib/larder/cache:{{ $own.cacheSize }}
-          {{- if $own.path }}
+          - --cache=/var/lib/larder/cache:{{ include "larder.size" $own.cacheSize }}
+          {{- if $path }}
           - --fuse=/mnt/larder/data
           - --mark-mountpoint
+          {{- if ($root.Values.csi).enabled }}
+          - --keep-mount
+          {{- end }}
+          {{- if $own.cacheOnly }}
+          - --cache-only
+          {{- end }}
           {{- end }}
         env: {{- include "larder.env" $root | nindent 10 }}
         envFrom: {{ toJson $root.Values.envFrom }}
@@ -83,12 +95,12 @@ template:
         securityContext: {{ toJson $own.securityContext }}
         volumeMounts:
           {{- include "larder.volumeMounts" $root | nindent 10 }}
-          {{- if $own.path }}
+          {{- if $path }}
           - {name: mount, mountPath: /mnt/larder, mountPropagation: Bidirectional}
           {{- end }}
     volumes:
       {{- include "larder.volumes" $root | nindent 6 }}
-      {{- range $name, $path := dict "data" $own.hostPath "mount" $own.path }}{{ if $path }}
+      {{- range $name, $path := dict "data" $own.hostPath "mount" $path }}{{ if $path }}
       - {name: {{ $name }}, hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}}
       {{- end }}{{ end }}
 {{- end }}

@@ -15,9 +15,12 @@ spec:
     imagePullPolicy: {{ .Values.image.pullPolicy }}
     args:
       {{- include "larder.args" . | nindent 6 }}
-      - --cache=/var/lib/larder/cache:{{ .Values.mount.cacheSize }}
+      - --cache=/var/lib/larder/cache:{{ include "larder.size" .Values.mount.cacheSize }}
       - --fuse=$(MOUNT_POINT)
       - --mark-mountpoint
+      {{- if .Values.mount.cacheOnly }}
+      - --cache-only
+      {{- end }}
     env: {{- include "larder.env" . | nindent 6 }}
     resources: {{ toJson .Values.mount.resources }}
     readinessProbe: {httpGet: {path: /readyz, port: 9711, scheme: {{ .Values.httpScheme | default "HTTP" }} }}

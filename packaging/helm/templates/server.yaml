@@ -1,3 +1,4 @@
+{{- include "larder.checkClaim" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -3,7 +3,14 @@ kind: Service
 metadata:
   name: {{ include "larder.name" . }}
   labels: {{- include "larder.labels" . | nindent 4 }}
+  annotations: {{ (.Values.service).annotations | default dict | toJson }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
+  {{- with (.Values.service).spec }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
   selector: {{- include "larder.labels" . | nindent 4 }}
     app.kubernetes.io/component: server
   ports:
