@@ -125,14 +125,39 @@ have_release() {
         || complain "Larder of $1 could not be built"
 }
 
-# helm and kubeconform, from PATH or built once into .tools/bin.
+# helm, kubeconform and csi-sanity as .tools/bin/NAME, and the programs of tests/testbed/kubernetes.sh.
 have_kubernetes_tools() {
+    have_server helm kubernetes-helm=4.2.0 helm.sh/helm/v4/cmd/helm@v4.3.2 || return 1
     local module name
-    for module in helm.sh/helm/v4/cmd/helm@v4.3.2 github.com/yannh/kubeconform/cmd/kubeconform@v0.7.0; do
+    for module in github.com/yannh/kubeconform/cmd/kubeconform@v0.7.0 github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0; do
         name=${module##*/}; name=${name%@*}
-        command -v "$name" >/dev/null || GOBIN=$PWD/.tools/bin timeout 1200 go install "$module" \
-            || echo "$name could not be built (it takes Go); the chart is not tested"
+        command -v "$name" >/dev/null || CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1200 go install "$module" \
+            || echo "$name could not be built (it takes Go); its test is skipped"
     done
+    have_kubernetes
+}
+
+# Kubernetes and CoreDNS from conda-forge, and a container runtime from Debian, in .tools/kubernetes.
+# Debian's packages are only unpacked, because installing them would start services.
+have_kubernetes() {
+    local place=$PWD/.tools/kubernetes conda file
+    local forge=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 coredns=1.8.4)
+    local debian=(busybox-static containerd containernetworking-plugins etcd-server runc)
+    have_packages iptables libseccomp2 || return 1
+    [ "$(cat "$place/packages" 2>/dev/null)" != "${forge[*]} ${debian[*]}" ] || return 0
+    conda=$(type -P micromamba mamba conda | head -n 1; true)
+    [ -n "$conda" ] || { complain "the tests need Kubernetes; install micromamba, mamba or conda, which fetch it from conda-forge"; return 1; }
+    echo "installing ${forge[*]} from conda-forge, and unpacking ${debian[*]} (once)"
+    rm -rf "$place"
+    mkdir -p "$place/debian"
+    timeout 900 "$conda" create -q -y -p "$place/conda" --override-channels -c conda-forge "${forge[@]}" >/dev/null \
+        || { complain "${forge[*]} could not be installed with $conda"; return 1; }
+    (cd "$place" && timeout 600 apt-get -qq download "${debian[@]}") \
+        || { complain "apt-get download ${debian[*]} failed; run apt-get update and try again"; return 1; }
+    for file in "$place"/*.deb; do
+        dpkg-deb -x "$file" "$place/debian" && rm "$file" || return 1
+    done
+    echo "${forge[*]} ${debian[*]}" >"$place/packages"
 }
 
 # have_server PROGRAM PACKAGE=VERSION [GO_MODULE@VERSION]: an S3 server or another tool of the tests, as
