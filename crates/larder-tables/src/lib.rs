@@ -115,8 +115,8 @@ fn is_metadata_file(path: &Path) -> bool {
 fn no_table(directory: &Path) -> Error {
     Error::not_found(format!(
         "{directory} is not an Iceberg or Delta table: it has neither _delta_log/ nor \
-         metadata/*.metadata.json; name the table's directory or its metadata file, or load the \
-         directory without --table"
+         numbered metadata/*.metadata.json; name the table's directory or its metadata file, or \
+         load the directory without --table"
     ))
 }
 

@@ -18,17 +18,24 @@ pub(crate) struct Locations {
     directory: Path,
     /// The URI of the table's directory, with a trailing slash, if its metadata states one.
     own_uri: Option<String>,
+    /// Whether that location is relative to its writer's working directory, as the table's other
+    /// names then are.
+    is_relative: bool,
 }
 
 impl Locations {
     pub(crate) fn new(mounts: Arc<[MountRecord]>, directory: &Path, own_uri: Option<&str>) -> Self {
-        let mut this = Self { mounts, directory: directory.clone(), own_uri: None };
+        let is_relative = own_uri.is_some_and(|uri| !is_absolute(uri));
+        let mut this = Self { mounts, directory: directory.clone(), own_uri: None, is_relative };
         let is_snapshot =
             |it: &MountRecord| it.name == directory.mount && it.kind == StoreKind::Snapshot;
         // Engines read the files where the metadata says, even if the metadata is a copy.
         let is_here = |uri: &String| {
             let found = this.candidates(uri);
-            found.is_empty() || found.contains(directory) || this.mounts.iter().any(is_snapshot)
+            is_relative
+                || found.is_empty()
+                || found.contains(directory)
+                || this.mounts.iter().any(is_snapshot)
         };
         let own_uri = own_uri.map(|uri| normalize(uri.trim_end_matches('/')) + "/").filter(is_here);
         this.own_uri = own_uri;
@@ -37,12 +44,13 @@ impl Locations {
 
     /// Returns the path of a URI, or of a name that is relative to the table's directory.
     pub(crate) fn path(&self, uri: &str) -> Result<Path> {
+        let normal = normalize(uri);
+        let own_uri = self.own_uri.as_deref().filter(|_| self.is_relative != is_absolute(uri));
+        if let Some(relative) = own_uri.and_then(|it| normal.strip_prefix(it)) {
+            return child(&self.directory, relative);
+        }
         if !is_absolute(uri) {
             return child(&self.directory, uri);
-        }
-        let normal = normalize(uri);
-        if let Some(relative) = self.own_uri.as_deref().and_then(|it| normal.strip_prefix(it)) {
-            return child(&self.directory, relative);
         }
         self.candidates(&normal).into_iter().next().ok_or_else(|| {
             Error::not_found(format!(
@@ -111,6 +119,9 @@ mod tests {
             ("s3://old-bucket/t", "s3://old-bucket/t/f", Some("/old/t/f")),
             ("s3://lake/t", "file:/srv/x/f", Some("/disk/x/f")),
             ("s3://lake/t", "hour=10:/f", Some("/lake/t/hour=10:/f")),
+            ("warehouse/t", "warehouse/t/data/f", Some("/lake/t/data/f")),
+            ("./t", "./t/data/f", Some("/lake/t/data/f")),
+            ("/srv/t", "srv/t/f", Some("/lake/t/srv/t/f")),
             ("s3://lake/t", "s3://acme/production/f", None),
             ("s3://lake/t", "/etc/passwd", None),
             ("s3://lake/t", "http://host/f", None),

@@ -163,7 +163,9 @@ impl Loader {
         if self.rules.bypasses_cache(&request.path) {
             return Ok(LoadReply { length, fetched_bytes: 0, not_kept_bytes: length });
         }
-        let mut cursor = self.contents.cursor(mount, &request.path, &opened.status, range);
+        // Read whole pages, so that the last one has arrived when the cached bytes are counted.
+        let pages = larder_core::page::align(range, opened.status.length);
+        let mut cursor = self.contents.cursor(mount, &request.path, &opened.status, pages);
         match request.is_prefetch {
             true => cursor.mark_as_prefetch(),
             false => cursor.mark_as_load(),
@@ -172,7 +174,7 @@ impl Loader {
         cursor.set_initial_fetch(opened.fetch);
         let progress = TransferProgress::current();
         while cursor.next_chunk().await?.is_some() {
-            progress.record_read(range.start..cursor.position());
+            progress.record_read(range.start..cursor.position().clamp(range.start, range.end));
             // Nobody has asked for these bytes, so they must not return after a purge.
             if reads_ahead && self.metadata.is_recently_purged(mount, &request.path) {
                 return Ok(LoadReply {
