@@ -93,8 +93,9 @@ def test_an_alluxio_namespace(origin, bucket, stored, make_larder, tmp_path, ver
         with pytest.raises(HadoopError, match="AccessDenied.*not writable|AccessDenied.*read-only"):
             call("write", "larder://frozen/f", "x")
         for path in ("larder://gone/f", "alluxio://old/f"):
-            with pytest.raises(HadoopError, match="no mount 'gone'"):
-                call("stat", path)
+            for operation in ("stat", "read", "open-file"):
+                with pytest.raises(HadoopError, match="no mount 'gone'"):
+                    call(operation, path)
 
         # Closing one file system runs its deleteOnExit, and leaves the others working.
         call("write", "larder://top/temporary", "x")

@@ -88,10 +88,16 @@ abstract class ForwardingFileSystem extends FileSystem {
         if (parameters.getStatus() != null) {
             builder.withFileStatus(inward(route, parameters.getStatus()));
         }
-        return route.call((fs, inner) -> builder.build()).exceptionally(e -> {
+        CompletableFuture<FSDataInputStream> opening;
+        try {
+            opening = builder.build();
+        } catch (IOException e) {
+            throw route.outwardOfOpen(e);
+        }
+        return opening.exceptionally(e -> {
             Throwable cause = e instanceof CompletionException ? e.getCause() : e;
             throw new CompletionException(
-                cause instanceof IOException ? route.outward((IOException) cause) : cause);
+                cause instanceof IOException ? route.outwardOfOpen((IOException) cause) : cause);
         });
     }
 
@@ -145,7 +151,12 @@ abstract class ForwardingFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
-        return route(path).call((fs, inner) -> fs.open(inner, bufferSize));
+        Route route = route(path);
+        try {
+            return route.fs.open(route.inner, bufferSize);
+        } catch (IOException e) {
+            throw route.outwardOfOpen(e);
+        }
     }
 
     @Override

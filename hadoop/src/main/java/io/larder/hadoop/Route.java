@@ -84,6 +84,21 @@ final class Route {
         return new MountedStatus(status, path, point.mount);
     }
 
+    /**
+     * Like {@link #outward(IOException)}, for a failed open. An open sends only a HEAD, whose reply
+     * cannot tell a missing file from a missing mount, so this asks again.
+     */
+    IOException outwardOfOpen(IOException e) {
+        if (point != null && e instanceof FileNotFoundException) {
+            try {
+                fs.getFileStatus(inner);
+            } catch (IOException precise) {
+                return outward(precise instanceof FileNotFoundException ? e : precise);
+            }
+        }
+        return outward(e);
+    }
+
     /** Renames the paths in the exceptions that users meet. Others keep their S3A paths. */
     IOException outward(IOException e) {
         if (point == null || e.getMessage() == null) {
