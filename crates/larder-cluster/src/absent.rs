@@ -8,7 +8,7 @@ use larder_core::UnixMillis;
 use larder_protocol::member::{Member, WorkerId};
 
 use crate::{
-    members::{Membership, PeerState},
+    members::{Membership, PeerState, RING_GRACE_PERIOD},
     roster::{Roster, RosterRecord},
     wire::NodeInfo,
 };
@@ -122,6 +122,21 @@ impl Membership {
                 self.forget(id);
             }
         }
+    }
+
+    /// Writes tombstones for the cache-only nodes whose grace period has ended, because their
+    /// machines come and go. One that returns joins again. A cache-only node that reaches nobody
+    /// may be the one that is cut off, so it forgets none.
+    pub(crate) fn forget_cache_only(&mut self, now: Duration) {
+        let is_old = |heard: Duration| now.saturating_sub(heard) > RING_GRACE_PERIOD;
+        let is_gone = |peer: &&PeerState| {
+            peer.is_away && peer.member.is_cache_only() && peer.answered_at.is_some_and(is_old)
+        };
+        if self.me.is_cache_only() && self.is_alone() {
+            return;
+        }
+        let gone: Vec<_> = self.peers.values().filter(is_gone).map(|it| it.member.id).collect();
+        gone.into_iter().for_each(|id| self.forget(id));
     }
 
     /// Records in the roster when unreachable nodes were last seen, and prunes outdated state.

@@ -147,7 +147,8 @@ impl Membership {
     pub(crate) fn update_about(&mut self, about: NodeInfo) {
         let settled = self.weight.observe(about.capacity_bytes);
         self.about = NodeInfo { instance: self.about.instance, ..about };
-        if let Some(weight) = settled.filter(|it| *it != self.me.weight && !self.me.leaves) {
+        let follows_capacity = !self.me.leaves && !self.me.is_cache_only();
+        if let Some(weight) = settled.filter(|it| *it != self.me.weight && follows_capacity) {
             tracing::info!(weight, "this node's share of the ring follows its cache capacity");
             self.me.weight = weight;
             self.changes += 1;
@@ -321,6 +322,7 @@ impl Membership {
     pub(crate) fn expire_peers(&mut self, now: Duration) {
         let before = self.peers.len();
         self.record_absences(now);
+        self.forget_cache_only(now);
         self.peers.retain(|id, peer| match peer.answered_at {
             Some(_) if !peer.is_away => true,
             Some(heard) => {

@@ -21,10 +21,16 @@ pub(crate) struct Rings {
 impl Rings {
     /// Builds the rings. This takes milliseconds for a few nodes, and longer for many.
     pub(crate) fn new(members: &[Member]) -> Self {
-        let now = Ring::new(members.iter().filter(|member| !member.leaves));
+        let now = ring_of(members.iter().filter(|member| !member.leaves));
         let leaves = members.iter().any(|member| member.leaves);
         let mut shares = now.shares();
         shares.values_mut().for_each(|share| *share = (*share * 1000) >> SLOT_BITS);
-        Self { current: now, previous: leaves.then(|| Ring::new(members)), shares }
+        Self { current: now, previous: leaves.then(|| ring_of(members.iter())), shares }
     }
+}
+
+/// Builds the ring of `members`. Cache-only nodes own slots only if there is no other node.
+fn ring_of<'a>(members: impl Iterator<Item = &'a Member> + Clone) -> Ring {
+    let has_owner = members.clone().any(|member| !member.is_cache_only());
+    Ring::new(members.filter(|member| !has_owner || !member.is_cache_only()))
 }

@@ -14,7 +14,8 @@ pub struct WorkerId(pub u64);
 pub struct Member {
     /// The node's id, stable across restarts and address changes.
     pub id: WorkerId,
-    /// The node's relative share of the data: its capacity in GiB, at least 1.
+    /// The node's relative share of the data: its capacity in GiB, at least 1. Zero marks a
+    /// cache-only node, which earlier releases treat as one of 1 GiB.
     pub weight: u32,
     /// The node's address; empty for the worker in this process.
     pub address: String,
@@ -25,6 +26,14 @@ pub struct Member {
     /// no ring slots.
     #[serde(default)]
     pub leaves: bool,
+}
+
+impl Member {
+    /// Returns whether the node owns no share of the data while its zone has other nodes that do.
+    #[must_use]
+    pub fn is_cache_only(&self) -> bool {
+        self.weight == 0
+    }
 }
 
 impl std::fmt::Display for WorkerId {

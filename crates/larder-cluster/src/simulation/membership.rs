@@ -168,3 +168,23 @@ fn nodes_without_a_roster_are_counted_found_and_forgotten() {
     world.advance(GOSSIP_S);
     world.assert_members(&expected);
 }
+
+#[test]
+fn cache_only_node_owns_nothing_and_is_forgotten_once_it_is_gone() {
+    let mut world = World::new(1, 4);
+    world.nodes[3].members.me.weight = 0;
+    world.advance(CONVERGENCE_S);
+    let (owner, cache) = (world.id(2), world.id(3));
+    for node in &world.nodes {
+        let owner_of = |piece| node.members.owner(super::slot(piece)).unwrap_or(node.members.me.id);
+        let owners: BTreeSet<_> = (0..super::PIECES).map(owner_of).collect();
+        assert!(owners.contains(&owner) && !owners.contains(&cache));
+    }
+    world.builds_rings = false;
+    (world.nodes[2].is_running, world.nodes[3].is_running) = (false, false);
+    world.advance(RING_GRACE_PERIOD.as_secs() + GOSSIP_S + 1);
+    assert_eq!(world.reported_members(0).1, BTreeSet::from([owner.to_string()]));
+    world.restart(3);
+    world.advance(CONVERGENCE_S);
+    assert!(world.reported_members(0).0.contains(&cache.to_string()));
+}

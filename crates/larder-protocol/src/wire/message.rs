@@ -263,6 +263,9 @@ pub struct LeaveReport {
     pub bytes_left: u64,
     /// Whether the handover is complete and the process is about to exit.
     pub done: bool,
+    /// Whether the node has no peers. It then hands over nothing, and keeps running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub alone: bool,
 }
 
 /// A path rule, and the cache usage of the files it covers.

@@ -56,11 +56,13 @@ impl Handover {
 
     /// Starts the handover on the first call, and returns its progress.
     pub(crate) fn handle_leave(self: &Arc<Self>, is_watched: bool) -> Result<LeaveReport> {
-        let peers = self.router.cluster().filter(|peers| !peers.others().is_empty());
-        if peers.is_none() {
+        let Some(peers) = self.router.cluster() else {
             return Err(Error::unsupported(
                 "this node has no peers to hand over to; stop its process to shut it down",
             ));
+        };
+        if peers.others().is_empty() && self.progress.report.borrow().is_none() {
+            return Ok(LeaveReport { done: true, alone: true, ..LeaveReport::default() });
         }
         let is_first = self.progress.report.send_if_modified(|report| {
             let is_first = report.is_none();

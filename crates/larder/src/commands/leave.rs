@@ -26,6 +26,8 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
         let report: LeaveReport = control.post("/v1/leave", &()).await?;
         if format == Format::Json {
             printer.json(&report);
+        } else if report.alone {
+            output::message("this node has no peers to hand over to; it runs until it is stopped");
         } else if report.done || clock.elapsed() >= last_printed + LINE_INTERVAL {
             last_printed = clock.elapsed();
             let LeaveReport { files_seen, files, bytes_handed, bytes_left, .. } = report;
