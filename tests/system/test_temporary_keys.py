@@ -72,7 +72,16 @@ def issuer(tmp_path):
     openssl("genrsa -out own 2048")
     openssl("genrsa -out other 2048")
     modulus = bytes.fromhex(openssl("rsa -in own -noout -modulus").decode().split("=")[1])
-    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path / "web")
+
+    class Handler(http.server.SimpleHTTPRequestHandler):
+        def do_GET(self):
+            """Like an API server, it wants a token if the test has made one."""
+            bearer = tmp_path / "bearer"
+            if bearer.exists() and self.headers["Authorization"] != f"Bearer {bearer.read_text().strip()}":
+                return self.send_error(403)
+            return super().do_GET()
+
+    handler = functools.partial(Handler, directory=tmp_path / "web")
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler)
     url = f"http://127.0.0.1:{server.server_port}"
     (tmp_path / "web/.well-known").mkdir(parents=True)
@@ -92,6 +101,8 @@ def issuer(tmp_path):
 def test_the_aws_cli_comes_in_by_the_token_of_an_issuer(make_larder, bucket, issuer, tmp_path):
     url, token = issuer
     config = f'[[issuer]]\nurl = "{url}"\naudience = "larder"\nsubjects = {{ "team:*" = "ana" }}'
+    (tmp_path / "bearer").write_text("reader\n")
+    config += f'\ntoken_file = "{tmp_path}/bearer"'
     larder = make_larder({"lake": f"s3://{bucket}"}, config=config)
     larder.start()
     sts = client(larder, give(larder, "ana", [allow("s3:GetObject")]), "sts")

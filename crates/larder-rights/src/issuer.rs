@@ -4,7 +4,13 @@
 //! The location of an issuer's public keys comes from the configuration, never from a token.
 //! Source: OpenID Connect Discovery 1.0 §4, RFC 7517, RFC 8725.
 
-use std::{collections::BTreeMap, fmt::Debug, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use jsonwebtoken::{
@@ -22,6 +28,8 @@ use crate::{jws, policy::Pattern};
 /// How long public keys are cached. A token with an unknown key triggers an earlier refresh.
 const KEYS_TTL: Duration = Duration::from_secs(300);
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// How much of an unverified claim an error repeats.
+const SHOWN_CHARS_MAX: usize = 256;
 
 /// Fetches an issuer's discovery document and key set.
 #[async_trait]
@@ -84,36 +92,58 @@ impl Issuer {
     /// `Invalid` for a bad token, `Denied` if the subject is not allowed, and `Unavailable` if
     /// there are no public keys.
     pub async fn subject(all: &[Self], token: &str, role: &str) -> Result<String> {
+        let (subject, keys) = Self::assumable_keys(all, token, Some(role)).await?;
+        match keys.is_empty() {
+            false => Ok(subject),
+            true => Err(Error::denied(format!(
+                "{subject} may not assume {role}; add it to the issuer's subjects"
+            ))),
+        }
+    }
+
+    /// Verifies `token` against the issuers in `all`. Returns its subject, and the keys that the
+    /// issuers which accept the token let that subject assume. If `role` is given, no other key is
+    /// returned.
+    ///
+    /// # Errors
+    /// `Invalid` for a bad token, and `Unavailable` if there are no public keys.
+    pub async fn assumable_keys(
+        all: &[Self],
+        token: &str,
+        role: Option<&str>,
+    ) -> Result<(String, BTreeSet<String>)> {
         let claimed: JwtClaims = insecure_decode_claims(token).map_err(invalid_token)?;
-        let mut rejection = None;
+        let (mut keys, mut is_verified, mut rejection) = (BTreeSet::new(), false, None);
         for issuer in all.iter().filter(|it| it.settings.url == claimed.iss) {
-            match issuer.admit(token, role).await {
-                Ok(subject) => return Ok(subject),
+            match issuer.verify(token).await {
+                Ok(JwtClaims { sub, .. }) => {
+                    is_verified = true;
+                    keys.extend(issuer.keys_of(&sub).filter(|key| role.is_none_or(|it| it == key)));
+                }
                 // Keep an earlier issuer's error, because `Invalid` (such as a wrong audience) is
                 // the least informative.
                 Err(error) if rejection.is_some() && error.kind() == ErrorKind::Invalid => {}
                 Err(error) => rejection = Some(error),
             }
         }
-        Err(rejection.unwrap_or_else(|| {
-            invalid_token("its issuer does not match any configured [[issuer]]")
-        }))
-    }
-
-    async fn admit(&self, token: &str, role: &str) -> Result<String> {
-        let subject = self.verify(token).await?.sub;
-        let fits = |pattern: &str| {
-            Pattern::parse(pattern, role, true)
-                .ok()
-                .flatten()
-                .is_some_and(|it| it.matches(&subject))
-        };
-        match self.settings.subjects.iter().any(|(pattern, key)| key == role && fits(pattern)) {
-            true => Ok(subject),
-            false => Err(Error::denied(format!(
-                "{subject} may not assume {role}; add it to the issuer's subjects"
+        match rejection {
+            // The issuer that could not be asked may be the one that names a key.
+            Some(error) if keys.is_empty() && error.kind() != ErrorKind::Invalid => Err(error),
+            _ if is_verified => Ok((claimed.sub, keys)),
+            Some(error) => Err(error),
+            None => Err(invalid_token(format_args!(
+                "its issuer does not match any configured [[issuer]]; it is {:?}",
+                claimed.iss.chars().take(SHOWN_CHARS_MAX).collect::<String>()
             ))),
         }
+    }
+
+    fn keys_of(&self, subject: &str) -> impl Iterator<Item = String> {
+        let fits = move |pattern: &str, key: &str| {
+            Pattern::parse(pattern, key, true).ok().flatten().is_some_and(|it| it.matches(subject))
+        };
+        let subjects = self.settings.subjects.iter();
+        subjects.filter(move |(pattern, key)| fits(pattern, key)).map(|(_, key)| key.clone())
     }
 
     async fn verify(&self, token: &str) -> Result<JwtClaims> {

@@ -4,7 +4,7 @@
 use std::{fmt, net::IpAddr, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use http::{Request, Uri};
+use http::{HeaderValue, Request, Uri, header::AUTHORIZATION};
 use larder_core::{Clock, Error, Result};
 
 use super::{HttpClientSettings, Proxies, StoreHttpClient};
@@ -47,12 +47,18 @@ impl DocumentClient {
         })
     }
 
-    /// Downloads a document.
+    /// Downloads a document, and sends the bearer token if one is given.
     ///
     /// # Errors
     /// Fails if the request is unsuccessful or takes longer than five seconds.
-    pub async fn get(&self, url: &str) -> Result<Bytes> {
+    pub async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes> {
         let mut request = Request::new(Bytes::new());
+        if let Some(token) = token {
+            let mut value = HeaderValue::try_from(format!("Bearer {token}"))
+                .map_err(|_| Error::invalid("the bearer token contains invalid characters"))?;
+            value.set_sensitive(true);
+            request.headers_mut().insert(AUTHORIZATION, value);
+        }
         *request.uri_mut() = Self::parse_url(url)?;
         let (head, body) = self.0.exchange(request, LENGTH_MAX, WAIT_MAX).await?.into_parts();
         head.status

@@ -176,6 +176,9 @@ settings! {
         /// Zone of this node, for networks that charge for cross-zone traffic. Nodes read only from
         /// peers in their own zone, so each zone fetches from the store once.
         zone: Option<String>,
+        /// Cache what this node reads, but own no share of the cluster's data, so that nothing
+        /// moves when the node comes or goes.
+        cache_only: bool = false,
     }
 }
 
@@ -344,6 +347,9 @@ settings! {
         subjects: BTreeMap<String, String>,
         /// JWKS file with the issuer's public keys, for when they cannot be fetched.
         jwks_file: Option<PathBuf>,
+        /// File with a bearer token for fetching the issuer's public keys, which the Kubernetes API
+        /// server requires.
+        token_file: Option<PathBuf>,
         /// PEM file with CA certificates to trust in addition to the system's.
         ca_file: Option<PathBuf>,
     }

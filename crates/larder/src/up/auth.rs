@@ -2,7 +2,7 @@
 //! Builds the authentication settings: the keys used for anonymous and FUSE callers, and the
 //! trusted OIDC issuers.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use larder_client::rights::{DefaultKeys, DocumentFetcher, Issuer, IssuerSettings};
@@ -36,7 +36,8 @@ pub(super) fn issuers(config: &Config, clock: &Clock) -> Result<Arc<[Issuer]>> {
             if it.jwks_file.is_none() {
                 DocumentClient::parse_url(&it.url).map_err(|error| error.context("issuer"))?;
             }
-            let web = Arc::new(HttpDocuments(DocumentClient::new(it.ca_file, clock.clone())?));
+            let client = DocumentClient::new(it.ca_file, clock.clone())?;
+            let web = Arc::new(HttpDocuments { client, token_file: it.token_file });
             let settings = IssuerSettings {
                 url: it.url,
                 audience: it.audience,
@@ -49,11 +50,21 @@ pub(super) fn issuers(config: &Config, clock: &Clock) -> Result<Arc<[Issuer]>> {
 }
 
 #[derive(Debug)]
-struct HttpDocuments(DocumentClient);
+struct HttpDocuments {
+    client: DocumentClient,
+    token_file: Option<PathBuf>,
+}
 
 #[async_trait]
 impl DocumentFetcher for HttpDocuments {
     async fn get(&self, url: &str) -> Result<Vec<u8>> {
-        self.0.get(url).await.map(Vec::from)
+        let Some(file) = &self.token_file else {
+            return self.client.get(url, None).await.map(Vec::from);
+        };
+        // Read each time, because the kubelet rotates the token.
+        let token = tokio::fs::read_to_string(file).await.map_err(|error| {
+            Error::invalid(format!("cannot read token_file {}: {error}", file.display()))
+        })?;
+        self.client.get(url, Some(token.trim())).await.map(Vec::from)
     }
 }
