@@ -15,7 +15,7 @@ use larder_client::{
 use larder_core::{Error, Key, MountName, Path, Result, SnapshotName};
 
 use crate::{
-    attribute::MOUNT_TTL,
+    attribute::{MOUNT_TTL, attribute_ttl},
     inode::{Inode, ROOT},
     namespace::ResolvedEntry,
     program::{CallingProcess, current_grant, with_grant},
@@ -53,6 +53,9 @@ impl Tree {
     /// between all users, so a cached name skips the permission check.
     pub(crate) fn shared_ttl(&self, ttl: Duration) -> Duration {
         let rights = self.filesystem().rights();
+        if self.callers.key.is_some() {
+            return ttl.min(MOUNT_TTL);
+        }
         if rights.has_per_user_keys() {
             return Duration::ZERO;
         }
@@ -65,9 +68,18 @@ impl Tree {
     /// a repository that belongs to another user. And `cp -p` sets an ACL before it sets the mode,
     /// which the kernel allows only for the owner.
     pub(crate) fn seen_by(&self, program: CallingProcess, attributes: FileAttr) -> FileAttr {
-        match self.filesystem().rights().has_per_user_keys() {
+        match self.callers.ignores_modes() {
             true => FileAttr { uid: program.user, ..attributes },
             false => attributes,
+        }
+    }
+
+    /// Returns how long the kernel may cache the attributes of `inode`. No lookup refreshes the
+    /// owner of a directory that is the root of a bind mount, so a key's mount keeps this short.
+    pub(crate) fn attribute_ttl(&self, inode: &Inode) -> Duration {
+        match (&self.callers.key, inode) {
+            (Some(_), Inode::Directory(_)) => MOUNT_TTL,
+            _ => attribute_ttl(inode),
         }
     }
 
@@ -244,7 +256,7 @@ impl Tree {
     ) -> Result<Grant> {
         let mask = match mode {
             OpenAccMode::O_RDONLY if matches!(*self.inode(number)?, Inode::File(..)) => {
-                return Ok(Grant::deferred(program.caller()));
+                return Ok(self.callers.grant(program.user));
             }
             OpenAccMode::O_RDONLY => AccessFlags::R_OK,
             OpenAccMode::O_WRONLY => AccessFlags::W_OK,
@@ -259,7 +271,7 @@ impl Tree {
         number: u64,
         mask: AccessFlags,
     ) -> Result<Grant> {
-        let mut grant = Grant::deferred(program.caller());
+        let mut grant = self.callers.grant(program.user);
         if !self.is_restricted(&grant) {
             return Ok(grant);
         }

@@ -45,7 +45,7 @@ use crate::{
     adoption::PendingRequests,
     counters::{OK, OperationCounters},
     errno::{ErrnoCode, ErrorLogging, INTERRUPTED, interrupted, to_errno},
-    program::{CallingProcess, as_mutation, with_grant},
+    program::{Callers, CallingProcess, as_mutation, with_grant},
     timing,
 };
 
@@ -83,6 +83,7 @@ struct TimedCall {
 #[derive(Debug)]
 pub(crate) struct Executor {
     filesystem: Arc<Filesystem>,
+    callers: Callers,
     runtime: runtime::Handle,
     timeout: Duration,
     counters: OperationCounters,
@@ -94,13 +95,14 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(
-        filesystem: Arc<Filesystem>,
+        callers: Callers,
         runtime: runtime::Handle,
         timeout: Duration,
         requests: Arc<PendingRequests>,
     ) -> Self {
         let (counters, log_limiter, mutations) = Default::default();
-        Self { filesystem, runtime, timeout, counters, log_limiter, requests, mutations }
+        let filesystem = Arc::clone(&callers.filesystem);
+        Self { filesystem, callers, runtime, timeout, counters, log_limiter, requests, mutations }
     }
 
     /// Returns whether any mutation is in progress.
@@ -118,7 +120,11 @@ impl Executor {
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
         let (program, mut call) = (call.program, self.start(call));
-        let work = self.with_timeout(program, self.timeout.min(limit), program.run_as_user(work));
+        let work = self.with_timeout(
+            program,
+            self.timeout.min(limit),
+            with_grant(self.callers.grant(program.user), work),
+        );
         match self.poll_once(&mut call, self.supervised(program, work)) {
             FirstPoll::Done(result) => self.deliver(call, result, reply),
             FirstPoll::Pending(work) => {
@@ -147,7 +153,11 @@ impl Executor {
         let cancellation = Cancellation::default();
         let work = Box::pin(work);
         let work = async move { with_grant(authorization.await?, work).await };
-        let work = as_mutation(program.request, cancellation.clone(), program.run_as_user(work));
+        let work = as_mutation(
+            program.request,
+            cancellation.clone(),
+            with_grant(self.callers.grant(program.user), work),
+        );
         let work = self.supervised(program, Box::pin(work));
         let requests = Arc::clone(&self.requests);
         let reply = move |result| {

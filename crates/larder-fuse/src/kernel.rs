@@ -16,7 +16,6 @@ use larder_staging::DataSource;
 use rustix::fs::OFlags;
 
 use crate::{
-    attribute::attribute_ttl,
     changes::{AttributeChanges, IfExists},
     executor::{Executor, FuseOperation, METADATA_TIMEOUT},
     faults::may_be_read_around,
@@ -81,7 +80,7 @@ impl Filesystem for FuseServer {
         self.executor.run(LOOKUP.by(program), METADATA_TIMEOUT, work, move |result| match result {
             Ok((tree, resolved)) => {
                 let attributes = tree.seen_by(program, tree.remember(&resolved.inode));
-                let (attr_ttl, name_ttl) = (attribute_ttl(&resolved.inode), resolved.ttl);
+                let (attr_ttl, name_ttl) = (tree.attribute_ttl(&resolved.inode), resolved.ttl);
                 reply.entry_with_ttls(&attr_ttl, &name_ttl, &attributes, Generation(0));
             }
             Err(code) => reply.error(code.errno),
@@ -99,7 +98,7 @@ impl Filesystem for FuseServer {
         let attributes = self.tree.inode(ino.0).and_then(|inode| match &*inode {
             Inode::Draft(draft) if fh.is_none() && draft.is_abandoned() => Err(abandoned()),
             Inode::File(..) if fh.is_none() && self.tree.is_unmounted(ino.0) => Err(unmounted()),
-            _ => Ok((attribute_ttl(&inode), inode)),
+            _ => Ok((self.tree.attribute_ttl(&inode), inode)),
         });
         let attributes =
             attributes.map(|(ttl, inode)| (ttl, self.tree.attributes_of(ino.0, &inode)));
@@ -281,8 +280,7 @@ impl Filesystem for FuseServer {
         reply_xattr(reply, size, &[]);
     }
 
-    /// Called only if access keys are mapped to users; otherwise the kernel checks permissions
-    /// itself.
+    /// Called only if policies decide about access; otherwise the kernel checks permissions itself.
     fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let permitted = self.tree.authorize_inode(CallingProcess::of(req), ino.0, mask).map(drop);
         reply_empty(reply)(self.executor.finish(ACCESS, permitted));

@@ -76,6 +76,7 @@ mod listing;
 mod mount;
 mod mount_changes;
 mod mount_updater;
+mod mountinfo;
 mod mountpoint;
 mod namespace;
 mod negotiate;
@@ -103,6 +104,7 @@ pub use bare::{
 };
 pub use mount::FuseFrontEnd;
 pub use mount_updater::MountUpdater;
+pub use mountinfo::{MountLine, mount_table};
 pub use mountpoint::{MARK, is_mounted, mark, mount_device};
 pub use passthrough::{Passthrough, passthrough_unavailable_reason};
 pub use read_permits::WAITING_READS_MAX;

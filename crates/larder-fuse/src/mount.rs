@@ -238,6 +238,13 @@ impl FuseFrontEnd {
         self.server.tree.is_adopted
     }
 
+    /// Returns the mount's device number, or `None` once it is unmounted or its connection aborted.
+    #[must_use]
+    pub fn device_number(&self) -> Option<u64> {
+        let is_alive = self.device.is_connected() && self.is_ours().unwrap_or(true);
+        self.line.device_number().filter(|_| is_alive)
+    }
+
     /// Returns duplicates of the descriptors that keep the mount alive, or `None` if it cannot be
     /// adopted, because the kernel cannot resend requests.
     ///

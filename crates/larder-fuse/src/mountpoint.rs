@@ -10,9 +10,9 @@
 //! from its cache for a while.
 
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsStr,
     fs, io,
-    os::unix::ffi::{OsStrExt, OsStringExt},
+    os::unix::ffi::OsStrExt,
     path::{self, Path, PathBuf},
     process::{Command, Stdio},
     sync::mpsc,
@@ -27,6 +27,8 @@ use rustix::{
     mount::{UnmountFlags, unmount},
 };
 
+pub(crate) use crate::mountinfo::{MountLine, mounted_at};
+
 /// The file system subtype of Larder's mounts.
 pub(crate) const SUBTYPE: &str = "larder";
 /// The name of the marker file that `mark` creates in a mount point directory.
@@ -35,25 +37,6 @@ pub const MARK: &str = "LARDER-IS-NOT-MOUNTED";
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of stacked dead mounts to remove.
 const DEAD_MOUNTS_MAX: usize = 16;
-
-/// A line of `/proc/self/mountinfo`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MountLine {
-    /// `major:minor`.
-    pub(crate) device: String,
-    /// The file system type, for example `fuse.larder`.
-    pub(crate) kind: String,
-    /// Whether both the mount and its file system are `rw`.
-    pub(crate) is_writable: bool,
-}
-
-impl MountLine {
-    /// Returns the mount's device number.
-    pub(crate) fn device_number(&self) -> Option<u64> {
-        let (major, minor) = self.device.split_once(':')?;
-        Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
-    }
-}
 
 /// How to unmount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,14 +91,6 @@ pub fn mark(directory: &Path) -> Result<()> {
     })
 }
 
-/// Returns the topmost mount at exactly `point`, which must be absolute and free of symlinks.
-pub(crate) fn mounted_at(point: &Path) -> Result<Option<MountLine>> {
-    let text = fs::read("/proc/self/mountinfo").map_err(|error| {
-        Error::unavailable("cannot read /proc/self/mountinfo; is /proc mounted?").with_source(error)
-    })?;
-    Ok(find_line(&text, point))
-}
-
 /// Returns whether Larder is mounted at `directory`, alive or not. Never accesses the mount.
 #[must_use]
 pub fn is_mounted(directory: &Path) -> bool {
@@ -126,7 +101,7 @@ pub fn is_mounted(directory: &Path) -> bool {
 #[must_use]
 pub fn mount_device(directory: &Path) -> Option<u64> {
     let line = absolute(directory).and_then(|point| mounted_at(&point)).ok()??;
-    line.device_number().filter(|_| line.kind == format!("fuse.{SUBTYPE}"))
+    line.device_number().filter(|_| line.is_larder())
 }
 
 /// Unmounts the mount at `point`.
@@ -232,7 +207,7 @@ fn remove_dead(point: &Path, line: &MountLine) -> Result<()> {
             "the mount at {shown} ({kind}) is not responding; unmount it with `umount -l \
              {shown}` or choose another directory"
         ))),
-        MountProbe::Dead if *kind == format!("fuse.{SUBTYPE}") => {
+        MountProbe::Dead if line.is_larder() => {
             tracing::info!(
                 mountpoint = %shown,
                 "removing a dead mount left by a previous Larder process"
@@ -296,69 +271,8 @@ fn check_directory(point: &Path) -> Result<PathBuf> {
     Ok(point.to_owned())
 }
 
-/// Returns the last line for `point`, which describes the topmost mount. Malformed lines are
-/// skipped.
-fn find_line(text: &[u8], point: &Path) -> Option<MountLine> {
-    let lines = text.split(|&byte| byte == b'\n');
-    let mut matching = lines.filter_map(|line| {
-        let mut fields = line.split(|&byte| byte == b' ');
-        let device = fields.nth(2)?;
-        let mounted = fields.nth(1)?;
-        let options = fields.next()?;
-        let mut fields = fields.skip_while(|field| *field != b"-");
-        let kind = fields.nth(1)?;
-        let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
-        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        (unescape(mounted) == point).then(|| MountLine {
-            device: text(device),
-            kind: text(kind),
-            is_writable,
-        })
-    });
-    matching.next_back()
-}
-
-/// Decodes a mountinfo field, in which spaces and similar characters are escaped as a backslash and
-/// three octal digits.
-fn unescape(field: &[u8]) -> OsString {
-    let mut plain = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((&byte, tail)) = rest.split_first() {
-        let digits = tail.get(..3).filter(|_| byte == b'\\');
-        let code = digits.and_then(|digits| {
-            let digits = std::str::from_utf8(digits).ok()?;
-            u8::from_str_radix(digits, 8).ok()
-        });
-        plain.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &tail[3..] } else { tail };
-    }
-    OsString::from_vec(plain)
-}
-
 /// Returns the sysfs file that holds a mount's read-ahead size.
 pub(crate) fn read_ahead_file(device: &str) -> PathBuf {
     let name: &OsStr = OsStr::from_bytes(device.as_bytes());
     Path::new("/sys/class/bdi").join(name).join("read_ahead_kb")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_topmost_mount_with_escaped_name() {
-        let text = b"22 27 0:21 / /proc rw,relatime - proc proc rw\n\
-            40 27 0:50 / /mnt/a\\040b\\134 ro shared:1 master:2 - fuse.sshfs s rw\n\
-            nonsense\n\n- - -\n\
-            41 27 0:51 / /mnt/a\\040b\\134 ro,nosuid - fuse.larder larder ro\n\
-            42 27 0:52 / /mnt/a\\040b rw - tmpfs x\\0 rw\n";
-        let at = |point: &str| find_line(text, Path::new(point));
-        let larder =
-            MountLine { device: "0:51".into(), kind: "fuse.larder".into(), is_writable: false };
-        assert_eq!(at("/mnt/a b\\"), Some(larder));
-        assert_eq!(at("/mnt/a b").expect("mount is found").kind, "tmpfs");
-        assert_eq!(at("/mnt"), None);
-        assert_eq!(unescape(b"\\"), OsString::from("\\"));
-        assert_eq!(unescape(b"\\9999"), OsString::from("\\9999"));
-    }
 }

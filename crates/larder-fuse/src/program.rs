@@ -8,10 +8,10 @@
 //! `FUSE_INTERRUPT` cannot be used instead. The FUSE library hides it, and the kernel sends it for
 //! every signal, even a handled one after which the program expects its close(2) to succeed.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use fuser::Request;
-use larder_client::{Caller, FrontEndKind, Grant, Principal};
+use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
 use larder_core::Clock;
 use larder_staging::Cancellation;
 use tokio::task_local;
@@ -51,15 +51,6 @@ impl CallingProcess {
         Self { thread: 0, user, request: RequestId::default() }
     }
 
-    /// Runs `work` as this program's user. Each file system call is authorized individually.
-    pub(crate) fn run_as_user<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        with_grant(Grant::deferred(self.caller()), work)
-    }
-
-    pub(crate) fn caller(self) -> Caller {
-        Caller::new(FrontEndKind::Mount, Principal::User(self.user))
-    }
-
     /// Completes when the program is being killed.
     pub(crate) async fn killed(self, clock: &Clock) {
         let mut wait = KILL_POLL_INITIAL;
@@ -75,6 +66,33 @@ impl CallingProcess {
     /// Returns the calling thread.
     pub(crate) fn task(self) -> ProcessTask {
         ProcessTask(self.thread)
+    }
+}
+
+/// Decides whose rights apply to the programs on a mount: those of their user, or of one key.
+#[derive(Debug, Clone)]
+pub(crate) struct Callers {
+    pub(crate) filesystem: Arc<Filesystem>,
+    pub(crate) key: Option<Arc<str>>,
+}
+
+impl Callers {
+    /// Returns the caller for a program of `user`.
+    pub(crate) fn of(&self, user: u32) -> Caller {
+        match &self.key {
+            Some(key) => self.filesystem.key_caller(key),
+            None => Caller::new(FrontEndKind::Mount, Principal::User(user)),
+        }
+    }
+
+    /// Returns a grant with which each file system call is authorized individually.
+    pub(crate) fn grant(&self, user: u32) -> Grant {
+        Grant::deferred(self.of(user))
+    }
+
+    /// Returns whether policies alone decide about access, and the kernel ignores the mode bits.
+    pub(crate) fn ignores_modes(&self) -> bool {
+        self.key.is_some() || self.filesystem.rights().has_per_user_keys()
     }
 }
 

@@ -20,7 +20,6 @@ use tokio::runtime;
 use crate::{
     mount_changes::unmounted,
     open_file::{FileRecord, OpenFile},
-    program::CallingProcess,
     tree::Tree,
 };
 
@@ -90,7 +89,7 @@ impl Tree {
             return self.files.get(number);
         };
         let _entered = self.dormant.runtime.enter();
-        let (path, caller) = (&record.path, CallingProcess::as_user(record.user).caller());
+        let (path, caller) = (&record.path, self.callers.of(record.user));
         let handle = self.namespace.filesystem().reopen(&caller, path, record.status.clone());
         let handle = handle.map_err(|error| {
             Error::unavailable(format!("cannot reopen {path} after a restart")).with_source(error)

@@ -19,6 +19,7 @@ use crate::{
     mountpoint::MountLine,
     namespace::Namespace,
     passthrough::IoModes,
+    program::Callers,
     prune::KernelNotifier,
     reopen::DormantFiles,
     tree::Tree,
@@ -34,12 +35,16 @@ pub(crate) struct ServerBuilder<'a> {
 }
 
 impl ServerBuilder<'_> {
+    fn callers(&self) -> Callers {
+        Callers { filesystem: Arc::clone(&self.filesystem), key: self.settings.key.clone() }
+    }
+
     pub(crate) fn options(&self) -> MountOptions {
         MountOptions {
             is_writable: self.settings.staging.is_some() && !self.settings.starts_read_only,
             // Let the kernel check mode bits only without per-user access control. With it,
             // policies decide instead, because all files have the same owner.
-            default_permissions: !self.filesystem.rights().has_per_user_keys(),
+            default_permissions: !self.callers().ignores_modes(),
             allow_other: self.settings.allow_other,
             owner: rustix::process::geteuid().as_raw(),
         }
@@ -55,6 +60,7 @@ impl ServerBuilder<'_> {
         let Self { settings, filesystem, runtime } = self;
         let open = |directory| Staging::open(directory, Arc::clone(filesystem), runtime.clone());
         let staging = settings.staging.clone().map(open).transpose()?;
+        let staging = staging.map(|it| it.with_key(settings.key.clone()));
         let defaults = AttributeDefaults {
             mounted: mounted.unwrap_or_else(|| filesystem.clock().now().to_system_time()),
             uid: rustix::process::geteuid().as_raw(),
@@ -64,9 +70,10 @@ impl ServerBuilder<'_> {
         let requests = Arc::new(PendingRequests::new(journal.clone()));
         let timeout = settings.operation_timeout();
         let executor =
-            Executor::new(Arc::clone(filesystem), runtime.clone(), timeout, Arc::clone(&requests));
+            Executor::new(self.callers(), runtime.clone(), timeout, Arc::clone(&requests));
         let tree = Tree {
             namespace: Namespace::new(Arc::clone(filesystem)),
+            callers: self.callers(),
             journal: journal.clone(),
             is_adopted: mounted.is_some(),
             requests,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Configuration of the FUSE front end.
 
-use std::{num::NonZeroU16, path::PathBuf, thread, time::Duration};
+use std::{num::NonZeroU16, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,9 @@ pub struct Settings {
     /// Whether a new mount is read-only until a mount becomes writable.
     #[serde(skip)]
     pub starts_read_only: bool,
+    /// The access key whose rights apply to every program on the mount, whatever its user.
+    #[serde(skip)]
+    pub key: Option<Arc<str>>,
 }
 
 impl Default for Settings {
@@ -47,6 +50,7 @@ impl Default for Settings {
             trash: None,
             staging: None,
             starts_read_only: false,
+            key: None,
         }
     }
 }

@@ -24,8 +24,7 @@ use crate::{
     open_table::OpenTable,
     passthrough::{self, IoMode, IoModes},
     process::ProcessTask,
-    program::CallingProcess,
-    program::current_grant,
+    program::{Callers, CallingProcess, current_grant},
     prune::KernelNotifier,
     read_permits::ReadPermits,
     reopen::DormantFiles,
@@ -46,6 +45,7 @@ pub(crate) const DRAFT_HANDLE_BASE: u64 = 1 << 62;
 #[derive(Debug)]
 pub(crate) struct Tree {
     pub(crate) namespace: Namespace,
+    pub(crate) callers: Callers,
     pub(crate) journal: MountJournal,
     /// Whether a previous process mounted the file system.
     pub(crate) is_adopted: bool,

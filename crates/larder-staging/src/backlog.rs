@@ -7,7 +7,7 @@
 use std::{
     fs,
     path::{Path as Directory, PathBuf},
-    sync::Arc,
+    sync::{Arc, PoisonError, RwLock, Weak},
     time::Duration,
 };
 
@@ -15,27 +15,53 @@ use larder_client::waiting::{WaitingFile, WaitingReport, WaitingState, WaitingUp
 use larder_core::{MountName, UnixMillis};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
-use crate::{drafts::Drafts, kept::list_kept, staging::records_in, uploads::uploads_in};
+use crate::{
+    drafts::Drafts, kept::list_kept, key_directories::staging_directories, staging::records_in,
+    uploads::uploads_in,
+};
 
 /// Timeout for scanning the disk.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Access to all staged data on this node, for status reports and purges.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct StagingBacklog {
-    pub(crate) staging: PathBuf,
+    staging: PathBuf,
     pub(crate) uploads: PathBuf,
-    /// The drafts of the FUSE mount, if it is writable.
-    pub(crate) drafts: Option<Arc<Drafts>>,
+    /// The drafts of the running FUSE mounts.
+    watched: Arc<RwLock<Vec<Weak<Drafts>>>>,
     scan_lock: Arc<Mutex<()>>,
 }
 
+/// A staging directory, and the drafts of the mount that uses it, if any.
+pub(crate) struct StagingArea {
+    pub(crate) directory: PathBuf,
+    pub(crate) drafts: Option<Arc<Drafts>>,
+}
+
 impl StagingBacklog {
-    /// Creates a view of the `staging` and `uploads` directories. `drafts` belongs to the mount
-    /// that uses `staging`, if any.
+    /// Creates a view of the `staging` and `uploads` directories.
     #[must_use]
-    pub fn new(staging: PathBuf, uploads: PathBuf, drafts: Option<Arc<Drafts>>) -> Self {
-        Self { staging, uploads, drafts, scan_lock: Arc::default() }
+    pub fn new(staging: PathBuf, uploads: PathBuf) -> Self {
+        Self { staging, uploads, watched: Arc::default(), scan_lock: Arc::default() }
+    }
+
+    /// Reports the staging directory of `drafts` from memory, for as long as they exist.
+    pub fn watch(&self, drafts: &Arc<Drafts>) {
+        let mut watched = self.watched.write().unwrap_or_else(PoisonError::into_inner);
+        watched.retain(|it| it.strong_count() > 0);
+        watched.push(Arc::downgrade(drafts));
+    }
+
+    /// Returns all staging directories. Blocks on the disk.
+    pub(crate) fn areas(&self) -> Vec<StagingArea> {
+        let watched = self.watched.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let area = |directory: PathBuf| {
+            let mut running = watched.iter().rev().filter_map(Weak::upgrade);
+            let drafts = running.find(|it| it.staging.directory == directory);
+            StagingArea { directory, drafts }
+        };
+        staging_directories(&self.staging).into_iter().map(area).collect()
     }
 
     /// Returns a file that is being written to `mount` or waits for its upload, if there is one.
@@ -43,16 +69,16 @@ impl StagingBacklog {
     #[must_use]
     pub fn pending_file(&self, mount: &MountName) -> Option<String> {
         let root = larder_client::directory::root(mount.clone());
-        let written = match &self.drafts {
+        let written = self.areas().into_iter().find_map(|area| match &area.drafts {
             Some(drafts) => {
                 let active = drafts.below(&root).into_iter().find(|(_, draft)| draft.is_active());
                 active.map(|(path, _)| path.to_string())
             }
             None => {
-                let mut paths = records_in(&self.staging).filter_map(|file| file.path);
+                let mut paths = records_in(&area.directory).filter_map(|file| file.path);
                 paths.find(|path| path.starts_with(&format!("/{mount}/")))
             }
-        };
+        });
         written.or_else(|| {
             let mut uploads = uploads_in(&self.uploads).into_iter();
             uploads.find(|upload| upload.path.mount == *mount).map(|it| it.path.to_string())
@@ -63,11 +89,13 @@ impl StagingBacklog {
     pub async fn report(&self) -> Option<WaitingReport> {
         let scanning = async {
             let guard = Arc::clone(&self.scan_lock).lock_owned().await;
-            let (staging, uploads) = (self.staging.clone(), self.uploads.clone());
-            let drafts = self.drafts.clone();
+            let backlog = self.clone();
             let scanning = spawn_blocking(move || {
                 let _guard = guard;
-                scan(&staging, &uploads, drafts.as_deref())
+                let mut report = WaitingReport::default();
+                backlog.areas().iter().for_each(|area| add_files(&mut report, area));
+                add_uploads(&mut report, &backlog.uploads);
+                report
             });
             scanning.await.ok()
         };
@@ -75,8 +103,7 @@ impl StagingBacklog {
     }
 }
 
-fn scan(staging: &Directory, uploads: &Directory, drafts: Option<&Drafts>) -> WaitingReport {
-    let mut report = WaitingReport::default();
+fn add_files(report: &mut WaitingReport, StagingArea { directory: staging, drafts }: &StagingArea) {
     match drafts {
         Some(drafts) => {
             for draft in drafts.all() {
@@ -97,6 +124,9 @@ fn scan(staging: &Directory, uploads: &Directory, drafts: Option<&Drafts>) -> Wa
             ..WaitingFile::new(file.length, modified.ok(), WaitingState::Kept)
         });
     }
+}
+
+fn add_uploads(report: &mut WaitingReport, uploads: &Directory) {
     for upload in uploads_in(uploads) {
         let (parts, since) = (upload.parts_blocking(), UnixMillis::from_system_time(upload.begun));
         let bytes = parts.iter().map(|part| part.length).sum();
@@ -104,5 +134,4 @@ fn scan(staging: &Directory, uploads: &Directory, drafts: Option<&Drafts>) -> Wa
         let upload = WaitingUpload { id, path, parts, bytes, since };
         report.uploads.add(bytes, upload, |upload| upload.since);
     }
-    report
 }

@@ -21,6 +21,14 @@ pub struct Drafts {
 }
 
 impl Drafts {
+    /// Returns whether no file is being written or waits for its upload. Blocks on the disk.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.read().values().all(|draft| !draft.is_active())
+            && !self.has_unsaved_metadata()
+            && crate::staging::records_in(&self.staging.directory).next().is_none()
+    }
+
     /// Creates an empty table.
     #[must_use]
     pub fn new(staging: Staging) -> Self {

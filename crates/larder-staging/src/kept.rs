@@ -21,7 +21,7 @@ use crate::staging::{StagedFile, Staging, remove};
 /// The subdirectory of the staging directory that holds kept files.
 const KEPT: &str = "kept";
 /// The file extension of a kept file's note.
-const NOTE: &str = "kept";
+pub(crate) const NOTE: &str = "kept";
 
 /// A written file that was kept aside and will not be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -43,6 +43,7 @@ mod drafts;
 mod edit;
 mod journal;
 mod kept;
+mod key_directories;
 pub mod mount_journal;
 mod own_upload;
 mod progress;
@@ -68,6 +69,9 @@ pub use drafts::Drafts;
 pub use edit::checked_end;
 pub use journal::{DirectoryRename, RenameJournal};
 pub use kept::{KeptFile, KeptOrigin, list_kept};
+pub use key_directories::{
+    key_directory_name, key_staging, keys_with_leftovers, staging_directories,
+};
 pub use recover::Recovery;
 pub use staging::{StagedFile, Staging};
 pub use upload_completion::{CompletionLease, LeaseOutcome};

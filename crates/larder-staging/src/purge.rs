@@ -8,6 +8,7 @@ use larder_core::{Path, Result};
 
 use crate::{
     StagingBacklog,
+    backlog::StagingArea,
     journal::renames_in,
     kept::{list_kept, sweep_kept_in},
     staging::{failed, label_of, labelled_in, records_in, remove},
@@ -21,6 +22,22 @@ impl StagingBacklog {
     /// # Errors
     /// If the staging disk fails.
     pub fn purge(&self, covers: impl Fn(&Path) -> bool) -> Result<(u64, Vec<String>)> {
+        let uploads = uploads_in(&self.uploads).into_iter().map(|upload| upload.path);
+        let mut names: Vec<_> = uploads.filter(&covers).map(|it| it.to_string()).collect();
+        let mut bytes = 0;
+        for area in self.areas() {
+            let (erased, written) = area.purge(&covers)?;
+            bytes += erased;
+            names.extend(written);
+        }
+        names.sort();
+        names.dedup();
+        Ok((bytes, names))
+    }
+}
+
+impl StagingArea {
+    fn purge(&self, covers: impl Fn(&Path) -> bool) -> Result<(u64, Vec<String>)> {
         let mut bytes = 0;
         for copy in self.drafts.iter().flat_map(|it| it.staging.copies.below(&covers)) {
             copy.is_purged.store(true, Ordering::SeqCst);
@@ -30,7 +47,7 @@ impl StagingBacklog {
         }
         if self.drafts.is_none() {
             // The copies of a previous process. Adoption treats a missing one as purged.
-            for (data, _) in labelled_in(&self.staging).filter(|(_, path)| covers(path)) {
+            for (data, _) in labelled_in(&self.directory).filter(|(_, path)| covers(path)) {
                 bytes += fs::metadata(&data).map_or(0, |metadata| metadata.len());
                 match fs::remove_file(&data) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -45,23 +62,18 @@ impl StagingBacklog {
             .filter(|it| matches!(it.source(), crate::DataSource::Staged(_)))
             .map(|it| it.path())
             .collect();
-        written.extend(records_in(&self.staging).filter_map(|it| it.path?.parse().ok()));
+        written.extend(records_in(&self.directory).filter_map(|it| it.path?.parse().ok()));
         // A kept file's note contains its name and outlives it, so remove orphaned notes.
-        sweep_kept_in(&self.staging);
-        let kept = list_kept(&self.staging);
+        sweep_kept_in(&self.directory);
+        let kept = list_kept(&self.directory);
         written.extend(kept.iter().filter_map(|it| Some(it.origin.as_ref()?.path.clone())));
-        written.extend(renames_in(&self.staging).flat_map(|it| [it.from, it.to]));
-        for upload in uploads_in(&self.uploads) {
-            written.push(upload.path);
-        }
+        written.extend(renames_in(&self.directory).flat_map(|it| [it.from, it.to]));
         let mut names: Vec<_> =
             written.iter().filter(|it| covers(it)).map(Path::to_string).collect();
         // Also report kept files whose original path is unknown, because any of them could match
         // the purge.
         let unknown = kept.iter().filter(|it| it.origin.is_none());
         names.extend(unknown.map(|it| it.local_path.display().to_string()));
-        names.sort();
-        names.dedup();
         Ok((bytes, names))
     }
 }

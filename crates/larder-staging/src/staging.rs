@@ -61,6 +61,8 @@ pub struct Staging {
     pub(crate) journal: MountJournal,
     /// The stand-in for data that an adopted mount refers to, but that is gone.
     pub(crate) lost: OnceLock<Arc<StagedFile>>,
+    /// The key whose rights apply to all uploads, instead of those of the writing user.
+    pub(crate) key: Option<Arc<str>>,
 }
 
 /// The on-disk description of a staged file.
@@ -132,6 +134,7 @@ impl Staging {
             copies: Default::default(),
             journal: MountJournal::default(),
             lost: OnceLock::new(),
+            key: None,
         })
     }
 
@@ -139,6 +142,12 @@ impl Staging {
     #[must_use]
     pub fn with_journal(self, journal: MountJournal) -> Self {
         Self { journal, ..self }
+    }
+
+    /// Uploads all files with the rights of `key`, if there is one.
+    #[must_use]
+    pub fn with_key(self, key: Option<Arc<str>>) -> Self {
+        Self { key, ..self }
     }
 
     pub(crate) fn now(&self) -> SystemTime {

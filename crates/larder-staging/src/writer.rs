@@ -11,7 +11,7 @@ use larder_client::{
 };
 use larder_core::{Path, Result};
 
-use crate::draft::Draft;
+use crate::{draft::Draft, staging::Staging};
 
 impl Draft {
     /// Authorizes `writer` to modify the draft, and attributes the next upload to them.
@@ -39,15 +39,20 @@ impl Draft {
 
     /// Returns the grant for uploading the draft.
     pub(crate) fn writer(&self) -> Grant {
-        grant_of(self.lock().user)
+        self.staging.grant_of(self.lock().user)
     }
 }
 
-/// Returns the grant for uploading a draft that `user` modified last.
-pub(crate) fn grant_of(user: Option<u32>) -> Grant {
-    match user {
-        Some(user) => Grant::deferred(Caller::new(FrontEndKind::Mount, Principal::User(user))),
-        None => Grant::internal(),
+impl Staging {
+    /// Returns the grant for uploading a draft that `user` modified last.
+    pub(crate) fn grant_of(&self, user: Option<u32>) -> Grant {
+        match (&self.key, user) {
+            (Some(key), _) => Grant::deferred(self.filesystem.key_caller(key)),
+            (None, Some(user)) => {
+                Grant::deferred(Caller::new(FrontEndKind::Mount, Principal::User(user)))
+            }
+            (None, None) => Grant::internal(),
+        }
     }
 }
 

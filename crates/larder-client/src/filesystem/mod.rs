@@ -184,6 +184,15 @@ impl Filesystem {
         self.mounts.add_listener(Box::new(listener));
     }
 
+    /// Returns the caller for a program on a FUSE mount that has the rights of the key `name`.
+    /// It is denied everything while no such key exists.
+    #[must_use]
+    pub fn key_caller(&self, name: &Arc<str>) -> crate::Caller {
+        let principal =
+            crate::Principal::Restricted(Arc::clone(name), self.rights().named_identity(name));
+        crate::Caller::new(crate::FrontEndKind::Mount, principal)
+    }
+
     /// Returns the mount with this name.
     ///
     /// # Errors

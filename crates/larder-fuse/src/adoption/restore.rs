@@ -5,7 +5,6 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use fuser::AccessFlags;
 use futures::future::join_all;
-use larder_client::Grant;
 use larder_core::{Error, Result};
 use larder_staging::{
     Draft, OpenMode, Recovery,
@@ -90,7 +89,7 @@ impl Tree {
         };
         // Without permissions, each change is still evaluated under its default action.
         let grant = self.authorize_inode(opener, draft.number, mask);
-        let grant = grant.unwrap_or_else(|_| Grant::deferred(opener.caller()));
+        let grant = grant.unwrap_or_else(|_| self.callers.grant(opener.user));
         draft.restore_open(record.access);
         let mut handle = DraftHandle::from_record(found.key, Arc::clone(draft), &record, grant);
         handle.record = found.slot.into();

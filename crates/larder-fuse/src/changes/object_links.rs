@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use fuser::Errno;
 use futures::{StreamExt, stream};
-use larder_client::{Grant, LinkContent, LinkRequest, message::StatRequest};
+use larder_client::{LinkContent, LinkRequest, message::StatRequest};
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Random, Result,
 };
@@ -21,7 +21,7 @@ use crate::{
     attribute::UsePosixMetadata,
     errno::errno_error,
     inode::{Inode, abandoned},
-    program::{CallingProcess, current_grant, current_request},
+    program::{current_grant, current_request},
     tree::Tree,
     write_state::OpenLink,
 };
@@ -127,7 +127,7 @@ impl Tree {
     async fn update_link(&self, draft: &Draft, link: &OpenLink) -> Result<()> {
         let (request, stat) = draft_link(draft, &link.path.key, link.id);
         let _guard = self.preserve_for_readers(vec![link.path.clone()]).await?;
-        let grant = Grant::deferred(CallingProcess::as_user(link.user).caller());
+        let grant = self.callers.grant(link.user);
         if self.namespace.filesystem().update_link(&grant, &request).await? {
             self.open_links.mark_written(draft.id, link.id, stat);
         } else {

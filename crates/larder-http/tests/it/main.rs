@@ -48,7 +48,7 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
     });
     let control = FrontEndAddress { face: "control".into(), address: "/x/larder.sock".into() };
     let s3 = FrontEndAddress { face: "s3".into(), address: "http://127.0.0.1:9710".into() };
-    let waiting = Arc::new(StagingBacklog::new("/x/staging".into(), "/x/uploads".into(), None));
+    let waiting = Arc::new(StagingBacklog::new("/x/staging".into(), "/x/uploads".into()));
     let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
     let jobs = Jobs::open(larder_jobs::JobsConfig {
         id: Default::default(),

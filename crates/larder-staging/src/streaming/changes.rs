@@ -18,10 +18,7 @@ use super::{
     parts::PartTable,
     sender::{PartSender, SharedParts, UploadSpec},
 };
-use crate::{
-    draft::{DataSource, Draft, DraftState},
-    writer::grant_of,
-};
+use crate::draft::{DataSource, Draft, DraftState};
 
 /// Shorter files are not uploaded in parts.
 const LENGTH_MIN: u64 = 2 * PART_SIZE;
@@ -98,7 +95,7 @@ impl Draft {
         let is_s3 = self.staging.filesystem.is_at_s3(&state.path.mount);
         (is_s3 && !self.is_relocated(&state.path)).then(|| UploadSpec {
             staged: Arc::clone(staged),
-            writer: grant_of(state.user),
+            writer: self.staging.grant_of(state.user),
             path: state.path.clone(),
             attributes: attributes_at(state, time),
         })

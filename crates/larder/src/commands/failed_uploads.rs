@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use larder_core::ByteSize;
-use larder_staging::{KeptFile, KeptOrigin, list_kept};
+use larder_staging::{KeptFile, KeptOrigin, list_kept, staging_directories};
 use serde::Serialize;
 
 use crate::state::STAGING;
@@ -28,7 +28,8 @@ pub(super) struct FailedUpload {
 
 /// Lists the failed uploads in a state directory.
 pub(super) fn list(state: &Path) -> Vec<FailedUpload> {
-    list_kept(&state.join(STAGING)).into_iter().map(FailedUpload::from).collect()
+    let directories = staging_directories(&state.join(STAGING));
+    directories.iter().flat_map(|it| list_kept(it)).map(FailedUpload::from).collect()
 }
 
 impl From<KeptFile> for FailedUpload {

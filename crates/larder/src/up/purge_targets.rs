@@ -69,8 +69,7 @@ impl PurgeTargets {
     /// because they are not uploaded yet.
     async fn purge_written(&self, scope: PurgeScope) -> Result<(u64, Vec<String>)> {
         let _adoption = self.adoption.lock().await;
-        let on_disk =
-            || StagingBacklog::new(self.state.join(STAGING), self.state.join(UPLOADS), None);
+        let on_disk = || StagingBacklog::new(self.state.join(STAGING), self.state.join(UPLOADS));
         let waiting = self.waiting.get().cloned().unwrap_or_else(|| Arc::new(on_disk()));
         let journal = self.state.join(UPLOAD_JOURNAL);
         let task = tokio::task::spawn_blocking(move || {

@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the kernel's table of mounts, `/proc/self/mountinfo`. This never accesses a mount, so it
+//! works even if the mount's server is absent.
+
+use std::{
+    ffi::OsString,
+    fs,
+    os::unix::ffi::OsStringExt,
+    path::{Path, PathBuf},
+};
+
+use larder_core::{Error, Result};
+
+use crate::mountpoint::SUBTYPE;
+
+/// A line of `/proc/self/mountinfo`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MountLine {
+    /// The mount point.
+    pub point: PathBuf,
+    /// `major:minor`.
+    pub(crate) device: String,
+    /// The file system type, for example `fuse.larder`.
+    pub kind: String,
+    /// Whether both the mount and its file system are `rw`.
+    pub is_writable: bool,
+}
+
+impl MountLine {
+    /// Returns the mount's device number. Bind mounts have that of their source.
+    #[must_use]
+    pub fn device_number(&self) -> Option<u64> {
+        let (major, minor) = self.device.split_once(':')?;
+        Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
+    }
+
+    /// Returns whether the file system is Larder's.
+    #[must_use]
+    pub fn is_larder(&self) -> bool {
+        self.kind.strip_prefix("fuse.") == Some(SUBTYPE)
+    }
+}
+
+/// Returns all mounts. Of those at the same path, the topmost comes last.
+///
+/// # Errors
+/// If /proc is not mounted.
+pub fn mount_table() -> Result<Vec<MountLine>> {
+    let text = fs::read("/proc/self/mountinfo").map_err(|error| {
+        Error::unavailable("cannot read /proc/self/mountinfo; is /proc mounted?").with_source(error)
+    })?;
+    Ok(parse(&text))
+}
+
+/// Returns the topmost mount at exactly `point`, which must be absolute and free of symlinks.
+pub(crate) fn mounted_at(point: &Path) -> Result<Option<MountLine>> {
+    Ok(topmost(mount_table()?, point))
+}
+
+fn topmost(table: Vec<MountLine>, point: &Path) -> Option<MountLine> {
+    table.into_iter().rfind(|line| line.point == point)
+}
+
+/// Malformed lines are skipped.
+fn parse(text: &[u8]) -> Vec<MountLine> {
+    let parse_line = |line: &[u8]| {
+        let mut fields = line.split(|&byte| byte == b' ');
+        let device = fields.nth(2)?;
+        let point = unescape(fields.nth(1)?).into();
+        let options = fields.next()?;
+        let mut fields = fields.skip_while(|field| *field != b"-");
+        let kind = fields.nth(1)?;
+        let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        Some(MountLine { point, device: text(device), kind: text(kind), is_writable })
+    };
+    text.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
+}
+
+/// Decodes a mountinfo field, in which spaces and similar characters are escaped as a backslash and
+/// three octal digits.
+fn unescape(field: &[u8]) -> OsString {
+    let mut plain = Vec::with_capacity(field.len());
+    let mut rest = field;
+    while let Some((&byte, tail)) = rest.split_first() {
+        let digits = tail.get(..3).filter(|_| byte == b'\\');
+        let code = digits.and_then(|digits| {
+            let digits = std::str::from_utf8(digits).ok()?;
+            u8::from_str_radix(digits, 8).ok()
+        });
+        plain.push(code.unwrap_or(byte));
+        rest = if code.is_some() { &tail[3..] } else { tail };
+    }
+    OsString::from_vec(plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_topmost_mount_with_escaped_name() {
+        let text = b"22 27 0:21 / /proc rw,relatime - proc proc rw\n\
+            40 27 0:50 / /mnt/a\\040b\\134 ro shared:1 master:2 - fuse.sshfs s rw\n\
+            nonsense\n\n- - -\n\
+            41 27 0:51 / /mnt/a\\040b\\134 ro,nosuid - fuse.larder larder ro\n\
+            42 27 0:52 / /mnt/a\\040b rw - tmpfs x\\0 rw\n";
+        let at = |point: &str| topmost(parse(text), Path::new(point));
+        let larder = MountLine {
+            point: "/mnt/a b\\".into(),
+            device: "0:51".into(),
+            kind: "fuse.larder".into(),
+            is_writable: false,
+        };
+        assert_eq!(at("/mnt/a b\\"), Some(larder));
+        assert_eq!(at("/mnt/a b").expect("mount is found").kind, "tmpfs");
+        assert_eq!(at("/mnt"), None);
+        assert_eq!(unescape(b"\\"), OsString::from("\\"));
+        assert_eq!(unescape(b"\\9999"), OsString::from("\\9999"));
+    }
+}
