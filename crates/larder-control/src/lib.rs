@@ -16,6 +16,7 @@ mod restart;
 mod status;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 pub use admin::{Check, Diagnosis, ReloadReport, RunningConfig, RunningSetting, Verdict};
 pub use bodies::{
@@ -30,3 +31,4 @@ pub use problem::Problem;
 pub use requests::{ExplainResponse, WaitingRequest, WaitingRequests};
 pub use restart::{MountContinuity, ServerRun};
 pub use status::{FrontEndAddress, StatusDocument};
+pub use volumes::{VolumeRequest, VolumeSource, VolumesInUse};

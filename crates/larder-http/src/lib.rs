@@ -21,7 +21,9 @@ mod status;
 mod timing;
 mod webhook;
 
-pub use control::{AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe};
+pub use control::{
+    AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe, VolumeControl,
+};
 pub use public::{HttpSettings, PublicFrontEnd};
 pub use readiness::Readiness;
 pub use status::HttpContext;

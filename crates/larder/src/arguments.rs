@@ -54,6 +54,7 @@ pub(crate) enum Command {
     Reload,
     Restart(crate::commands::RestartArgs),
     Keep(crate::keeper::KeepArgs),
+    Csi(crate::csi::CsiArgs),
     /// Show whether all is well, on one screen.
     ///
     /// Prints the overall health and any problems first, then the endpoints, mounts and nodes.
@@ -179,6 +180,10 @@ pub(crate) struct Up {
     /// is unmounted. Requires root; undo with `chattr -i DIR`.
     #[arg(long)]
     pub(crate) mark_mountpoint: bool,
+    /// On SIGTERM, leave the FUSE mount with `larder csi` or `larder keep` for the next server,
+    /// which may run in another container. Unmounts if neither is running within 15 seconds.
+    #[arg(long)]
+    pub(crate) keep_mount: bool,
     /// Only check that this command could replace the running server, which is described in JSON.
     #[arg(long, hide = true)]
     pub(crate) preflight: Option<String>,
@@ -204,6 +209,9 @@ pub(crate) struct Overrides {
     /// Join a cluster through the node at HOST:PORT. May be repeated.
     #[arg(long, value_name = "HOST:PORT", help_heading = OVERRIDES)]
     pub(crate) join: Vec<String>,
+    /// Cache what this node reads, but own no share of the cluster's data.
+    #[arg(long, help_heading = OVERRIDES)]
+    pub(crate) cache_only: bool,
     /// File containing the cluster's shared secret.
     #[arg(long, value_name = "FILE", env = "LARDER_CLUSTER_KEY", help_heading = OVERRIDES)]
     pub(crate) cluster_key: Option<PathBuf>,

@@ -184,6 +184,9 @@ pub(crate) fn apply(
     if !overrides.join.is_empty() {
         layers.set("cluster", "join", overrides.join.clone(), sources.source_of("join"))?;
     }
+    if overrides.cache_only {
+        layers.set("cluster", "cache_only", true, sources.source_of("cache_only"))?;
+    }
     if let Some(file) = &overrides.cluster_key {
         layers.set("cluster", "key_file", path_to_str(file)?, sources.source_of("cluster_key"))?;
     }

@@ -10,6 +10,7 @@ mod cache_arguments;
 mod commands;
 mod config;
 mod credentials;
+mod csi;
 mod diagnosis;
 mod effective;
 mod exit;

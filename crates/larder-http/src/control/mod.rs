@@ -13,6 +13,7 @@ mod snapshots;
 mod socket;
 mod stores;
 mod transfers;
+mod volumes;
 
 pub use admin::{AdminSlot, NodeAdmin};
 pub(crate) use jobs::{free, set_job_state};
@@ -21,3 +22,4 @@ pub use restart::RestartHook;
 pub(crate) use routes::{JsonResult, PathQuery, QueryResult, overview, parse_body, parse_query};
 pub use socket::ControlFrontEnd;
 pub use stores::StoreProbe;
+pub use volumes::VolumeControl;

@@ -18,6 +18,7 @@ use super::{
     restart::{self, RestartHook},
     routes::router,
     stores::{StoreProbe, add_route},
+    volumes::{self, VolumeControl},
 };
 use crate::{HttpContext, audit::with_access_log, serve::serve, timing::with_timing};
 
@@ -32,6 +33,7 @@ pub struct ControlFrontEnd {
     probe: Option<StoreProbe>,
     mounts: Option<Arc<dyn MountControl>>,
     restart: Option<RestartHook>,
+    volumes: Option<Arc<dyn VolumeControl>>,
 }
 
 /// Guard that removes the socket file when dropped.
@@ -74,7 +76,7 @@ impl ControlFrontEnd {
         // Until its mode is set, the socket is protected by the directory's mode, which is
         // sufficient.
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-        Ok(Self { listener, file, probe: None, mounts: None, restart: None })
+        Ok(Self { listener, file, probe: None, mounts: None, restart: None, volumes: None })
     }
 
     /// Enables the route that probes the stores.
@@ -95,6 +97,12 @@ impl ControlFrontEnd {
         Self { restart: Some(hook), ..self }
     }
 
+    /// Enables the routes of the CSI node plugin.
+    #[must_use]
+    pub fn with_volumes(self, volumes: Arc<dyn VolumeControl>) -> Self {
+        Self { volumes: Some(volumes), ..self }
+    }
+
     /// Returns the path of the socket.
     #[must_use]
     pub fn path(&self) -> &Path {
@@ -106,6 +114,7 @@ impl ControlFrontEnd {
         let routes = add_route(router(context.clone()), self.probe);
         let routes = mounts::add_routes(routes, self.mounts);
         let routes = restart::add_routes(routes, self.restart);
+        let routes = volumes::add_routes(routes, self.volumes);
         let routes = with_access_log(routes, &context.filesystem, "CONTROL");
         let routes = with_timing(routes, &context.filesystem);
         serve(self.listener, None, routes, caller, shutdown).await;

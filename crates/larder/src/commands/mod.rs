@@ -103,6 +103,7 @@ fn dispatch(
         Command::Up(it) => start(load_config(Some(&it.overrides))?, &it, format),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
         Command::Keep(it) => keeper::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
+        Command::Csi(it) => crate::csi::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Doctor(overrides) => doctor::run(&everywhere, &overrides, sources, format),
         Command::Reload => with_control(state()?, async |it| reload::run(it, format).await),
         Command::Top { since } => block_on(history::top(&state()?, &since, format)),
@@ -155,7 +156,7 @@ fn dispatch(
 fn start(effective: EffectiveConfig, options: &Up, format: Format) -> Result<(), CliError> {
     match &options.preflight {
         Some(predecessor) => block_on(up::preflight(&effective, predecessor)),
-        None => up::run(effective, options.mark_mountpoint, format),
+        None => up::run(effective, options, format),
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Manage datasets", &["sync", "verify", "check", "snapshot", "jobs"]),
     ("Control the cache", &["load", "explain", "free", "purge", "cache"]),
     ("Manage access and nodes", &["keys", "leave", "forget"]),
-    ("Set up", &["mount", "config", "keep", "completions", "man"]),
+    ("Set up", &["mount", "config", "keep", "csi", "completions", "man"]),
 ];
 
 /// The accepted forms of a path, each with its description.
@@ -65,7 +65,7 @@ pub(super) fn applies(id: &str, name: &str) -> bool {
     let name = name.strip_prefix("larder ").unwrap_or(name);
     match id {
         "log" => matches!(name, "up" | "config show"),
-        "json" => !matches!(name, "cat" | "keep" | "completions" | "man"),
+        "json" => !matches!(name, "cat" | "keep" | "csi" | "completions" | "man"),
         "config" | "state" => {
             !matches!(name, "completions" | "man" | "config docs" | "config import-alluxio")
         }

@@ -49,6 +49,8 @@ struct Link {
     /// What the keeper must hold. Empty until the server is serving, and after a release.
     holdings: Holdings,
     is_handing_over: bool,
+    /// Whether the server has stopped answering, and only waits to exit.
+    has_stopped: bool,
 }
 
 #[derive(Debug)]
@@ -80,6 +82,7 @@ impl KeeperLink {
             keeper: None,
             holdings: Holdings::default(),
             is_handing_over: false,
+            has_stopped: false,
         };
         let holdings = link.connect().map_err(failed)?.unwrap_or_default();
         Ok((Self(Arc::new(Mutex::new(link))), holdings))
@@ -117,6 +120,39 @@ impl KeeperLink {
         }
     }
 
+    /// Changes what the keeper holds.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Holdings)) {
+        let mut link = self.lock();
+        change(&mut link.holdings);
+        let _ = link.update().inspect_err(warn);
+    }
+
+    /// Returns whether the keeper was started separately.
+    pub(crate) fn is_separate(&self) -> bool {
+        self.lock().is_separate()
+    }
+
+    /// Waits up to `limit` for a keeper that outlives this server's container to hold the mount,
+    /// and returns whether one does. `is_serving` tells it whether this server still answers.
+    pub(crate) fn wait_for_separate(&self, is_serving: bool, limit: Duration) -> bool {
+        let clock = Clock::system();
+        loop {
+            let mut link = self.lock();
+            if !link.holdings.has_mount() {
+                return false;
+            }
+            link.has_stopped = !is_serving;
+            if link.update().is_ok() && link.is_separate() {
+                return true;
+            }
+            drop(link);
+            if clock.elapsed() >= limit {
+                return false;
+            }
+            thread::park_timeout(WATCH_INTERVAL);
+        }
+    }
+
     /// Makes sure that a keeper holds everything for a successor.
     ///
     /// # Errors
@@ -148,6 +184,10 @@ fn warn(error: &io::Error) {
 }
 
 impl Link {
+    fn is_separate(&self) -> bool {
+        self.keeper.as_ref().is_some_and(|keeper| keeper.transient.is_none())
+    }
+
     /// Replaces a keeper that has died, and stops keeping a mount that was unmounted.
     fn check(&mut self) -> io::Result<()> {
         if self.holdings.descriptors.is_empty() {
@@ -185,7 +225,7 @@ impl Link {
             self.release();
             return Ok(());
         }
-        let held = self.request(Message::Hold { is_serving: true }, &self.holdings);
+        let held = self.request(Message::Hold { is_serving: !self.has_stopped }, &self.holdings);
         held.inspect_err(|_| self.disconnect())
     }
 

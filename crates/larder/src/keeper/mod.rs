@@ -9,10 +9,14 @@
 //! A *transient* keeper is started by the server, and exits when it holds nothing. One that is
 //! started separately, by a service manager or in another container, waits for the next server.
 //!
-//! `process` is the keeper, `link` is the server's side, and `socket` is the protocol between them.
+//! The CSI node plugin is such a keeper, and gives way to the plugin that replaces it.
+//!
+//! `process` is the keeper, `plugin` runs it in the node plugin, `link` is the server's side, and
+//! `socket` is the protocol between them.
 
 mod abort;
 mod link;
+mod plugin;
 mod process;
 mod socket;
 
@@ -25,6 +29,7 @@ use std::{
 };
 
 pub(crate) use link::KeeperLink;
+pub(crate) use plugin::{PluginEnding, run_in_plugin};
 pub(crate) use process::{KeepArgs, run};
 pub(crate) use socket::SOCKET;
 
@@ -36,6 +41,11 @@ pub(crate) const DEVICE: &str = "fuse-device";
 pub(crate) const JOURNAL: &str = "fuse-journal";
 /// The name of the descriptor of the directory that the mount hides.
 pub(crate) const BARE: &str = "fuse-directory";
+
+/// Returns the name of the descriptor `name` of the mount that serves an access key.
+pub(crate) fn of_key(name: &str, key: &str) -> String {
+    format!("{name}:{key}")
+}
 
 /// What it means if a keeper [holds anything](is_holding) while no server is running.
 pub(crate) const HOLDING: &str = "clients are waiting for the next server, because the keeper \
@@ -64,8 +74,14 @@ impl Holdings {
         Ok(())
     }
 
+    /// Returns the access keys whose mounts are held.
+    pub(crate) fn keys(&self) -> Vec<String> {
+        let prefix = of_key(DEVICE, "");
+        self.descriptors.keys().filter_map(|it| it.strip_prefix(&prefix)).map(Into::into).collect()
+    }
+
     fn has_mount(&self) -> bool {
-        self.descriptors.contains_key(DEVICE)
+        self.descriptors.keys().any(|name| name.starts_with(DEVICE))
     }
 
     /// Returns whether the kernel has ended the mount's connection.

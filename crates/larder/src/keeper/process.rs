@@ -11,7 +11,7 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     },
-    path::Path,
+    path::{Path, PathBuf},
     thread,
     time::Duration,
 };
@@ -52,22 +52,40 @@ pub(crate) struct KeepArgs {
     transient: bool,
 }
 
-struct Keeper {
+/// Who runs a keeper. This decides which running keeper it replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The server started it. It replaces none.
+    Transient,
+    /// `larder keep`, which replaces a transient keeper.
+    Separate,
+    /// A new CSI node plugin, which replaces a transient keeper or another plugin.
+    Plugin,
+    /// A plugin that was replaced. It replaces a transient keeper.
+    Standby,
+}
+
+pub(super) struct Keeper {
     directory: SocketDirectory,
     listener: OwnedFd,
     /// The inode of the socket file.
     socket_inode: u64,
-    is_transient: bool,
+    role: Role,
     clients: Vec<Client>,
     holdings: Holdings,
     /// The mount's device number, if the mount was seen in this mount namespace. Its absence then
     /// means an unmount.
     seen_mount: Option<u64>,
+    /// The mount point of the last mount that was held.
+    pub(super) last_mountpoint: Option<PathBuf>,
     clock: Clock,
     /// When a server was last serving, or else when the keeper started.
     last_served: Duration,
     /// Whether any server has sent a request or disconnected.
     was_used: bool,
+    /// Whether another plugin has taken over.
+    pub(super) has_yielded: bool,
+    _lock: File,
 }
 
 struct Client {
@@ -77,43 +95,38 @@ struct Client {
 
 /// Runs the keeper of the state directory `state`.
 pub(crate) fn run(state: &Path, arguments: &KeepArgs) -> Result<(), CliError> {
+    let failed = |error| failure(state, &error);
+    // Without this, a pipe, a lock or a file on the mount would stay open.
+    OpenDescriptors::list().close_inherited();
+    if arguments.transient {
+        let _ = rustix::process::setsid();
+    }
+    let _ = rustix::thread::set_name(c"larder-keeper");
+    let termination = TerminationFlag::install();
+    let role = if arguments.transient { Role::Transient } else { Role::Separate };
+    let mut keeper = Keeper::start(state, role).map_err(failed)?;
+    let _ = notify_ready();
+    while !termination.is_set() && !keeper.is_finished() {
+        keeper.step(state)?;
+    }
+    keeper.close();
+    Ok(())
+}
+
+/// Describes why the keeper of `state` cannot run.
+pub(super) fn failure(state: &Path, error: &io::Error) -> CliError {
     let shown = state.display();
-    let failed = |error: io::Error| match error.kind() {
+    match error.kind() {
         io::ErrorKind::AlreadyExists => CliError::new(
             Exit::InUse,
             format!("a keeper is already running with the state directory {shown}; stop it first"),
         ),
         _ => CliError::new(Exit::Failed, format!("cannot run a keeper in {shown}: {error}")),
-    };
-    // Without this, a pipe, a lock or a file on the mount would stay open.
-    OpenDescriptors::list().close_inherited();
-    if arguments.transient {
-        let _ = rustix::process::setsid();
-    } else {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(state).map_err(failed)?;
     }
-    let _ = rustix::thread::set_name(c"larder-keeper");
-    let termination = TerminationFlag::install();
-    let directory = SocketDirectory::open(state).map_err(failed)?;
-    let (_lock, holdings) = lock(&directory, arguments).map_err(failed)?;
-    let mut keeper = Keeper::listen(directory, arguments).map_err(failed)?;
-    keeper.hold(holdings);
-    let _ = notify_ready();
-    while !termination.is_set() && !keeper.is_finished() {
-        if !keeper.has_socket() {
-            let message = format!("{shown}/{SOCKET} was removed, so no server can find the keeper");
-            return Err(CliError::new(Exit::Failed, message));
-        }
-        keeper.serve().map_err(failed)?;
-        keeper.give_up_if_due();
-    }
-    let _ = fs::remove_file(keeper.directory.path(SOCKET));
-    Ok(())
 }
 
-/// Takes the keeper's lock. A separately started keeper replaces a transient one, and returns its
-/// holdings.
-fn lock(directory: &SocketDirectory, arguments: &KeepArgs) -> io::Result<(File, Holdings)> {
+/// Takes the keeper's lock. Returns the holdings of the keeper that this one replaces, if any.
+fn lock(directory: &SocketDirectory, role: Role) -> io::Result<(File, Holdings)> {
     let mut options = OpenOptions::new();
     let mut lock = options.write(true).create(true).mode(0o600).open(directory.path(LOCK))?;
     let (clock, mut inherited) = (Clock::system(), Holdings::default());
@@ -125,13 +138,17 @@ fn lock(directory: &SocketDirectory, arguments: &KeepArgs) -> io::Result<(File, 
         if let Some(other) = directory.connect()?
             && let Ok((Message::Holding { is_transient, .. }, holdings)) = other.receive()
         {
-            if arguments.transient || !is_transient {
-                return Err(io::ErrorKind::AlreadyExists.into());
-            }
+            let request = match (role, is_transient) {
+                (Role::Transient, _) | (Role::Separate | Role::Standby, false) => {
+                    return Err(io::ErrorKind::AlreadyExists.into());
+                }
+                (_, true) => Message::Release,
+                (Role::Plugin, false) => Message::Yield,
+            };
             if !holdings.descriptors.is_empty() {
                 inherited = holdings;
             }
-            let _ = other.request(Message::Release, &Holdings::default());
+            let _ = other.request(request, &Holdings::default());
         }
         thread::park_timeout(LOCK_INTERVAL);
     }
@@ -141,24 +158,55 @@ fn lock(directory: &SocketDirectory, arguments: &KeepArgs) -> io::Result<(File, 
 }
 
 impl Keeper {
-    fn listen(directory: SocketDirectory, arguments: &KeepArgs) -> io::Result<Self> {
+    /// Becomes the keeper of `state`.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if it has a keeper that one of this role does not replace.
+    pub(super) fn start(state: &Path, role: Role) -> io::Result<Self> {
+        if role != Role::Transient {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(state)?;
+        }
+        let directory = SocketDirectory::open(state)?;
+        let (lock, holdings) = lock(&directory, role)?;
         let (listener, clock) = (directory.listen()?, Clock::system());
-        Ok(Self {
+        let mut keeper = Self {
             socket_inode: fs::metadata(directory.path(SOCKET))?.ino(),
             directory,
             listener,
-            is_transient: arguments.transient,
+            role,
             clients: Vec::new(),
             holdings: Holdings::default(),
             seen_mount: None,
+            last_mountpoint: None,
             last_served: clock.elapsed(),
             clock,
             was_used: false,
-        })
+            has_yielded: false,
+            _lock: lock,
+        };
+        keeper.hold(holdings);
+        Ok(keeper)
+    }
+
+    /// Handles what happens within the next second at most.
+    pub(super) fn step(&mut self, state: &Path) -> Result<(), CliError> {
+        if !self.has_socket() {
+            let shown = state.display();
+            let message = format!("{shown}/{SOCKET} was removed, so no server can find the keeper");
+            return Err(CliError::new(Exit::Failed, message));
+        }
+        self.serve().map_err(|error| failure(state, &error))?;
+        self.give_up_if_due();
+        Ok(())
+    }
+
+    /// Removes the socket, and closes all descriptors.
+    pub(super) fn close(self) {
+        let _ = fs::remove_file(self.directory.path(SOCKET));
     }
 
     fn is_finished(&self) -> bool {
-        self.is_transient
+        self.role == Role::Transient
             && self.holdings.descriptors.is_empty()
             && (self.was_used || self.clock.elapsed() > 2 * REPLY_WAIT_MAX)
     }
@@ -167,11 +215,11 @@ impl Keeper {
         fs::metadata(self.directory.path(SOCKET)).is_ok_and(|it| it.ino() == self.socket_inode)
     }
 
-    fn is_served(&self) -> bool {
+    pub(super) fn is_served(&self) -> bool {
         self.clients.iter().any(|client| client.is_serving)
     }
 
-    fn is_orphaned(&self) -> bool {
+    pub(super) fn is_orphaned(&self) -> bool {
         !self.is_served() && !self.holdings.descriptors.is_empty()
     }
 
@@ -199,8 +247,9 @@ impl Keeper {
             && let Ok(connection) = Connection::accept(&self.listener)
             && self.clients.len() < CONNECTIONS_MAX
             && !self.is_finished()
+            && !self.has_yielded
         {
-            let (pid, is_transient) = (std::process::id(), self.is_transient);
+            let (pid, is_transient) = (std::process::id(), self.role == Role::Transient);
             if connection.send(Message::Holding { pid, is_transient }, &self.holdings).is_ok() {
                 self.clients.push(Client { connection, is_serving: false });
             }
@@ -210,12 +259,17 @@ impl Keeper {
 
     fn answer(&mut self, client: &mut Client) -> io::Result<()> {
         match client.connection.receive()? {
+            // The sender repeats its request to the successor.
+            _ if self.has_yielded => return Err(io::ErrorKind::ConnectionAborted.into()),
+            (Message::Yield, _) if matches!(self.role, Role::Plugin | Role::Standby) => {
+                self.has_yielded = true;
+            }
             (Message::Hold { is_serving }, holdings) => {
                 client.is_serving = is_serving;
                 self.hold(holdings);
             }
             (Message::Release, _) => self.hold(Holdings::default()),
-            (Message::Holding { .. } | Message::Done, _) => {
+            (Message::Holding { .. } | Message::Yield | Message::Done, _) => {
                 return Err(io::ErrorKind::InvalidData.into());
             }
         }
@@ -223,6 +277,7 @@ impl Keeper {
     }
 
     fn hold(&mut self, holdings: Holdings) {
+        self.last_mountpoint = holdings.mountpoint.clone().or(self.last_mountpoint.take());
         self.holdings = holdings;
         self.seen_mount = self.holdings.mountpoint.as_deref().and_then(larder_fuse::mount_device);
     }

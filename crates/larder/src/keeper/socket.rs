@@ -37,10 +37,11 @@ use super::Holdings;
 pub(crate) const SOCKET: &str = "keeper.sock";
 /// The version of the protocol.
 const VERSION: u32 = 1;
-/// Maximum size of a message. It has room for a mount point of `PATH_MAX` bytes.
-const MESSAGE_BYTES_MAX: usize = 32 << 10;
-/// Maximum number of descriptors in a message.
-const DESCRIPTORS_MAX: usize = 32;
+/// Maximum size of a message. It has room for a mount point of `PATH_MAX` bytes, and the name of
+/// each descriptor.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of descriptors in a message: the kernel's `SCM_MAX_FD`.
+const DESCRIPTORS_MAX: usize = 253;
 /// How long either side waits for the other.
 pub(super) const REPLY_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -55,6 +56,8 @@ pub(super) enum Message {
     Hold { is_serving: bool },
     /// Tells the keeper to close all descriptors.
     Release,
+    /// Tells a CSI node plugin to close all descriptors and to let the sender be the keeper.
+    Yield,
     /// The keeper has carried out a request.
     Done,
 }

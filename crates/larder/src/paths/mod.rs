@@ -74,6 +74,7 @@ pub(crate) fn resolve(
         | Command::Advise
         | Command::Restart(_)
         | Command::Keep(_)
+        | Command::Csi(_)
         | Command::Jobs(_)
         | Command::Cache(_)
         | Command::Leave

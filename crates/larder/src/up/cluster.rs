@@ -44,7 +44,8 @@ pub(super) fn join(
     clock: &Clock,
 ) -> Result<Option<PendingJoin>> {
     let capacity = caches.iter().fold(0_u64, |sum, cache| sum.saturating_add(cache.size.0));
-    let member = Member { id, weight: larder_cluster::weight_of(capacity), ..Member::default() };
+    let weight = if config.cluster.cache_only { 0 } else { larder_cluster::weight_of(capacity) };
+    let member = Member { id, weight, ..Member::default() };
     let joining = PendingJoin::prepare(&config.cluster, member, capacity, state, clock)?;
     if joining.is_none() && state.path(MEMBERS).exists() {
         tracing::warn!(

@@ -27,6 +27,7 @@ use super::{
     signals::{Ending, ShutdownSignals},
     takeover::{KeptMount, Takeover},
     tls::TlsConfigs,
+    volumes::Volumes,
 };
 use crate::{
     config::Config,
@@ -41,6 +42,9 @@ const PARTS: [&str; 2] = ["page store", "faces"];
 /// How long in-flight requests may delay a handover. New connections wait meanwhile.
 const HANDOVER_DRAIN_MAX: Duration = Duration::from_secs(2);
 
+/// How long `--keep-mount` waits for a keeper, which may be restarting.
+const KEEPER_WAIT_MAX: Duration = Duration::from_secs(15);
+
 /// The running front ends and their background tasks.
 pub(super) struct FrontEnds {
     /// The address of each front end.
@@ -50,6 +54,8 @@ pub(super) struct FrontEnds {
     /// The credentials file that is valid on every node of the cluster.
     pub(super) cluster_credentials: Option<PathBuf>,
     pub(super) keeper: KeeperLink,
+    /// Whether SIGTERM leaves the mount with a separately started keeper.
+    keeps_mount: bool,
     running: JoinSet<&'static str>,
     fuse: Option<KeptMount>,
     readiness: Readiness,
@@ -76,9 +82,7 @@ impl FrontEnds {
         let (keys, table) = (Arc::clone(key_store), Arc::clone(mounts));
         let catch_up = async move { tokio::join!(keys.catch_up(), table.catch_up()).0 };
         takeover.wait_for_peers(catch_up).await?;
-        let control = ControlFrontEnd::bind(&state.socket()).await?;
-        let control = control.with_probe(precondition_probe::on_request(&components));
-        let control = control.with_mounts(Arc::new(MountCommands(Arc::clone(mounts))));
+        let control = control_front_end(state, &components).await?;
         let tls = TlsConfigs::load(config, filesystem.clock())?;
         let feeds =
             Feeds::new(Arc::clone(filesystem), feeds::from_config(config, filesystem.clock())?);
@@ -93,13 +97,14 @@ impl FrontEnds {
         let restarter = Restarter::new(&takeover, config, state, [s3.local_addr(), http.address()]);
         let (keeper, restart) = (restarter.keeper.clone(), restarter.accepted.clone());
         let adoption = components.purge_targets.adoption.lock().await;
-        let fuse = mount_fuse(config, state, &components, takeover).await?;
+        let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
+        let keeps_mount = takeover.keeps_mount;
+        let fuse = mount_fuse(config, state, &components, Arc::clone(&waiting), takeover).await?;
+        let control = control.with_volumes(volumes(config, &components, fuse.as_ref())?);
         let hook = restarter.into_hook(fuse.as_ref().map(KeptMount::continuity));
         let (control, s3_handover) = (control.with_restart(hook), s3.handover());
         let addresses = addresses(&tls, &s3, &http, &control, fuse.as_ref());
-        let drafts = fuse.as_ref().and_then(|it| it.front_end.drafts());
-        let waiting = StagingBacklog::new(state.path(STAGING), state.path(UPLOADS), drafts);
-        let waiting = components.purge_targets.waiting.get_or_init(|| Arc::new(waiting));
+        let waiting = components.purge_targets.waiting.get_or_init(|| waiting);
         drop(adoption);
         let readiness = Readiness::waiting_for(&PARTS);
         // Before serving starts, because a health check may already be waiting on the listener.
@@ -124,6 +129,7 @@ impl FrontEnds {
             credentials,
             cluster_credentials,
             keeper,
+            keeps_mount,
             running,
             fuse,
             readiness,
@@ -145,7 +151,7 @@ impl FrontEnds {
         signals: &mut ShutdownSignals,
     ) -> Result<Ending, CliError> {
         tokio::select! {
-            ending = signals.next_ending() => Ok(ending),
+            ending = signals.next_ending() => Ok(self.ending_after(ending)),
             () = self.restart.cancelled() => Ok(Ending::Restart),
             Some(ended) = self.running.join_next() => {
                 let cause = match ended {
@@ -154,6 +160,17 @@ impl FrontEnds {
                 };
                 Err(CliError::new(Exit::Failed, format!("{cause}; see the log for details")))
             }
+        }
+    }
+
+    /// Returns how the server ends after a signal that asks for `ending`.
+    fn ending_after(&self, ending: Ending) -> Ending {
+        let has_keeper = || self.keeper.wait_for_separate(true, KEEPER_WAIT_MAX);
+        match ending {
+            Ending::Stop if self.keeps_mount && tokio::task::block_in_place(has_keeper) => {
+                Ending::KeepMount
+            }
+            _ => ending,
         }
     }
 
@@ -295,11 +312,33 @@ fn s3_front_end(
     Ok(S3FrontEnd::with_listener(listener, settings, keys, Arc::clone(filesystem))?)
 }
 
+async fn control_front_end(
+    state: &StateDirectory,
+    components: &ServerComponents,
+) -> Result<ControlFrontEnd> {
+    let control = ControlFrontEnd::bind(&state.socket()).await?;
+    let control = control.with_probe(precondition_probe::on_request(components));
+    Ok(control.with_mounts(Arc::new(MountCommands(Arc::clone(&components.mounts)))))
+}
+
+fn volumes(
+    config: &Config,
+    ServerComponents { filesystem, .. }: &ServerComponents,
+    fuse: Option<&KeptMount>,
+) -> Result<Arc<Volumes>> {
+    Ok(Arc::new(Volumes {
+        filesystem: Arc::clone(filesystem),
+        issuers: super::auth::issuers(config, filesystem.clock())?,
+        mounts: fuse.map(|it| Arc::clone(&it.key_mounts)),
+    }))
+}
+
 /// Mounts FUSE or adopts the kept mount on a blocking thread, if a mount point is configured.
 async fn mount_fuse(
     config: &Config,
     state: &StateDirectory,
     components: &ServerComponents,
+    backlog: Arc<StagingBacklog>,
     takeover: Takeover,
 ) -> Result<Option<KeptMount>, CliError> {
     let mountpoint = config.fuse.mountpoint.clone();
@@ -325,7 +364,8 @@ async fn mount_fuse(
             starts_read_only,
             ..defaults
         };
-        let mount = takeover.finish(mountpoint.map(|it| (settings, it)), &filesystem, handle)?;
+        let fuse = mountpoint.map(|it| (settings, it));
+        let mount = takeover.finish(fuse, &filesystem, &backlog, handle)?;
         mount.iter().for_each(|it| mounts.set_observer(it.observer()));
         Ok(mount)
     });

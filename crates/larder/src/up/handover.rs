@@ -13,10 +13,13 @@ use super::{
     components::ServerComponents,
     front_ends::FrontEnds,
     signals::{Ending, ShutdownSignals},
+    takeover::detach_all,
 };
 
 /// How long to wait for the state of jobs, the cache and the access log to reach the disk.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long to wait for a keeper that is being replaced.
+const KEEPER_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Hands over, and returns `ending`, or `Stop` if the server was told to stop meanwhile. The
 /// process must then exit or exec without running destructors, which would undo work under way.
@@ -40,12 +43,15 @@ pub(super) async fn hand_over(
     drop(cluster);
     let _ = timeout(FLUSH_WAIT_MAX, components.flush()).await;
     std::mem::forget(front_ends);
-    if signals.next().now_or_never().is_none() {
+    // If that keeper has stopped meanwhile, nobody else would remove the mount.
+    let is_kept =
+        || ending != Ending::KeepMount || keeper.wait_for_separate(false, KEEPER_WAIT_MAX);
+    if signals.next().now_or_never().is_none() && tokio::task::block_in_place(is_kept) {
         return ending;
     }
     tokio::task::block_in_place(|| {
         keeper.release();
-        mountpoint.as_deref().map(larder_fuse::detach_mount)
+        mountpoint.as_deref().map(detach_all)
     });
     Ending::Stop
 }

@@ -35,6 +35,7 @@ mod signals;
 mod takeover;
 mod tls;
 mod validation;
+mod volumes;
 mod worker;
 
 use std::{sync::Arc, time::Duration};
@@ -60,6 +61,7 @@ pub(crate) use probe::{ProbeResult, probe};
 pub(crate) use validation::check;
 
 use crate::{
+    arguments::Up,
     config::Config,
     effective::EffectiveConfig,
     exit::{CliError, Exit},
@@ -96,7 +98,7 @@ const LATE_MOUNTS: usize = 128;
 /// Runs the server until it receives a shutdown signal.
 pub(crate) fn run(
     mut effective: EffectiveConfig,
-    mark_mountpoint: bool,
+    options: &Up,
     format: Format,
 ) -> Result<(), CliError> {
     let deferred = DeferredSignals::catch();
@@ -104,13 +106,16 @@ pub(crate) fn run(
     match &mut effective.config.fuse.mountpoint {
         // Resolving a path with a trailing slash accesses the directory, which may be a kept mount.
         Some(point) => *point = point.components().collect(),
-        None if mark_mountpoint => {
+        None if options.mark_mountpoint => {
             return Err(CliError::new(Exit::Usage, "--mark-mountpoint requires --fuse DIR"));
+        }
+        None if options.keep_mount => {
+            return Err(CliError::new(Exit::Usage, "--keep-mount requires --fuse DIR"));
         }
         None => {}
     }
     let log = start_logging(&effective)?;
-    let ending = run_with(&log, effective, (&invocation, deferred, mark_mountpoint), format);
+    let ending = run_with(&log, effective, (&invocation, deferred, options), format);
     let ending = ending.map_err(|failure| {
         if !failure.message.is_empty() {
             log.print(&format!("larder: {}", failure.message));
@@ -133,7 +138,7 @@ fn start_logging(effective: &EffectiveConfig) -> Result<LogGuard, CliError> {
 fn run_with(
     log: &LogGuard,
     effective: EffectiveConfig,
-    (invocation, deferred, mark_mountpoint): (&Arc<Invocation>, DeferredSignals, bool),
+    (invocation, deferred, options): (&Arc<Invocation>, DeferredSignals, &Up),
     format: Format,
 ) -> Result<Ending, CliError> {
     let config = &effective.config;
@@ -157,15 +162,18 @@ fn run_with(
         let hangups = ReloadSignal::listen()?;
         deferred.deliver();
         tokio::spawn(crate::machine::purge_freed_memory(Clock::system()));
-        let takeover = Takeover::begin(&effective.config, &state, Arc::clone(invocation))?;
-        if let Some(point) = effective.config.fuse.mountpoint.as_ref().filter(|_| mark_mountpoint) {
+        let takeover =
+            Takeover::begin(&effective.config, &state, Arc::clone(invocation), options.keep_mount)?;
+        if let Some(point) =
+            effective.config.fuse.mountpoint.as_ref().filter(|_| options.mark_mountpoint)
+        {
             takeover.mark(point)?;
         }
         let descriptors = descriptors.soft;
         let context = ServeContext { log, effective, state, descriptors, format, hangups };
         serve(context, takeover, &mut signals).await
     });
-    if matches!(outcome, Ok(Ending::HandOver | Ending::Restart)) {
+    if matches!(outcome, Ok(Ending::HandOver | Ending::KeepMount | Ending::Restart)) {
         std::mem::forget(runtime);
         return outcome;
     }
@@ -232,7 +240,7 @@ async fn serve(
                 () = reloader.run(&mut hangups) => Ok(Ending::Stop),
             };
             drop(job_tasks);
-            if let Ok(ending @ (Ending::HandOver | Ending::Restart)) = outcome {
+            if let Ok(ending @ (Ending::HandOver | Ending::KeepMount | Ending::Restart)) = outcome {
                 // The lock is held until no thread of this process is left.
                 std::mem::forget(state);
                 return Ok(hand_over(ending, front_ends, components, cluster, signals).await);

@@ -21,6 +21,9 @@ pub(super) enum Ending {
     Stop,
     /// It leaves everything with the keeper and exits. A supervisor starts the successor.
     HandOver,
+    /// It leaves its mount with a separately started keeper, and exits. The successor may run in
+    /// another container.
+    KeepMount,
     /// It leaves everything with the keeper, and replaces itself with the successor.
     Restart,
 }

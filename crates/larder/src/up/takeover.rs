@@ -19,11 +19,19 @@ use larder_core::{Error, Result, listen::bind_error};
 use larder_fuse::{BareMountpoint, FuseFrontEnd, MountDescriptors};
 use larder_http::PublicFrontEnd;
 use larder_protocol::member::WorkerId;
+use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
 
-use super::{mounts::TableObserver, probe::Rejection, restart::Invocation, signals::Ending};
+use super::{
+    mounts::TableObserver,
+    probe::Rejection,
+    restart::Invocation,
+    signals::Ending,
+    volumes::{KeyMountParts, KeyMounts},
+};
 use crate::{
     config::Config,
+    csi::detach_key_mounts,
     keeper::{BARE, DEVICE, Holdings, JOURNAL, KeeperLink},
     state::StateDirectory,
 };
@@ -47,6 +55,9 @@ pub(super) struct Takeover {
     /// What this server gives to the keeper.
     own: Holdings,
     node: WorkerId,
+    /// Whether the successor may run in another container (`--keep-mount`). The listeners are then
+    /// not kept, because they belong to this container's network.
+    pub(super) keeps_mount: bool,
 }
 
 impl Takeover {
@@ -58,6 +69,7 @@ impl Takeover {
         config: &Config,
         state: &StateDirectory,
         invocation: Arc<Invocation>,
+        keeps_mount: bool,
     ) -> Result<Self> {
         let (keeper, mut inherited) = KeeperLink::open(&state.path(""))?;
         let count = inherited.descriptors.len();
@@ -68,7 +80,7 @@ impl Takeover {
                 _ => return true,
             };
             let bound = descriptor.try_clone().and_then(|it| TcpListener::from(it).local_addr());
-            bound.is_ok_and(|bound| satisfies(bound, wanted))
+            !keeps_mount && bound.is_ok_and(|bound| satisfies(bound, wanted))
         });
         if inherited.descriptors.len() < count {
             keeper.retain(&inherited);
@@ -78,7 +90,7 @@ impl Takeover {
         }
         let own = Holdings { keep_for: config.fuse.keep_for.0, ..Holdings::default() };
         let node = state.worker_id()?;
-        Ok(Self { keeper, is_successor: count > 0, invocation, inherited, own, node })
+        Ok(Self { keeper, is_successor: count > 0, invocation, inherited, own, node, keeps_mount })
     }
 
     /// Makes the mount point immutable, unless a mount on it waits to be adopted.
@@ -127,7 +139,9 @@ impl Takeover {
             None => TcpListener::bind(address)?,
         };
         rustix::net::listen(&listener, BACKLOG)?;
-        self.own.add(name, &listener)?;
+        if !self.keeps_mount {
+            self.own.add(name, &listener)?;
+        }
         Ok(listener)
     }
 
@@ -140,16 +154,17 @@ impl Takeover {
         mut self,
         fuse: Option<(larder_fuse::Settings, PathBuf)>,
         filesystem: &Arc<Filesystem>,
+        backlog: &Arc<StagingBacklog>,
         runtime: runtime::Handle,
     ) -> Result<Option<KeptMount>> {
-        let mount =
-            fuse.map(|(settings, point)| self.mount(&settings, &point, filesystem, runtime));
+        let mount = fuse
+            .map(|(settings, point)| self.mount(&settings, &point, filesystem, backlog, runtime));
         let mount = mount.transpose()?;
         self.inherited.descriptors.clear();
         self.keeper.hold(self.own);
         if let (None, Some(previous)) = (&mount, &self.inherited.mountpoint) {
             tracing::warn!("no mount point is configured; unmounting {}", previous.display());
-            larder_fuse::detach_mount(previous);
+            detach_all(previous);
         }
         Ok(mount)
     }
@@ -159,6 +174,7 @@ impl Takeover {
         settings: &larder_fuse::Settings,
         mountpoint: &Path,
         filesystem: &Arc<Filesystem>,
+        backlog: &Arc<StagingBacklog>,
         runtime: runtime::Handle,
     ) -> Result<KeptMount> {
         let (bare, is_known) = self.open_bare(mountpoint)?;
@@ -169,9 +185,9 @@ impl Takeover {
         let mounted = match descriptors.remove(DEVICE).zip(descriptors.remove(JOURNAL)) {
             Some((device, journal)) => {
                 let kept = MountDescriptors { device, journal };
-                FuseFrontEnd::adopt(settings, mountpoint, served, runtime, kept)
+                FuseFrontEnd::adopt(settings, mountpoint, served, runtime.clone(), kept)
             }
-            None => FuseFrontEnd::mount(settings, mountpoint, served, runtime),
+            None => FuseFrontEnd::mount(settings, mountpoint, served, runtime.clone()),
         };
         let front_end = mounted.inspect_err(|_| {
             bare.iter().filter(|_| !is_known).for_each(BareMountpoint::disown);
@@ -188,7 +204,17 @@ impl Takeover {
                 tracing::warn!(%error, "the next server will not update the placeholders");
             }
         }
-        Ok(KeptMount { front_end, is_kept, bare: bare.map(Arc::new) })
+        front_end.drafts().inspect(|drafts| backlog.watch(drafts));
+        let parts = KeyMountParts {
+            settings: settings.clone(),
+            mountpoint: front_end.mountpoint().to_owned(),
+            filesystem: Arc::clone(filesystem),
+            backlog: Arc::clone(backlog),
+            keeper: self.keeper.clone(),
+            runtime,
+        };
+        let key_mounts = Arc::new(KeyMounts::start(parts, &mut self.inherited, &mut self.own));
+        Ok(KeptMount { front_end, key_mounts, is_kept, bare: bare.map(Arc::new) })
     }
 
     /// Opens the directory below the mount, and returns whether this node has mounted on it before.
@@ -216,17 +242,27 @@ impl Takeover {
     /// Ends what the previous server left, because this one was told to stop while it started.
     pub(super) fn abandon(mut self) -> Ending {
         self.inherited.descriptors.clear();
+        if self.keeps_mount && self.keeper.is_separate() {
+            return Ending::Stop;
+        }
         self.keeper.release();
         if let Some(mountpoint) = &self.inherited.mountpoint {
-            larder_fuse::detach_mount(mountpoint);
+            detach_all(mountpoint);
         }
         Ending::Stop
     }
 }
 
+/// Detaches the main mount at `mountpoint` and the mounts of all keys, which nobody serves.
+pub(super) fn detach_all(mountpoint: &Path) {
+    detach_key_mounts(mountpoint, &[]);
+    larder_fuse::detach_mount(mountpoint);
+}
+
 /// The FUSE mount, and whether the keeper holds it.
 pub(super) struct KeptMount {
     pub(super) front_end: FuseFrontEnd,
+    pub(super) key_mounts: Arc<KeyMounts>,
     is_kept: bool,
     bare: Option<Arc<BareMountpoint>>,
 }
@@ -245,18 +281,24 @@ impl KeptMount {
         if !self.is_kept {
             return self.unmount();
         }
+        self.key_mounts.hand_over();
         self.front_end.hand_over();
         Ok(())
     }
 
     pub(super) fn unmount(self) -> Result<()> {
-        self.front_end.unmount()
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.key_mounts.unmount());
+            self.front_end.unmount()
+        })
     }
 
     /// Returns what keeps the kernel's mount and the placeholders in step with the mount table.
     pub(super) fn observer(&self) -> TableObserver {
         let (updater, bare, mut guarded) = (self.front_end.updater(), self.bare.clone(), None);
+        let key_mounts = Arc::clone(&self.key_mounts);
         Box::new(move |mounts: &[MountRecord]| {
+            key_mounts.refresh();
             let writable = writable_names(mounts);
             if let Some(bare) = bare.as_ref().filter(|_| guarded.as_ref() != Some(&writable)) {
                 bare.guard(&writable);

@@ -1,0 +1,43 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The routes that the CSI node plugin calls. The plugin and the server are upgraded separately, so
+//! both ignore unknown fields.
+
+use std::{fmt, path::PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// Asks for a directory with the rights of a token's key: the body of `POST /v1/volumes`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct VolumeRequest {
+    /// The pod's service account token.
+    pub token: String,
+    /// The key to assume, if the token's subject may assume several.
+    pub key: Option<String>,
+    /// The directory, as `/mount/path`.
+    pub path: String,
+}
+
+/// Where a volume's directory can be found.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumeSource {
+    /// The key whose rights apply.
+    pub key: String,
+    /// The mount point of that key's FUSE mount.
+    pub mountpoint: PathBuf,
+    /// The device number of that mount.
+    pub device: u64,
+}
+
+/// The key mounts that have volumes: the body of `POST /v1/volumes/in-use`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumesInUse {
+    /// Their device numbers. The server may unmount all others.
+    pub devices: Vec<u64>,
+}
+
+impl fmt::Debug for VolumeRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = f.debug_struct("VolumeRequest");
+        shown.field("key", &self.key).field("path", &self.path).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Unary gRPC calls over HTTP/2. Source: `doc/PROTOCOL-HTTP2.md` in the gRPC repository.
+
+use std::{convert::Infallible, sync::Arc};
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::stream;
+use http::{HeaderMap, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::{
+    body::{Body, Frame, Incoming},
+    server::conn::http2,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use larder_core::{Error, ErrorKind};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use tokio::net::UnixStream;
+
+use super::service::NodeService;
+
+/// Maximum size of a request. Kubernetes limits its objects to about this much.
+const REQUEST_BYTES_MAX: usize = 2 << 20;
+/// Maximum length of an error message. Clients limit the size of trailers.
+const MESSAGE_CHARS_MAX: usize = 1_000;
+/// The size of the compression flag and the length that precede a message.
+const PREFIX_BYTES: usize = 5;
+/// The characters that are escaped in `grpc-message`.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+/// The gRPC status codes that the plugin uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Code {
+    InvalidArgument = 3,
+    NotFound = 5,
+    AlreadyExists = 6,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    Aborted = 10,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+}
+
+/// A failed call. The kubelet shows the message as an event of the pod.
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) code: Code,
+    pub(super) message: String,
+}
+
+impl Code {
+    pub(super) fn because(self, message: impl Into<String>) -> Status {
+        Status { code: self, message: message.into() }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        let code = match error.kind() {
+            ErrorKind::NotFound => Code::NotFound,
+            ErrorKind::Invalid | ErrorKind::NotADirectory => Code::InvalidArgument,
+            ErrorKind::Denied => Code::PermissionDenied,
+            ErrorKind::Exhausted => Code::ResourceExhausted,
+            ErrorKind::Unavailable | ErrorKind::Stale => Code::Unavailable,
+            ErrorKind::Corrupt | ErrorKind::Internal => Code::Internal,
+            ErrorKind::Unsupported
+            | ErrorKind::AlreadyExists
+            | ErrorKind::IsADirectory
+            | ErrorKind::NotEmpty => Code::FailedPrecondition,
+        };
+        code.because(error.to_string())
+    }
+}
+
+/// Serves one connection.
+pub(super) async fn serve(stream: UnixStream, service: Arc<NodeService>) {
+    let answer = service_fn(move |request| {
+        // A task of its own, so that a call is completed even if the client gives up.
+        let call = tokio::spawn(call(request, Arc::clone(&service)));
+        async move {
+            let panicked = |_| Err(Code::Internal.because("the call panicked; see the log"));
+            Ok::<_, Infallible>(respond(call.await.unwrap_or_else(panicked)))
+        }
+    });
+    let builder = http2::Builder::new(TokioExecutor::new());
+    if let Err(error) = builder.serve_connection(TokioIo::new(stream), answer).await {
+        tracing::debug!(%error, "a gRPC connection failed");
+    }
+}
+
+async fn call(request: Request<Incoming>, service: Arc<NodeService>) -> Result<Vec<u8>, Status> {
+    let (head, body) = request.into_parts();
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
+    let unreadable = |error| Code::InvalidArgument.because(format!("unreadable request: {error}"));
+    let mut body = body.map_err(unreadable)?.to_bytes();
+    match (body.try_get_u8(), body.try_get_u32()) {
+        (Ok(0), Ok(length)) if length as usize == body.len() => {
+            service.call(head.uri.path(), body).await
+        }
+        (Ok(1), _) => Err(Code::Unimplemented.because("compression is not supported")),
+        _ => Err(Code::InvalidArgument.because("the request is not one gRPC message")),
+    }
+}
+
+fn respond(
+    result: Result<Vec<u8>, Status>,
+) -> Response<impl Body<Data = Bytes, Error = Infallible>> {
+    let (mut frames, mut trailers) = (Vec::new(), HeaderMap::new());
+    match result {
+        Ok(message) => {
+            let mut data = Vec::with_capacity(PREFIX_BYTES + message.len());
+            data.put_u8(0);
+            data.put_u32(u32::try_from(message.len()).expect("replies are small"));
+            data.extend(message);
+            frames.push(Frame::data(Bytes::from(data)));
+            trailers.insert("grpc-status", HeaderValue::from(0));
+        }
+        Err(Status { code, message }) => {
+            let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+            let message = utf8_percent_encode(message.trim(), ESCAPED).to_string();
+            trailers.insert("grpc-status", HeaderValue::from(code as u16));
+            trailers.insert("grpc-message", message.try_into().expect("printable ASCII"));
+        }
+    }
+    frames.push(Frame::trailers(trailers));
+    let mut response = Response::new(StreamBody::new(stream::iter(frames.into_iter().map(Ok))));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}

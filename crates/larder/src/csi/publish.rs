@@ -1,0 +1,140 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Publishes and unpublishes volumes. Both are idempotent.
+//!
+//! The kubelet repeats a publication for as long as the pod runs. A repeat succeeds without the
+//! server, because after a failure some kubelets remove the volume's directory.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use larder_control::{ControlClient, ControlError, VolumeRequest, VolumeSource, VolumesInUse};
+use larder_core::Clock;
+use tokio::time::timeout;
+
+use super::{
+    bind::{self, DetachedMount},
+    grpc::{Code, Status},
+    mount_table::{self, TargetState},
+    volume::Volume,
+};
+
+/// How long a publication waits for the server, and then for the directory. Together they stay
+/// below the time for which the server keeps a mount that has no volume.
+const STEP_WAIT_MAX: Duration = Duration::from_secs(20);
+/// Interval between reports of the mounts that are in use.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(super) struct Publisher {
+    /// The server's state directory.
+    state: PathBuf,
+    node: String,
+    /// The targets of the calls in progress.
+    busy: Mutex<BTreeSet<PathBuf>>,
+}
+
+/// Marks a target as busy.
+struct TargetGuard<'a>(&'a Publisher, PathBuf);
+
+impl Drop for TargetGuard<'_> {
+    fn drop(&mut self) {
+        self.0.busy().remove(&self.1);
+    }
+}
+
+impl Publisher {
+    pub(super) fn new(state: PathBuf, node: String) -> Self {
+        Self { state, node, busy: Mutex::default() }
+    }
+
+    pub(super) async fn publish(&self, volume: &Volume) -> Result<(), Status> {
+        let _guard = self.claim(&volume.target)?;
+        let target = volume.target.clone();
+        match blocking(move || mount_table::state_of(&target)).await? {
+            TargetState::Published { is_writable }
+                if is_writable != volume.options.is_read_only =>
+            {
+                return Ok(());
+            }
+            TargetState::Published { .. } => {
+                let message = "the volume is already published with another read-only setting";
+                return Err(Code::AlreadyExists.because(message));
+            }
+            TargetState::Dead | TargetState::Unmounted => {}
+        }
+        let (path, key) = (volume.path(), volume.key.clone());
+        let request = VolumeRequest { token: volume.token()?, key, path: path.clone() };
+        let source: VolumeSource = self.ask("/v1/volumes", &request).await?;
+        let (key, names) = (source.key.clone(), volume.names.clone());
+        let (creates, options, target) = (volume.creates, volume.options, volume.target.clone());
+        let cloning = blocking(move || DetachedMount::of(&source, &names, creates, options));
+        let mount = timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.no_answer())??;
+        blocking(move || mount.attach(&target)).await?;
+        tracing::info!(pod = volume.pod, path, key, "published a volume");
+        Ok(())
+    }
+
+    pub(super) async fn unpublish(&self, target: &Path) -> Result<(), Status> {
+        let _guard = self.claim(target)?;
+        let target = target.to_owned();
+        blocking(move || bind::remove(&target)).await
+    }
+
+    /// Tells the server which mounts have volumes, so that it can unmount the rest. Never returns.
+    pub(super) async fn report_volumes_in_use(self: Arc<Self>) {
+        loop {
+            Clock::system().sleep(REPORT_INTERVAL).await;
+            if let Ok(devices) = blocking(mount_table::devices_in_use).await {
+                // The next report reaches a server that is absent now.
+                let _ = self.ask::<()>("/v1/volumes/in-use", &VolumesInUse { devices }).await;
+            }
+        }
+    }
+
+    async fn ask<T: serde::de::DeserializeOwned>(
+        &self,
+        route: &str,
+        body: &(impl serde::Serialize + Sync),
+    ) -> Result<T, Status> {
+        let asking = async { ControlClient::connect(&self.state).await?.post(route, body).await };
+        match timeout(STEP_WAIT_MAX, asking).await {
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(ControlError::Error(error))) => Err(error.into()),
+            Ok(Err(ControlError::NotRunning(_))) => Err(self.server_problem("is not running")),
+            Err(_) => Err(self.no_answer()),
+        }
+    }
+
+    fn no_answer(&self) -> Status {
+        self.server_problem("does not answer")
+    }
+
+    fn server_problem(&self, problem: &str) -> Status {
+        Code::Unavailable.because(format!(
+            "Larder's server {problem} on the node {}; check the state and the log of its mount \
+             pod there. The volume is mounted as soon as the server is back",
+            self.node
+        ))
+    }
+
+    fn claim(&self, target: &Path) -> Result<TargetGuard<'_>, Status> {
+        if !self.busy().insert(target.to_owned()) {
+            return Err(Code::Aborted.because("another call for this volume is in progress"));
+        }
+        Ok(TargetGuard(self, target.to_owned()))
+    }
+
+    fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    let panicked = |_| Code::Internal.because("the call panicked; see the log");
+    tokio::task::spawn_blocking(work).await.map_err(panicked)?
+}

@@ -1,0 +1,146 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A volume's definition, parsed from the kubelet's request. Whoever may create a pod chooses the
+//! attributes of an inline volume, so none of them is trusted.
+
+use std::{
+    collections::BTreeMap,
+    path::{Component, Path, PathBuf},
+};
+
+use serde::Deserialize;
+
+use super::{
+    bind::BindOptions,
+    grpc::{Code, Status},
+    messages::{NodePublishVolumeRequest, VolumeCapability},
+};
+
+/// The attribute or secret in which the kubelet passes the pod's tokens.
+const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+/// The audience that the CSIDriver object requests a token for.
+const AUDIENCE: &str = "larder";
+/// The prefixes of the attributes that Kubernetes adds.
+const RESERVED: [&str; 2] = ["csi.storage.k8s.io/", "storage.kubernetes.io/"];
+
+/// A volume to publish.
+pub(super) struct Volume {
+    pub(super) target: PathBuf,
+    /// The names of the directory and its ancestors, starting with the mount.
+    pub(super) names: Vec<String>,
+    /// Whether to create the directory if it is missing.
+    pub(super) creates: bool,
+    pub(super) key: Option<String>,
+    pub(super) token: Option<String>,
+    pub(super) options: BindOptions,
+    /// `namespace/name`, for the log.
+    pub(super) pod: String,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    token: String,
+}
+
+fn invalid(message: impl Into<String>) -> Status {
+    Code::InvalidArgument.because(message)
+}
+
+/// Checks the fields that identify a published volume, and returns its target.
+pub(super) fn parse_target(volume_id: &str, target: &str) -> Result<PathBuf, Status> {
+    if volume_id.is_empty() {
+        return Err(invalid("the volume id is missing"));
+    }
+    let path = Path::new(target);
+    let is_plain = path.components().all(|it| it != Component::ParentDir);
+    match path.is_absolute() && is_plain && path.file_name().is_some() {
+        true => Ok(path.components().collect()),
+        false => Err(invalid("the target path is missing, or is not an absolute path")),
+    }
+}
+
+impl Volume {
+    pub(super) fn parse(request: &NodePublishVolumeRequest) -> Result<Self, Status> {
+        let target = parse_target(&request.volume_id, &request.target_path)?;
+        let capability = request.volume_capability.as_ref();
+        let capability = capability.ok_or_else(|| invalid("the volume capability is missing"))?;
+        let options = parse_options(capability, request.readonly)?;
+        let attributes = &request.volume_context;
+        let is_known = |name: &&String| {
+            matches!(name.as_str(), "path" | "key" | "create")
+                || RESERVED.iter().any(|prefix| name.starts_with(prefix))
+        };
+        if let Some(name) = attributes.keys().find(|name| !is_known(name)) {
+            return Err(invalid(format!(
+                "unknown volume attribute {name:?}; the attributes are path, key and create"
+            )));
+        }
+        let attribute = |name: &str| attributes.get(name).map(String::as_str);
+        let creates = attribute("create").unwrap_or("false").parse();
+        let tokens = attributes.get(TOKENS).or(request.secrets.get(TOKENS));
+        let tokens: Option<BTreeMap<String, Token>> =
+            tokens.and_then(|text| serde_json::from_str(text).ok());
+        let pod = ["csi.storage.k8s.io/pod.namespace", "csi.storage.k8s.io/pod.name"];
+        Ok(Self {
+            target,
+            names: parse_path(attribute("path").unwrap_or_default())?,
+            creates: creates.map_err(|_| {
+                invalid("the volume attribute create must be \"true\" or \"false\"")
+            })?,
+            key: attribute("key").filter(|it| !it.is_empty()).map(str::to_owned),
+            token: tokens.and_then(|mut it| it.remove(AUDIENCE)).map(|it| it.token),
+            options,
+            pod: pod.map(|name| attribute(name).unwrap_or_default()).join("/"),
+        })
+    }
+
+    /// Returns the directory as `/mount/path`.
+    pub(super) fn path(&self) -> String {
+        format!("/{}", self.names.join("/"))
+    }
+
+    pub(super) fn token(&self) -> Result<String, Status> {
+        self.token.clone().ok_or_else(|| {
+            Code::PermissionDenied.because(format!(
+                "the kubelet sent no service account token; the CSIDriver object needs \
+                 tokenRequests with the audience \"{AUDIENCE}\""
+            ))
+        })
+    }
+}
+
+fn parse_path(path: &str) -> Result<Vec<String>, Status> {
+    let names: Vec<_> = path.split('/').filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    let is_plain = |name: &String| name != "." && name != ".." && !name.contains('\0');
+    match path.starts_with('/') && !names.is_empty() && names.iter().all(is_plain) {
+        true => Ok(names),
+        false => Err(invalid(format!(
+            "set the volume attribute path to a directory as /MOUNT or /MOUNT/DIRECTORY, without \
+             `.` or `..`; it is {path:?}"
+        ))),
+    }
+}
+
+fn parse_options(capability: &VolumeCapability, readonly: bool) -> Result<BindOptions, Status> {
+    let mount = capability
+        .mount
+        .as_ref()
+        .ok_or_else(|| invalid("Larder has no block volumes; set the volumeMode to Filesystem"))?;
+    let is_read_only =
+        readonly || capability.access_mode.as_ref().is_some_and(|it| it.is_read_only());
+    let mut options = BindOptions { is_read_only, is_noexec: false };
+    for flag in mount.mount_flags.iter().flat_map(|it| it.split(',')) {
+        match flag.trim() {
+            "ro" => options.is_read_only = true,
+            "noexec" => options.is_noexec = true,
+            // Every volume behaves like this.
+            "" | "rw" | "nosuid" | "nodev" | "noatime" => {}
+            other => {
+                return Err(invalid(format!(
+                    "unsupported mount option {other:?}; the options are ro, rw, noexec, nosuid, \
+                     nodev and noatime"
+                )));
+            }
+        }
+    }
+    Ok(options)
+}

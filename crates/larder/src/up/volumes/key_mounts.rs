@@ -1,0 +1,228 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The FUSE mounts from which volumes are bound: one for each access key in use on this node.
+//!
+//! A FUSE request tells neither the pod nor the bind mount that it came through, and the kernel
+//! shares cached names and pages between all users of a mount. A mount of its own gives each key
+//! its own requests and caches. All mounts share the node's page cache on disk.
+//!
+//! All methods block.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::DirBuilderExt,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use larder_client::Filesystem;
+use larder_control::VolumeSource;
+use larder_core::{Error, Result};
+use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
+use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
+use tokio::runtime;
+
+use crate::{
+    csi::{detach_key_mounts, key_mounts_directory},
+    keeper::{DEVICE, Holdings, JOURNAL, KeeperLink, of_key},
+};
+
+/// Maximum number of mounts. The keeper's messages have room for their descriptors, and a node runs
+/// 110 pods by default.
+const MOUNTS_MAX: usize = 120;
+/// How long a mount stays after it was last provided, even if no volume is reported. The plugin
+/// binds it well within this time.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// What the mounts are made from.
+#[derive(Debug)]
+pub(crate) struct KeyMountParts {
+    /// The settings of the server's main mount.
+    pub(crate) settings: Settings,
+    /// Its mount point.
+    pub(crate) mountpoint: PathBuf,
+    pub(crate) filesystem: Arc<Filesystem>,
+    pub(crate) backlog: Arc<StagingBacklog>,
+    pub(crate) keeper: KeeperLink,
+    pub(crate) runtime: runtime::Handle,
+}
+
+/// The mounts of all keys.
+#[derive(Debug)]
+pub(crate) struct KeyMounts {
+    parts: KeyMountParts,
+    /// By key. `None` once the server is stopping.
+    mounts: Mutex<Option<BTreeMap<Arc<str>, KeyMount>>>,
+}
+
+#[derive(Debug)]
+struct KeyMount {
+    front_end: FuseFrontEnd,
+    is_kept: bool,
+    provided_at: Duration,
+}
+
+impl KeyMounts {
+    /// Adopts the mounts in `inherited`, and removes dead ones. Keys with files that are not
+    /// uploaded yet are mounted too, which uploads them. Adds all descriptors to `own`.
+    pub(crate) fn start(
+        parts: KeyMountParts,
+        inherited: &mut Holdings,
+        own: &mut Holdings,
+    ) -> Self {
+        let this = Self { parts, mounts: Mutex::default() };
+        let mut keys = BTreeSet::from_iter(inherited.keys());
+        let kept: Vec<_> = keys.iter().map(|key| this.mountpoint(key)).collect();
+        detach_key_mounts(&this.parts.mountpoint, &kept);
+        keys.extend(this.parts.settings.staging.iter().flat_map(|it| keys_with_leftovers(it)));
+        let mut mounts = BTreeMap::new();
+        for key in keys.into_iter().map(Arc::<str>::from) {
+            let mut take = |name| inherited.descriptors.remove(&of_key(name, &key));
+            let kept = take(DEVICE).zip(take(JOURNAL));
+            match this
+                .mount(&key, kept.map(|(device, journal)| MountDescriptors { device, journal }))
+            {
+                Ok((mount, descriptors)) => {
+                    hold(own, &key, descriptors);
+                    mounts.insert(key, mount);
+                }
+                Err(error) => tracing::error!(%key, %error, "cannot serve the volumes of a key"),
+            }
+        }
+        *this.lock() = Some(mounts);
+        this
+    }
+
+    /// Returns the mount of `key`, which is made if necessary.
+    pub(super) fn provide(&self, key: &Arc<str>) -> Result<VolumeSource> {
+        let mut mounts = self.lock();
+        let mounts = mounts.as_mut().ok_or_else(|| Error::unavailable("the server is stopping"))?;
+        if mounts.get(key).is_none_or(|it| it.front_end.device_number().is_none()) {
+            drop(mounts.remove(key));
+            if mounts.len() >= MOUNTS_MAX {
+                return Err(Error::exhausted(format!(
+                    "the volumes on this node use {MOUNTS_MAX} keys, which is the limit; let \
+                     service accounts share keys, or schedule the pod on another node"
+                )));
+            }
+            let (mount, descriptors) = self.mount(key, None)?;
+            self.parts.keeper.change(|holdings| hold(holdings, key, descriptors));
+            mounts.insert(Arc::clone(key), mount);
+        }
+        let mount = mounts.get_mut(key).expect("inserted above");
+        mount.provided_at = self.parts.filesystem.clock().elapsed();
+        let device = mount.front_end.device_number();
+        Ok(VolumeSource {
+            key: key.to_string(),
+            mountpoint: mount.front_end.mountpoint().to_owned(),
+            device: device.ok_or_else(|| Error::unavailable("the key's mount was unmounted"))?,
+        })
+    }
+
+    /// Unmounts the mounts that have no volume and nothing to upload.
+    pub(super) fn release_unused(&self, devices_in_use: &[u64]) {
+        let now = self.parts.filesystem.clock().elapsed();
+        let is_unused = |_: &Arc<str>, mount: &mut KeyMount| {
+            now.saturating_sub(mount.provided_at) > GRACE_PERIOD
+                && mount.front_end.device_number().is_none_or(|it| !devices_in_use.contains(&it))
+                && mount.front_end.drafts().is_none_or(|drafts| drafts.is_idle())
+        };
+        let mut mounts = self.lock();
+        for (key, mount) in mounts.iter_mut().flat_map(|it| it.extract_if(.., is_unused)) {
+            self.parts.keeper.change(|holdings| hold(holdings, &key, None));
+            mount.unmount();
+        }
+    }
+
+    /// Call this after each change of the mount table.
+    pub(crate) fn refresh(&self) {
+        for mount in self.lock().iter().flat_map(BTreeMap::values) {
+            // These mounts are always writable, so there is no remount that could fail.
+            let _ = mount.front_end.updater().update(false);
+        }
+    }
+
+    /// Unmounts all mounts.
+    pub(crate) fn unmount(&self) {
+        self.end(KeyMount::unmount);
+    }
+
+    /// Leaves all mounts to the next server.
+    pub(crate) fn hand_over(&self) {
+        self.end(|it| if it.is_kept { it.front_end.hand_over() } else { it.unmount() });
+    }
+
+    /// Ends the mounts concurrently, because each may wait for its programs.
+    fn end(&self, end: fn(KeyMount)) {
+        let mounts = self.lock().take().unwrap_or_default();
+        thread::scope(|scope| {
+            for mount in mounts.into_values() {
+                scope.spawn(move || end(mount));
+            }
+        });
+    }
+
+    fn mountpoint(&self, key: &str) -> PathBuf {
+        key_mounts_directory(&self.parts.mountpoint).join(key_directory_name(key))
+    }
+
+    /// Mounts, or adopts `kept`. Returns the descriptors for the keeper too.
+    fn mount(
+        &self,
+        key: &Arc<str>,
+        kept: Option<MountDescriptors>,
+    ) -> Result<(KeyMount, Option<MountDescriptors>)> {
+        let KeyMountParts { settings, filesystem, backlog, runtime, .. } = &self.parts;
+        let settings = Settings {
+            allow_other: true,
+            staging: settings.staging.as_deref().map(|it| key_staging(it, key)),
+            starts_read_only: false,
+            key: Some(Arc::clone(key)),
+            ..settings.clone()
+        };
+        let point = self.mountpoint(key);
+        if !larder_fuse::is_mounted(&point) {
+            // The parent's mode keeps other users away from the key's rights.
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&point).map_err(|error| {
+                let shown = point.display();
+                Error::invalid(format!(
+                    "cannot create {shown}; the parent of the mount point must be writable"
+                ))
+                .with_source(error)
+            })?;
+        }
+        let (served, runtime) = (Arc::clone(filesystem), runtime.clone());
+        let front_end = match kept {
+            Some(kept) => FuseFrontEnd::adopt(&settings, &point, served, runtime, kept),
+            None => FuseFrontEnd::mount(&settings, &point, served, runtime),
+        }?;
+        front_end.drafts().inspect(|drafts| backlog.watch(drafts));
+        let descriptors = front_end.descriptors()?;
+        let (is_kept, provided_at) = (descriptors.is_some(), filesystem.clock().elapsed());
+        Ok((KeyMount { front_end, is_kept, provided_at }, descriptors))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<Arc<str>, KeyMount>>> {
+        self.mounts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl KeyMount {
+    fn unmount(self) {
+        let point = self.front_end.mountpoint().to_owned();
+        match self.front_end.unmount() {
+            Ok(()) => drop(fs::remove_dir(point)),
+            Err(error) => tracing::warn!(%error, "unmounting failed"),
+        }
+    }
+}
+
+/// Replaces the descriptors of the mount of `key`.
+fn hold(holdings: &mut Holdings, key: &str, descriptors: Option<MountDescriptors>) {
+    let names = [of_key(DEVICE, key), of_key(JOURNAL, key)];
+    holdings.descriptors.retain(|name, _| !names.contains(name));
+    let descriptors = descriptors.into_iter().flat_map(|it| [it.device, it.journal]);
+    holdings.descriptors.extend(names.into_iter().zip(descriptors));
+}

@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The server's side of CSI volumes: decides which key a pod gets, and provides that key's mount.
+
+mod key_mounts;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures::future::BoxFuture;
+use larder_client::{Filesystem, rights::Issuer};
+use larder_control::{VolumeRequest, VolumeSource, VolumesInUse};
+use larder_core::{Error, ErrorKind, Path, Result};
+use larder_http::VolumeControl;
+
+pub(super) use key_mounts::{KeyMountParts, KeyMounts};
+
+/// Answers the CSI node plugin.
+#[derive(Debug)]
+pub(super) struct Volumes {
+    pub(super) filesystem: Arc<Filesystem>,
+    pub(super) issuers: Arc<[Issuer]>,
+    /// `None` if the server has no FUSE mount point.
+    pub(super) mounts: Option<Arc<KeyMounts>>,
+}
+
+impl Volumes {
+    /// Returns the key that the request's token may assume.
+    async fn key_of(&self, request: &VolumeRequest) -> Result<Arc<str>> {
+        let wanted = request.key.as_deref();
+        let (subject, keys) = Issuer::assumable_keys(&self.issuers, &request.token, wanted)
+            .await
+            .map_err(|error| {
+            let remedy = "the server needs an [[issuer]] with the cluster's issuer URL and \
+                              the audience \"larder\"";
+            error.context(format!("cannot verify the pod's token ({remedy})"))
+        })?;
+        let key = choose(&subject, keys, wanted)?;
+        if self.filesystem.rights().named_identity(&key).key().is_none() {
+            return Err(Error::denied(format!(
+                "the key {key} of {subject} does not exist; create it with `larder keys add {key}`"
+            )));
+        }
+        Ok(key.into())
+    }
+
+    /// Checks that the key has any right in the directory. Whether it exists is left to the plugin.
+    async fn check_rights(&self, key: &Arc<str>, directory: &Path) -> Result<()> {
+        let (filesystem, caller) = (&self.filesystem, self.filesystem.key_caller(key));
+        let denied = || {
+            Error::denied(format!(
+                "the key {key} has no rights in {directory}; correct the volume's path, or extend \
+                 the key's policy (see `larder explain --as {key} PATH`)"
+            ))
+        };
+        filesystem.discover(directory.mount.as_str()).await?;
+        if !filesystem.shows_mount(&caller, directory.mount.as_str()) {
+            return Err(denied());
+        }
+        filesystem.mount(&directory.mount).map_err(|error| {
+            error.context("correct the volume's path, or add the mount with `larder mount add`")
+        })?;
+        if directory.key.is_root() {
+            return Ok(());
+        }
+        match filesystem.authorize_lookup(&caller, directory).await {
+            Err(error) if error.kind() == ErrorKind::Denied => Err(denied()),
+            authorized => authorized.map(drop),
+        }
+    }
+}
+
+fn choose(subject: &str, mut keys: BTreeSet<String>, wanted: Option<&str>) -> Result<String> {
+    if keys.len() > 1 {
+        let keys = Vec::from_iter(keys).join(", ");
+        return Err(Error::invalid(format!(
+            "{subject} may assume several keys ({keys}); name one in the volume attribute `key`"
+        )));
+    }
+    keys.pop_first().ok_or_else(|| {
+        let problem = wanted.map_or("has no key".into(), |key| format!("may not assume {key}"));
+        Error::denied(format!(
+            "{subject} {problem}; add \"{subject}\" = \"{}\" to the subjects of the [[issuer]]",
+            wanted.unwrap_or("KEY")
+        ))
+    })
+}
+
+async fn on_blocking_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let panicked = |error| Error::internal("mounting panicked").with_source(error);
+    tokio::task::spawn_blocking(work).await.map_err(panicked)?
+}
+
+impl VolumeControl for Volumes {
+    fn admit(&self, request: VolumeRequest) -> BoxFuture<'_, Result<VolumeSource>> {
+        Box::pin(async move {
+            let mounts = self.mounts.clone().ok_or_else(|| {
+                Error::unsupported("the server has no FUSE mount; start it with --fuse DIR")
+            })?;
+            let key = self.key_of(&request).await?;
+            self.check_rights(&key, &request.path.trim_end_matches('/').parse()?).await?;
+            on_blocking_thread(move || mounts.provide(&key)).await
+        })
+    }
+
+    fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>> {
+        let mounts = self.mounts.clone();
+        Box::pin(on_blocking_thread(move || {
+            mounts.inspect(|mounts| mounts.release_unused(&in_use.devices));
+            Ok(())
+        }))
+    }
+}
