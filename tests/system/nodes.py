@@ -20,13 +20,15 @@ class Cluster:
         # What else each configuration has.
         self.more = ""
 
-    def add(self, mounts=None, key=None, disk=None, cache=None):
+    def add(self, mounts=None, key=None, disk=None, cache=None, cache_only=False):
         """Starts one more node; `mounts`: other ones than the cluster's, `disk`: where its cache
         and its state lie, `cache`: where its cache alone does."""
         port = free_port()
         self.first = self.first or port
         lines = [f'[cluster]\nlisten = "127.0.0.1:{port}"\nkey_file = "{key or self.key}"']
         lines.append(f"tls = {str(self.tls).lower()}")
+        if cache_only:
+            lines.append("cache_only = true")
         if self.nodes:
             lines.append(f'join = ["127.0.0.1:{self.first}"]')
         lines += [

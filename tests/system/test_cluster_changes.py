@@ -61,6 +61,21 @@ def test_who_comes_and_who_goes_moves_no_byte_from_the_store(put, proxy, make_cl
     assert proxy.bytes() <= size / 100, f"{proxy.bytes()} of {size}"
 
 
+def test_a_cache_only_node_takes_nothing_with_it(put, proxy, make_cluster):
+    bodies = put(30, 300 * KIB)
+    cluster = make_cluster(1)
+    (owner,) = cluster.nodes
+    assert "no peers" in owner.cli("leave").stderr
+    cache = cluster.add(cache_only=True)
+    cluster.agree()
+    until(lambda: all(sorted(it["share"] for it in report(node)) == [0, 1000] for node in cluster.nodes))
+    read_all(cluster, [cache], bodies)
+    cache.kill()
+    proxy.reset()
+    read_all(cluster, [owner], bodies)
+    assert proxy.bytes() == 0
+
+
 @FULL
 def test_three_caches_hold_what_one_can_not(put, proxy, make_cluster):
     capacity = 64 << 20
