@@ -6,9 +6,10 @@ import json
 import subprocess
 import time
 
-from conftest import ROOT, until
+from conftest import ROOT, Larder, until
 from named_keys import client, get
 from overviews import api
+from test_tables import pinned
 
 
 def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, origin, bucket, stored, tmp_path):
@@ -44,3 +45,48 @@ def test_a_move_that_waits_for_its_last_round_goes_on(make_larder, origin, bucke
     larder.cli("jobs", "resume", "sqku39")
     larder.cli("jobs", "sqku39", "--follow")
     assert stored("") == {"moved/a": b"a", "moved/b/c": b"c"}
+
+
+def crc32c(text):
+    crc = 0xFFFFFFFF
+    for byte in text.encode():
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return f"{crc ^ 0xFFFFFFFF:08x}"
+
+
+def test_a_pinned_table_and_its_job_open(tmp_path):
+    (packed := tmp_path / "packed").mkdir()
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/pins-1.tar.gz", "-C", packed], check=True)
+    larder = Larder(tmp_path, {"lake": f"file://{packed}/lake"}, {})
+    try:
+        # The id of the store's location depends on its path, so take it from a new job.
+        larder.start()
+        larder.cli("load", "/lake/t")
+        larder.stop()
+        [old], [new] = ([json.loads(it.read_text())["job"] for it in state.glob("jobs/*.json")] for state in (packed / "state", larder.state))
+        pins = packed / "state/pins"
+        checksum, text = pins.read_text().split("\n", 1)
+        assert checksum == crc32c(text)
+        text = text.replace(old["places"]["lake"], new["places"]["lake"])
+        pins.write_text(f"{crc32c(text)}\n{text}")
+        larder.state = packed / "state"
+        larder.start()
+        assert old["id"] in larder.cli("--json", "jobs").stdout
+        larder.cli("load", "/lake/t")
+        until(lambda: pinned(larder) == 4)
+    finally:
+        larder.stop()
+
+
+def test_the_staged_file_of_a_volume_is_recovered(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/key-staging-1.tar.gz", "-C", tmp_path], check=True)
+    (tmp_path / "lake").mkdir()
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {}, writable=["lake"], fuse=tmp_path / "mnt")
+    try:
+        larder.start()
+        until(lambda: [it.read_text() for it in larder.state.glob("staging/keys/key-ana/kept/*/half")] == ["half"])
+        assert "/lake/ana/half" in larder.cli("--json", "status", check=False).stdout
+    finally:
+        larder.stop()
