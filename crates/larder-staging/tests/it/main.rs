@@ -19,7 +19,7 @@ fn write_files(root: &Path, files: &[(&str, &str)]) {
 }
 
 async fn report(root: &Path) -> WaitingReport {
-    let backlog = StagingBacklog::new(root.join("staging"), root.join("uploads"), None);
+    let backlog = StagingBacklog::new(root.join("staging"), root.join("uploads"));
     backlog.report().await.expect("the scan finishes in time")
 }
 

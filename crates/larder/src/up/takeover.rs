@@ -158,7 +158,7 @@ impl Takeover {
         runtime: runtime::Handle,
     ) -> Result<Option<KeptMount>> {
         let mount = fuse
-            .map(|(settings, point)| self.mount(&settings, &point, filesystem, backlog, runtime));
+            .map(|(settings, point)| self.mount((&settings, &point), filesystem, backlog, runtime));
         let mount = mount.transpose()?;
         self.inherited.descriptors.clear();
         self.keeper.hold(self.own);
@@ -171,8 +171,7 @@ impl Takeover {
 
     fn mount(
         &mut self,
-        settings: &larder_fuse::Settings,
-        mountpoint: &Path,
+        (settings, mountpoint): (&larder_fuse::Settings, &Path),
         filesystem: &Arc<Filesystem>,
         backlog: &Arc<StagingBacklog>,
         runtime: runtime::Handle,
