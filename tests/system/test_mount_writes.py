@@ -216,6 +216,22 @@ def test_a_directory_outlives_its_last_file(lake, origin, bucket, stored):
     assert os.listdir(lake / "d") == []
 
 
+def test_a_directory_is_made_again_while_the_removed_one_is_in_use(lake, stored):
+    held = []
+    for _ in range(3):
+        (lake / "out").mkdir()
+        held.append(os.open(lake / "out", os.O_RDONLY))
+        (lake / "out/f").write_text("x")
+        assert stored()["out/f"] == b"x"
+        (lake / "out/f").unlink()
+        (lake / "out").rmdir()
+    for descriptor in held:
+        with pytest.raises(FileNotFoundError):
+            os.open("f", os.O_CREAT | os.O_WRONLY, dir_fd=descriptor)
+        os.close(descriptor)
+    assert stored() == {}
+
+
 def test_permissions_and_times_are_kept(mounted, lake, origin, bucket, tmp_path):
     local = tmp_path / "tool"
     local.write_text("#!/bin/sh\necho run\n")

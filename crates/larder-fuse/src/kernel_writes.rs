@@ -284,13 +284,20 @@ impl FuseServer {
         let operation = if is_directory { RMDIR } else { UNLINK };
         let action = if is_directory { EntryAction::RemoveDirectory } else { EntryAction::Remove };
         let grant = Arc::clone(&tree).authorize(action, entry_name.clone());
+        let removed = is_directory.then(|| (Arc::clone(&tree), entry_name.clone()));
+        let reply = move |result: Result<(), ErrnoCode>| {
+            if let (Ok(()), Some((tree, entry_name))) = (&result, removed) {
+                tree.retire_directory(name(&entry_name));
+            }
+            reply_empty(reply)(result);
+        };
         let work = async move {
             match is_directory {
                 true => tree.remove_directory(name(&entry_name)).await,
                 false => tree.remove(name(&entry_name)).await,
             }
         };
-        self.executor.run_mutation(operation.by(program), grant, work, reply_empty(reply));
+        self.executor.run_mutation(operation.by(program), grant, work, reply);
     }
 
     pub(crate) fn rename_to(

@@ -9,10 +9,11 @@ use larder_client::{
     message::{ListRequest, ListStart},
     rights::{AccessRequest, Scope, action::DELETE},
 };
-use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
+use larder_core::{Error, ErrorKind, Key, Path, Result, link::EntryOperation};
 use larder_staging::Draft;
 
 use crate::{
+    inode::Inode,
     program::current_grant,
     tree::{EntryName, Tree},
 };
@@ -104,6 +105,19 @@ impl Tree {
         removed?;
         self.on_entry_removed(&location.directory);
         Ok(())
+    }
+
+    /// Detaches the inode of a removed directory from its path. The kernel refuses to use that inode
+    /// for as long as a program or a bind mount holds it, so a new directory of the same name needs
+    /// another one. Call this only when the kernel is told that the removal has succeeded.
+    pub(crate) fn retire_directory(&self, name: EntryName<'_>) {
+        let Ok(directory) = self.locate(name).and_then(|it| it.as_directory()) else { return };
+        // No name on the mount leads to a key with an empty component.
+        let Ok(key) = Key::new(&format!("{}/", directory.key)) else { return };
+        let retired = Inode::Directory(Path::new(directory.mount.clone(), key));
+        let number = self.inodes.number(&Inode::Directory(directory.clone()));
+        let is_removed = |it: &Inode| matches!(it, Inode::Directory(path) if *path == directory);
+        self.inodes.rebind_if(number, retired, is_removed);
     }
 
     /// Records that an entry of `directory` was removed, and schedules a marker so that the
