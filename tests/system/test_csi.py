@@ -145,6 +145,19 @@ def test_calls_are_idempotent_and_need_no_server_once_published(node):
     assert len(mounts_below(node.kubelet)) == 1
 
 
+def test_a_repeat_replaces_a_volume_whose_directory_was_made_again(node):
+    parent = node.publish("parent", "ana", "/lake/ana")
+    (parent / "out").mkdir()
+    volume = node.publish("pod", "ana", "/lake/ana/out")
+    (parent / "out").rmdir()
+    node.publish("pod", "ana", "/lake/ana/out")
+    assert is_mounted(volume)
+    (parent / "out").mkdir()
+    (parent / "out/f").write_text("new")
+    assert (node.publish("pod", "ana", "/lake/ana/out") / "f").read_text() == "new"
+    assert len(mounts_below(node.kubelet)) == 2
+
+
 POD = """
 import os, pathlib, sys, time
 store, passes = pathlib.Path(sys.argv[1]), 0

@@ -24,6 +24,9 @@ pub struct MountLine {
     pub kind: String,
     /// Whether both the mount and its file system are `rw`.
     pub is_writable: bool,
+    /// Whether the directory that is bound here has lost its name, so that the kernel refuses to
+    /// bind it again.
+    pub is_deleted: bool,
 }
 
 impl MountLine {
@@ -66,13 +69,14 @@ fn parse(text: &[u8]) -> Vec<MountLine> {
     let parse_line = |line: &[u8]| {
         let mut fields = line.split(|&byte| byte == b' ');
         let device = fields.nth(2)?;
-        let point = unescape(fields.nth(1)?).into();
+        let is_deleted = fields.next()?.ends_with(b"//deleted");
+        let point = unescape(fields.next()?).into();
         let options = fields.next()?;
         let mut fields = fields.skip_while(|field| *field != b"-");
         let kind = fields.nth(1)?;
         let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Some(MountLine { point, device: text(device), kind: text(kind), is_writable })
+        Some(MountLine { point, device: text(device), kind: text(kind), is_writable, is_deleted })
     };
     text.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
 }
@@ -111,6 +115,7 @@ mod tests {
             device: "0:51".into(),
             kind: "fuse.larder".into(),
             is_writable: false,
+            is_deleted: false,
         };
         assert_eq!(at("/mnt/a b\\"), Some(larder));
         assert_eq!(at("/mnt/a b").expect("mount is found").kind, "tmpfs");

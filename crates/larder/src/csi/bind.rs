@@ -144,6 +144,8 @@ fn path_error(path: &str, key: &str, errno: Errno) -> Status {
         Errno::NOTDIR | Errno::LOOP => Code::InvalidArgument.because(format!(
             "{path} is a file or a symlink; the volume's path must name a directory"
         )),
+        Errno::NAMETOOLONG => Code::InvalidArgument
+            .because("a name in the volume's path is longer than 255 bytes; correct the path"),
         Errno::ACCESS | Errno::PERM => Code::PermissionDenied.because(format!(
             "the key {key} may not open or create {path}; extend the key's policy"
         )),

@@ -23,6 +23,9 @@ pub(super) enum TargetState {
     Published {
         is_writable: bool,
     },
+    /// A volume whose directory was removed, or was missing for a moment. Running containers may
+    /// still use it, but no container can start with it.
+    Deleted,
     /// A volume whose source is gone, because the server and the keeper ended together.
     Dead,
 }
@@ -66,6 +69,7 @@ pub(super) fn state_of(target: &Path) -> Result<TargetState, Status> {
     check_is_ours(line)?;
     let is_source = |it: &MountLine| is_key_mount(it) && it.device_number() == line.device_number();
     Ok(match table.iter().any(is_source) {
+        true if line.is_deleted => TargetState::Deleted,
         true => TargetState::Published { is_writable: line.is_writable },
         false => TargetState::Dead,
     })

@@ -63,8 +63,18 @@ impl Publisher {
                 let message = "the volume is already published with another read-only setting";
                 return Err(Code::AlreadyExists.because(message));
             }
+            TargetState::Deleted => {
+                // If the directory is still missing, the next repeat tries again.
+                let _ = self.bind(volume).await;
+                return Ok(());
+            }
             TargetState::Dead | TargetState::Unmounted => {}
         }
+        self.bind(volume).await
+    }
+
+    /// Mounts the volume, in place of any earlier mount of it.
+    async fn bind(&self, volume: &Volume) -> Result<(), Status> {
         let (path, key) = (volume.path(), volume.key.clone());
         let request = VolumeRequest { token: volume.token()?, key, path: path.clone() };
         let source: VolumeSource = self.ask("/v1/volumes", &request).await?;

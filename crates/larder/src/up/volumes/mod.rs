@@ -43,12 +43,14 @@ impl Volumes {
     }
 
     /// Checks that the key has any right in the directory. Whether it exists is left to the plugin.
-    async fn check_rights(&self, key: &Arc<str>, directory: &Path) -> Result<()> {
+    async fn check_rights(&self, key: &Arc<str>, path: &str) -> Result<()> {
+        let directory: &Path = &path.trim_end_matches('/').parse()?;
         let (filesystem, caller) = (&self.filesystem, self.filesystem.key_caller(key));
         let denied = || {
             Error::denied(format!(
-                "the key {key} has no rights in {directory}; correct the volume's path, or extend \
-                 the key's policy (see `larder explain --as {key} PATH`)"
+                "the key {key} has no rights in {path}, or its mount or snapshot does not exist; \
+                 correct the volume's path, or extend the key's policy \
+                 (see `larder explain --as {key} PATH`)"
             ))
         };
         filesystem.discover(directory.mount.as_str()).await?;
@@ -98,7 +100,7 @@ impl VolumeControl for Volumes {
                 Error::unsupported("the server has no FUSE mount; start it with --fuse DIR")
             })?;
             let key = self.key_of(&request).await?;
-            self.check_rights(&key, &request.path.trim_end_matches('/').parse()?).await?;
+            self.check_rights(&key, &request.path).await?;
             on_blocking_thread(move || mounts.provide(&key)).await
         })
     }
