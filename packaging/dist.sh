@@ -93,6 +93,9 @@ build() {
         # Every crate must know that it is linked statically. --target exempts the procedural macros.
         triple=${triple:-$(rustc --print host-tuple)} flags+=" -C target-feature=+crt-static"
         link=(-C link-arg=packaging/static_nss.c)
+        # On arm64 the static glibc reaches only 4,096 entries of the global offset table, and
+        # position-independent code can need more. The executable has a fixed address there anyway.
+        [ "$arch" != arm64 ] || flags+=" -C relocation-model=static"
     fi
     env ${flags:+"RUSTFLAGS=$flags"} cargo rustc --locked --profile "$profile" -p larder --bin larder \
         ${triple:+--target "$triple"} -- -C strip=none "${link[@]}"
