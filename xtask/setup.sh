@@ -39,8 +39,6 @@ have_cross_compiler() {
     have_packages "gcc-$machine-linux-gnu" "libc6-dev-$1-cross" qemu-user
 }
 
-other_architecture() { [ "$(dpkg --print-architecture)" = amd64 ] && echo arm64 || echo amd64; }
-
 # have_python NAME: .tools/NAME as tests/system/requirements-NAME.txt says; made anew when that changes.
 have_python() {
     local place=.tools/$1 wish=tests/system/requirements-$1.txt python=/usr/bin/python3
