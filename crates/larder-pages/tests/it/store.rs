@@ -262,8 +262,9 @@ fn put_is_rejected_when_everything_is_pinned() {
     let store = open(directory.path(), MIB, Arc::new(MemoryIndex::new()));
     let length = 4 * PAGE_SIZE;
     let mut held = Vec::new();
-    for name in 0..8 {
-        put_all(&store, (0..4).map(|page| new_page(name, page, length)).collect());
+    // Pin each page at once, or the next one could evict it and leave space.
+    for (name, page) in (0..8).flat_map(|name| (0..4).map(move |page| (name, page))) {
+        put(&store, name, page, length);
         held.push(store.get(sized(name, length), ByteRange { start: 0, end: length }));
     }
     assert_eq!(put(&store, 9, 0, length), PutOutcome::Rejected(PutRejection::NoSpace));
