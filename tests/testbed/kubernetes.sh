@@ -181,6 +181,7 @@ boot() {
 # the namespaces would outlive it. A forced unmount aborts the connection.
 shut_down() {
     local it
+    trap '' TERM INT
     rm -f "$dir/ready"
     while read -r it; do umount -cfl "$it" || true; done < <(findmnt -nlo TARGET -t fuse.larder | grep ^/var/lib/)
     # The chart makes its mount point immutable, and DIR could not be removed.
