@@ -86,6 +86,7 @@ mount:
   #   tolerations: [{operator: Exists}]
   #   priorityClassName: system-node-critical
   #   nodeSelector: {kubernetes.io/os: linux}
+  #   hostPID: true    # without it, the partial file of a killed writer replaces the stored one
   pod: {}
 
 # The CSI driver: a second DaemonSet, which gives pods volumes and holds the mount while its node restarts.

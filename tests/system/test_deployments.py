@@ -116,7 +116,8 @@ def test_sizes_are_quantities_and_the_cache_fits_its_claim():
 def test_the_driver_runs_wherever_the_mount_does():
     made = resources(csi=ON, mount={"cacheOnly": True})
     assert {"--keep-mount", "--cache-only"} <= set(arguments(made["DaemonSet-mount"])) - set(arguments(made["StatefulSet"]))
-    assert "--keep-mount" not in arguments(resources(mount=ON)["DaemonSet-mount"])
+    plain = resources(mount=ON)["DaemonSet-mount"]
+    assert "--keep-mount" not in arguments(plain) and pod_of(plain)["hostPID"]
     for pod in (pod_of(made["DaemonSet-mount"]), pod_of(made["DaemonSet-csi"])):
         assert (pod["tolerations"], pod["priorityClassName"]) == ([{"operator": "Exists"}], "system-node-critical")
         assert all(it["hostPath"]["path"].startswith("/var/lib/") for it in pod["volumes"] if "hostPath" in it)

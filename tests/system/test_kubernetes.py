@@ -98,6 +98,7 @@ def fill_store(cluster):
     cluster.s3.put_bucket_versioning(Bucket="origin", VersioningConfiguration={"Status": "Enabled"})
     for name in ("ana", "bob"):
         put(cluster, f"{name}/hello", f"for {name}".encode())
+    put(cluster, "ana/checkpoint", b"complete")
     content = random.randbytes(300_000)
     put(cluster, "ana/verified/blocks", b"".join(b"%07d\n" % it * 1024 for it in range(6000)))
     put(cluster, "ana/verified/file", content)
@@ -173,6 +174,17 @@ def test_a_pod_reads_and_writes_through_a_volume(cluster):
     cluster.kubectl("delete", "pod", "writer")
     assert not any(uid in it for it in cluster.mounts())
     assert stored(cluster, "ana/hello") == b"for ana"
+
+
+def test_an_evicted_writer_leaves_the_stored_file_alone(cluster):
+    cluster.start_pod("evicted", "ana", "(printf partial; sleep inf) | tee /data/checkpoint", data=inline("/lake/ana"))
+    cluster.start_pod("successor", "ana", data=inline("/lake/ana"))
+    cluster.await_pod("evicted")
+    cluster.await_pod("successor")
+    cluster.until(lambda: cluster.shell("successor", "cat /data/checkpoint") == "partial")
+    cluster.kubectl("delete", "pod", "evicted")
+    cluster.until(lambda: cluster.shell("successor", "cat /data/checkpoint") == "complete")
+    assert stored(cluster, "ana/checkpoint") == b"complete"
 
 
 def test_static_volumes_are_writable_or_read_only(cluster):

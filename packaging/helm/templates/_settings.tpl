@@ -95,8 +95,9 @@ serviceAccountName: {{ quote . }}
 {{- include "larder.override" (list (include "larder.pod.node" . | fromYaml) $pod) }}
 {{- end }}
 
+{{/* Without hostPID the mount can't tell that a writer was killed, and would upload its partial file. */}}
 {{- define "larder.pod.mount" -}}
-{{- $pod := dict "priorityClassName" "system-node-critical" "tolerations" (list (dict "operator" "Exists")) "nodeSelector" (dict "kubernetes.io/os" "linux") }}
+{{- $pod := dict "hostPID" true "priorityClassName" "system-node-critical" "tolerations" (list (dict "operator" "Exists")) "nodeSelector" (dict "kubernetes.io/os" "linux") }}
 {{- include "larder.override" (list (include "larder.pod.node" . | fromYaml | merge $pod) .Values.mount.pod) }}
 {{- end }}
 
