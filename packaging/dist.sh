@@ -147,7 +147,7 @@ larder ($version) unstable; urgency=medium
 
   * Release $version. NEWS.gz lists the changes.
 
- -- $maintainer  $(date -Ru -d "@$SOURCE_DATE_EPOCH")
+ -- $maintainer  $(date -Ru -d "@$epoch")
 END
     cat >"$tree/DEBIAN/control" <<END
 Package: larder
@@ -174,7 +174,7 @@ red_hat() {
 
 tarball() {
     local name=larder-$version-$machine-static
-    tar -c --sort name --mtime "@$SOURCE_DATE_EPOCH" --owner 0 --group 0 --numeric-owner \
+    tar -c --sort name --mtime "@$epoch" --owner 0 --group 0 --numeric-owner \
         -C "$tree" --transform "s/^usr/$name/" usr | gzip -n >"$out/$name.tar.gz"
 }
 
@@ -190,8 +190,8 @@ image() {
     # Only the public CAs, without any that were added on this machine.
     cat /usr/share/ca-certificates/mozilla/*.crt >"$context/files/etc/ssl/certs/ca-certificates.crt"
     { cat packaging/Containerfile; echo "LABEL org.opencontainers.image.version=$version"; } >"$context/Containerfile"
-    python3 packaging/image.py build "$context" "${arch/ppc64el/ppc64le}" "localhost/larder:$version" \
-        "$out/larder-$version-$arch.oci.tar"
+    SOURCE_DATE_EPOCH=$epoch python3 packaging/image.py build "$context" "${arch/ppc64el/ppc64le}" \
+        "localhost/larder:$version" "$out/larder-$version-$arch.oci.tar"
 }
 
 combine() {
@@ -199,7 +199,7 @@ combine() {
     [ ${#images[@]} = 2 ] && [ -f "${images[0]}" ] && [ -f "${images[0]%amd64.oci.tar}arm64.oci.tar" ] \
         || die "$out must hold one image for amd64 and one for arm64, of the same version; build each with --arch"
     have_packages python3
-    python3 packaging/image.py combine "${images[0]%-amd64.oci.tar}.oci.tar" "${images[@]}"
+    SOURCE_DATE_EPOCH=$epoch python3 packaging/image.py combine "${images[0]%-amd64.oci.tar}.oci.tar" "${images[@]}"
     (cd "$out" && sha256sum -- larder*) >"$out/SHA256SUMS"
 }
 
@@ -229,8 +229,10 @@ cd "$(dirname "$0")/.."
 . xtask/setup.sh
 # `cargo xtask` sets these, and build scripts that watch them would run again.
 unset "${!CARGO_PKG_@}" "${!CARGO_MANIFEST_@}"
-# The order of files must not depend on the locale, nor any timestamp on the clock.
-export LC_ALL=C SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y CHANGELOG.md)}
+# The order of files must not depend on the locale.
+export LC_ALL=C
+# Not exported: Cargo would rebuild the C libraries, and all that uses them, after every commit.
+epoch=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y CHANGELOG.md)}
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}"); out=${out:-$target/dist}
 scratch=$(mktemp -d); trap 'rm -rf "$scratch"' EXIT
 if [ -n "$combining" ]; then combine; else build_parts; fi

@@ -88,6 +88,17 @@ def test_timestamps_come_from_source_date_epoch(program, tmp_path):
         assert {it.mtime for it in archive} == {86400}
 
 
+def test_cargo_gets_no_variable_that_would_cause_a_rebuild(tmp_path):
+    (tmp_path / "cargo").write_text('#!/bin/sh\n[ "$1" != --version ] || exec echo cargo 9.0.0\nenv; exit 1\n')
+    (tmp_path / "cargo").chmod(0o755)
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "CARGO_PKG_NAME": "xtask"}
+    environment.pop("SOURCE_DATE_EPOCH", None)
+    command = [ROOT / "packaging/dist.sh", "--only", "image", "--out", tmp_path]
+    seen = subprocess.run(command, env=environment, capture_output=True, text=True).stdout
+    names = {line.partition("=")[0] for line in seen.splitlines()}
+    assert "RUSTFLAGS" in names and not names & {"SOURCE_DATE_EPOCH", "CARGO_PKG_NAME"}
+
+
 def test_an_image_of_a_dynamic_binary_has_its_libraries(tmp_path):
     out = dist(tmp_path / "out", "--only", "image", "--binary", compiled(tmp_path / "larder"))
     root, _ = unpack(image_in(out), tmp_path)
