@@ -17,7 +17,8 @@ MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 
 # What every container runtime provides: /proc and a few devices.
 RUNTIME = """set -e; mkdir -p "$0/proc" "$0/dev"; mount -t proc proc "$0/proc"; mount -t tmpfs none "$0/dev"
-mknod -m 666 "$0/dev/null" c 1 3; mknod -m 666 "$0/dev/fuse" c 10 229; exec chroot "$@" """
+mknod -m 666 "$0/dev/null" c 1 3; mknod -m 666 "$0/dev/random" c 1 8; mknod -m 666 "$0/dev/urandom" c 1 9
+mknod -m 666 "$0/dev/fuse" c 10 229; exec chroot "$@" """
 
 
 def output(*command, **options):
