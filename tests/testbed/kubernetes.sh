@@ -121,11 +121,11 @@ EOF
 # An image in the format of `docker save`.
 import_busybox() {
     local it digest
-    mkdir -p image/root/{bin,tmp}
-    cp "$(find "$debian" -type f -path '*bin/busybox')" image/root/bin
-    for it in $(image/root/bin/busybox --list); do [ "$it" = busybox ] || ln -s busybox "image/root/bin/$it"; done
-    chmod 1777 image/root/tmp
-    tar -C image/root -cf image/layer.tar .
+    mkdir -p image/files/{bin,tmp}
+    cp "$(find "$debian" -type f -path '*bin/busybox')" image/files/bin
+    for it in $(image/files/bin/busybox --list); do [ "$it" = busybox ] || ln -s busybox "image/files/bin/$it"; done
+    chmod 1777 image/files/tmp
+    tar -C image/files -cf image/layer.tar .
     digest=$(sha256sum <image/layer.tar)
     cat >image/config.json <<EOF
 {"architecture": "$(dpkg --print-architecture)", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]},

@@ -107,8 +107,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Detaches the inode of a removed directory from its path. The kernel refuses to use that inode
-    /// for as long as a program or a bind mount holds it, so a new directory of the same name needs
+    /// Detaches the inode of a removed directory from its path. The kernel refuses to use that
+    /// inode for as long as a program or a bind mount holds it, so a directory made again needs
     /// another one. Call this only when the kernel is told that the removal has succeeded.
     pub(crate) fn retire_directory(&self, name: EntryName<'_>) {
         let Ok(directory) = self.locate(name).and_then(|it| it.as_directory()) else { return };
