@@ -283,6 +283,12 @@ def test_prefetching_keeps_its_order_and_waits_for_the_reader(minio, tmp_path):
         paths = random.Random(1).sample(list(files), len(files))
         queued = lambda **more: ask(site.larder, "v1/prefetch", {"entries": [], **more})["queued"]
         site.proxy.reset()
+
+        def fetched():
+            """Counts files, because a full cache may evict some pages before they are read."""
+            keys = re.findall(r'"GET","path":"/[^/]+/(epoch/\d+)"', site.proxy.log.read_text())
+            return {f"/lake/{key}" for key in keys}
+
         queued(entries=paths)
         # A quarter of the cache holds 16 of the files.
         until(lambda: site.proxy.bytes() == 4 << 20)
@@ -290,8 +296,8 @@ def test_prefetching_keeps_its_order_and_waits_for_the_reader(minio, tmp_path):
         for start in range(0, 64, 16):
             batch = paths[start:start + 16]
             assert read(site.larder, batch) == [files[path] for path in batch]
-            until(lambda fetched=start + 32: site.proxy.bytes() >= fetched << 18)
-            assert site.proxy.requests() == start + 32
+            until(lambda count=start + 32: len(fetched()) >= count)
+            assert fetched() == set(paths[:start + 32])
         assert (queued(queue="other", replace=True), queued(), queued(replace=True)) == (0, 16, 0)
 
 
