@@ -48,9 +48,9 @@ class Delta:
         prefix = f"s3://{self.site.bucket}/"
         return {it.removeprefix(prefix) for it in self.open().file_uris()}
 
-    def query(self, larder, columns=None):
+    def query(self, larder, columns=None, **options):
         table = deltalake.DeltaTable("s3://lake/t", storage_options=self.options(larder))
-        return table.to_pyarrow_table(columns=columns)
+        return table.to_pyarrow_table(columns=columns, **options)
 
     def commit(self, version, *actions):
         lines = "".join(json.dumps(it) + "\n" for it in actions)

@@ -123,12 +123,21 @@ def test_columns_are_found_after_a_rename(site):
     larder = start(site, name=site.bucket)
     site.proxy.reset()
     larder.cli("load", "--table", f"/{site.bucket}/t", "--columns", "LEFT")
-    assert 2_000_000 < site.proxy.bytes() < 2_400_000
+    assert 2_000_000 < site.proxy.bytes() < 2_800_000
     site.proxy.reset()
     assert table.query(larder, ["left"])["left"].to_pylist() == rows(0, 2_000, 1_000)["right"].to_pylist()
     assert site.proxy.requests() == 0
     told = larder.cli("load", "--table", f"/{site.bucket}/t", "--columns", "x", check=False)
     assert told.returncode == 2 and "no top-level column 'x'; it has id, day, right, left" in told.stderr
+
+
+def test_a_load_of_columns_includes_the_tail_that_datafusion_reads(site):
+    (table := Delta(site)).append(rows(0, 1_000, padding=1_000))
+    larder = start(site)
+    larder.cli("load", "--table", "/lake/t", "--columns", "id")
+    before = len(site.proxy.log.read_text().splitlines())
+    assert table.query(larder, ["id"], engine="datafusion").num_rows == 1_000
+    assert data(fetched(site.proxy, site.bucket, before)) == set()
 
 
 def test_delta_columns_follow_the_column_mapping_and_vectors_are_loaded(site):
@@ -148,7 +157,7 @@ def test_delta_columns_follow_the_column_mapping_and_vectors_are_loaded(site):
                  {"add": add | {"deletionVector": vector}}, {"remove": {"path": add["path"], "dataChange": True}})
     expected = {f"t/{add['path']}", name}
     assert data(loaded(site, "--columns", "renamed")) == expected
-    assert 2_000_000 < site.proxy.bytes() < 2_400_000
+    assert 2_000_000 < site.proxy.bytes() < 2_800_000
     table.open().create_checkpoint()
     assert data(loaded(site, "--columns", "renamed")) == expected
 

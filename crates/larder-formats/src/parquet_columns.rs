@@ -10,11 +10,8 @@ use crate::{
 
 /// Readers join the column chunks of a row group into one request if they are this close.
 const GAP_MAX: u64 = 1 << 20;
-/// Readers guess the length of the footer, within these bounds.
-const TAIL_MIN: u64 = 64 << 10;
-const TAIL_MAX: u64 = 512 << 10;
-/// Between them, the guess that is loaded is this fraction of the file.
-const TAIL_DIVISOR: u64 = 16;
+/// Readers guess the length of the footer. This is DataFusion's guess, the largest known.
+const TAIL_LENGTH: u64 = 512 << 10;
 /// The length of a Bloom filter whose writer does not state it.
 const BLOOM_FILTER_GUESS: i64 = 1 << 20;
 const LEAVES_MAX: usize = 1 << 20;
@@ -32,8 +29,7 @@ pub(crate) fn ranges(
     if seek_to_footer(file)?.is_none() {
         return Ok(vec![ByteRange::new(0, length)]);
     }
-    let tail =
-        length.saturating_sub((length / TAIL_DIVISOR).clamp(TAIL_MIN, TAIL_MAX)).min(file.position);
+    let tail = length.saturating_sub(TAIL_LENGTH).min(file.position);
     let ranges = vec![ByteRange::new(0, 4), ByteRange::new(tail, length)];
     let mut finder = RangeFinder { ranges, ..RangeFinder::default() };
     walk(file, (STRUCT, 0), &mut Vec::new(), &mut |path, value| match path {

@@ -26,6 +26,8 @@ const AGE: Duration = Duration::from_millis(1200);
 const MAX_REQUESTS: f64 = 5.0;
 /// A quarter of the table's bytes. They are adjacent, because a load includes small gaps.
 const COLUMNS: [&str; 2] = ["id", "a"];
+/// The share of a whole load that those may cost. The tail with the footer is half of each file.
+const MAX_COLUMNS_SHARE: f64 = 0.85;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What reached the store during one step.
@@ -80,7 +82,7 @@ pub(super) fn measure(site: &Site<'_>, table: &Table) -> Result<Vec<Row>> {
     rows.push(Row {
         larder: columns.iter().map(|it| it.load.data_bytes / 1e6).collect(),
         reference: whole.iter().map(|it| it.load.data_bytes / 1e6).collect(),
-        bound: Some(Bound::AtMost(0.5)),
+        bound: Some(Bound::AtMost(MAX_COLUMNS_SHARE)),
         ..row(format!("{name}, load of a quarter of the columns"), "data MB fetched")
     });
     let reference = query(site, table, &COLUMNS, &site.distant())?;
