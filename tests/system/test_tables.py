@@ -196,9 +196,14 @@ def test_a_query_on_any_node_needs_few_requests_and_sees_each_commit(site, kind)
         before = len(site.proxy.log.read_text().splitlines())
         assert table.query(node).num_rows == 800
         assert data(fetched(site.proxy, site.bucket, before)) == set()
-        assert kind is Delta or site.proxy.requests() == 0
+        assert site.proxy.requests() <= (5 if kind is Delta else 0)
     table.append(rows(800))
     assert [table.query(node).num_rows for node in nodes] == [900] * 3
+    if kind is Delta:
+        site.empty()
+        for first in range(9):
+            table.append(rows(first, 1))
+        assert [table.query(node).num_rows for node in nodes] == [9] * 3
 
 
 @pytest.mark.parametrize("freshness", ["1d", "immutable"])

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_core::{
     ByteRange, Error, ErrorKind, FileStatus, Key, PAGE_SIZE, Path, RangeSpec, Result,
+    table_layout::CommitFile,
 };
 use larder_meta::PathState;
 use larder_protocol::{
@@ -46,6 +47,9 @@ impl Opener {
         FileToOpen { mount, path, intent, owner }: &FileToOpen,
     ) -> OpenStrategy {
         if let Some((status, age)) = self.write_once_status_at_owner(mount, path, *intent).await {
+            return OpenStrategy::FromPeer(Some(status), age);
+        }
+        if let Some((status, age)) = self.log_entry_status_at_owner(mount, path, *intent).await {
             return OpenStrategy::FromPeer(Some(status), age);
         }
         let Some(span) = intent.span else { return OpenStrategy::Status };
@@ -95,6 +99,24 @@ impl Opener {
         let (status, age) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
         let is_fresh = age != Duration::MAX && rule.allows(age);
         (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
+    }
+
+    /// Completes an entry of a Delta log that this node has just listed with the owner's
+    /// attributes. The owner has not seen that listing, so it would revalidate each entry.
+    async fn log_entry_status_at_owner(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        intent: OpenIntent,
+    ) -> Option<(FileStatus, Duration)> {
+        self.rules.commit_file(mount, path).filter(|it| *it == CommitFile::LogEntry)?;
+        let listed =
+            self.open_from_cache(mount, path, OpenIntent { attributes: None, ..intent })?.ok()?;
+        let age = self.clock.now().since(listed.checked);
+        let (status, _) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
+        let is_same_write =
+            (&status.version, status.modified) == (&listed.status.version, listed.status.modified);
+        (is_same_write && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
     pub(crate) async fn open_for_peer(
