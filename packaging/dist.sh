@@ -92,7 +92,7 @@ build() {
     if [ "$1" = static ]; then
         # Every crate must know that it is linked statically. --target exempts the procedural macros.
         triple=${triple:-$(rustc --print host-tuple)} flags+=" -C target-feature=+crt-static"
-        link=(-C link-arg=packaging/static_nss.c)
+        link=(-C link-arg=packaging/static_glibc.c -C 'link-arg=-Wl,--wrap=dlopen')
         # On arm64 the static glibc reaches only 4,096 entries of the global offset table, and
         # position-independent code can need more. The executable has a fixed address there anyway.
         [ "$arch" != arm64 ] || flags+=" -C relocation-model=static"

@@ -9,6 +9,8 @@ import pytest
 from conftest import FULL, WAIT_S, until
 from named_keys import get
 from releases import NATIVE, confined, dist, image, is_static, output, static_build, unpack, untar  # noqa: F401
+from stores import mount, refusal
+from test_hdfs import hdfs
 from test_store_tls import tls  # noqa: F401
 
 # ruff: noqa: F811
@@ -87,6 +89,13 @@ def test_name_service_modules_of_the_host_are_not_loaded(root, confined, origin)
     (root / "etc/nsswitch.conf").write_text("hosts: crash files\npasswd: crash files\n")
     (root / "etc/hosts").write_text("127.0.0.1 store\n")
     assert get(confined(root, UP, STATE, endpoint=f"http://store:{origin.port}").s3, "a") == BODY
+
+
+def test_hdfs_with_kerberos_is_refused_although_the_host_has_the_library(binary, make_larder, tmp_path):
+    with hdfs(tmp_path, "kerberos") as (environment, _, _):
+        environment.update(KRB5_CONFIG=next(tmp_path.glob("*/krb5.conf")))
+        larder = make_larder({}, config=mount("hdfs://both/lake"), environment=environment, binary=binary)
+        assert "use a dynamically linked build" in refusal(larder)
 
 
 @pytest.fixture
