@@ -64,12 +64,12 @@ pub use grant::Grant;
 pub use handle::{FileHandle, LocalFile, LocalHold, ReadMedium};
 pub use larder_rights as rights;
 pub use map::MappedBytes;
-pub use mount_table::MountChange;
+pub use mount_table::{MountChange, MountListener};
 pub use namespace::token_after;
 pub use part_upload::PartUpload;
 pub use read::{BodyBytes, ChecksummedChunk, ChunkChecksumKind, ReadOptions, ReadStream};
 // Wire types re-exported for front ends, which depend only on this crate and core.
 pub use larder_protocol::{
     mounts::MountRecord,
-    wire::{advice, message, peer::PIECE_SIZE, table, waiting, write},
+    wire::{advice, message, peer::PIECE_SIZE, service::ChangeListener, table, waiting, write},
 };

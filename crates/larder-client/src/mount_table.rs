@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Error, FileId, MountName, Path, Result, SnapshotName};
+use larder_core::{Error, FileId, Listeners, MountName, Path, Result, SnapshotName};
 use larder_protocol::mounts::MountRecord;
 
 use crate::discover::SnapshotDiscoverer;
@@ -25,7 +25,11 @@ pub enum MountChange {
     Location,
 }
 
-type MountListener = Box<dyn Fn(&MountName, MountChange) + Send + Sync>;
+/// Is told of changes to existing mounts.
+pub trait MountListener: Send + Sync {
+    /// Runs after the mount table has changed.
+    fn on_mount_change(&self, mount: &MountName, change: MountChange);
+}
 
 /// The mounts that front ends can use.
 pub(crate) struct MountTable {
@@ -34,7 +38,7 @@ pub(crate) struct MountTable {
     discoverer: OnceLock<Weak<dyn SnapshotDiscoverer>>,
     /// Counts the changes to existing mounts.
     revision: AtomicU64,
-    listeners: RwLock<Vec<MountListener>>,
+    listeners: Listeners<dyn MountListener>,
 }
 
 impl fmt::Debug for MountTable {
@@ -49,7 +53,7 @@ impl MountTable {
             mounts: RwLock::new(ordered(mounts)),
             discoverer: OnceLock::new(),
             revision: AtomicU64::new(0),
-            listeners: RwLock::default(),
+            listeners: Listeners::default(),
         })
     }
 
@@ -69,13 +73,12 @@ impl MountTable {
                 Ok(_) | Err(_) => MountChange::Location,
             };
             self.revision.fetch_add(1, Ordering::SeqCst);
-            let listeners = self.listeners.read().unwrap_or_else(PoisonError::into_inner);
-            listeners.iter().for_each(|listener| listener(&old.name, change));
+            self.listeners.for_each(|listener| listener.on_mount_change(&old.name, change));
         }
     }
 
-    pub(crate) fn add_listener(&self, listener: MountListener) {
-        self.listeners.write().unwrap_or_else(PoisonError::into_inner).push(listener);
+    pub(crate) fn add_listener(&self, listener: &Arc<dyn MountListener>) {
+        self.listeners.add(listener);
     }
 
     /// Returns a number that changes whenever a mount is changed or removed.

@@ -213,13 +213,9 @@ impl FuseFrontEnd {
         record: Slot,
     ) -> Result<Self> {
         let tree = &server.tree;
-        crate::mount_changes::follow(tree);
-        let weak_tree = Arc::downgrade(tree);
-        tree.namespace.filesystem().on_replaced(move |path, previous| {
-            if let (Some(tree), Some(previous)) = (weak_tree.upgrade(), previous) {
-                tree.on_replaced(path, previous);
-            }
-        });
+        let filesystem = tree.namespace.filesystem();
+        filesystem.on_mount_change(&(Arc::clone(tree) as _));
+        filesystem.on_replaced(&(Arc::clone(tree) as _));
         let session = session.run(&device).map_err(session_error)?;
         crate::mount_changes::refresh(tree);
         if let Some(recovery) = recovery {

@@ -14,7 +14,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use larder_client::{MountChange, MountRecord, directory};
+use larder_client::{MountChange, MountListener, MountRecord, directory};
 use larder_core::{Error, MountName, Result};
 use larder_staging::{
     journal_field,
@@ -90,18 +90,15 @@ pub(crate) fn refresh(tree: &Tree) {
     }
 }
 
-/// Keeps the kernel's caches in step with changed and removed mounts for as long as `tree` exists.
-pub(crate) fn follow(tree: &Arc<Tree>) {
-    let weak = Arc::downgrade(tree);
-    tree.namespace.filesystem().on_mount_change(move |mount, change| {
-        let Some(tree) = weak.upgrade() else { return };
-        let mut cached = tree.cached_mounts.lock();
-        invalidate(&tree, mount, change);
-        match tree.namespace.filesystem().mount(mount) {
-            Ok(current) => cached.insert(mount.clone(), CachedMount::of(&current).write(&tree)),
+impl MountListener for Tree {
+    fn on_mount_change(&self, mount: &MountName, change: MountChange) {
+        let mut cached = self.cached_mounts.lock();
+        invalidate(self, mount, change);
+        match self.namespace.filesystem().mount(mount) {
+            Ok(current) => cached.insert(mount.clone(), CachedMount::of(&current).write(self)),
             Err(_) => cached.remove(mount),
         };
-    });
+    }
 }
 
 /// Returns the error for a file of a mount that is gone. It makes the kernel repeat the lookup.

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, ffi::OsStr, sync::Arc};
 
 use fuser::FileAttr;
-use larder_client::{Filesystem, Node, ReadMedium, directory};
+use larder_client::{ChangeListener, Filesystem, Node, ReadMedium, directory};
 use larder_core::{ByteRange, Error, FileStatus, Path, Result};
 use larder_staging::{DataSource, Drafts, StoredFile, mount_journal::MountJournal};
 use tokio::sync::{Semaphore, SetOnce};
@@ -117,6 +117,18 @@ impl Drop for PendingOpen {
     }
 }
 
+impl ChangeListener for Tree {
+    /// Asks the kernel to prune the inode of a replaced file version, so that the next access looks
+    /// the name up again. If a program has the file open, the name stays cached until its TTL
+    /// expires.
+    fn on_replaced(&self, path: &Path, previous: &FileStatus) {
+        let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
+        if self.inodes.get(number).is_some() {
+            self.notifier.prune(&[number]);
+        }
+    }
+}
+
 impl Tree {
     /// Looks up a name. The caller must pass the result to [`Tree::remember`] when it replies to
     /// the kernel.
@@ -190,16 +202,6 @@ impl Tree {
 
     pub(crate) fn forget(&self, number: u64, count: u64) {
         self.inodes.forget(number, count);
-    }
-
-    /// Asks the kernel to prune the inode of a replaced file version, so that the next access looks
-    /// the name up again. If a program has the file open, the name stays cached until its TTL
-    /// expires.
-    pub(crate) fn on_replaced(&self, path: &Path, previous: &FileStatus) {
-        let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
-        if self.inodes.get(number).is_some() {
-            self.notifier.prune(&[number]);
-        }
     }
 
     pub(crate) fn attributes(&self, number: u64) -> Result<FileAttr> {

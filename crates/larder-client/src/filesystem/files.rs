@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The methods of [`Filesystem`] that look up, read and change files.
 
+use std::sync::Arc;
+
 use larder_core::{
     Attributes, ByteRange, FileStatus, MountName, Path, Result, Version,
     link::{EntryOperation, SymlinkEntry},
@@ -9,6 +11,7 @@ use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
     },
+    service::ChangeListener,
     write::{BulkCopy, CopyRequest, ForwardReply, ForwardRequest, UploadRequest, WriteRequest},
 };
 
@@ -42,11 +45,8 @@ impl Filesystem {
 
     /// Registers a listener that is called when a file is found to have been overwritten in its
     /// store. See [`larder_protocol::wire::service::Service::on_replaced`].
-    pub fn on_replaced(
-        &self,
-        listener: impl Fn(&Path, Option<&FileStatus>) + Send + Sync + 'static,
-    ) {
-        self.worker.on_replaced(Box::new(listener));
+    pub fn on_replaced(&self, listener: &Arc<dyn ChangeListener>) {
+        self.worker.on_replaced(listener);
     }
 
     /// Returns the creation time of a mount's bucket, if the store reports it.

@@ -25,7 +25,7 @@ use crate::{
     discover::SnapshotDiscoverer,
     handle::{FileCompleter, FileOpener, HandleReader, LocalFiles},
     models::OpenModels,
-    mount_table::{MountChange, MountTable},
+    mount_table::{MountListener, MountTable},
     namespace::Namespace,
     read::StreamReader,
     readahead::Prefetcher,
@@ -177,11 +177,8 @@ impl Filesystem {
     }
 
     /// Registers a listener that is called after a mount has been changed or removed.
-    pub fn on_mount_change(
-        &self,
-        listener: impl Fn(&MountName, MountChange) + Send + Sync + 'static,
-    ) {
-        self.mounts.add_listener(Box::new(listener));
+    pub fn on_mount_change(&self, listener: &Arc<dyn MountListener>) {
+        self.mounts.add_listener(listener);
     }
 
     /// Returns the caller for a program on a FUSE mount that has the rights of the key `name`.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The interface that a worker provides to its clients.
 
-use std::{fmt::Debug, path::PathBuf};
+use std::{fmt::Debug, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use larder_core::{
@@ -23,9 +23,11 @@ use super::write::{
     OpenUpload, UploadRequest, WriteRequest,
 };
 
-/// A callback invoked when a file is deleted or replaced. It receives the file's previous metadata,
-/// or `None` if the file was not known before. It must not block.
-pub type ChangeListener = Box<dyn Fn(&Path, Option<&FileStatus>) + Send + Sync>;
+/// Is told of files that are deleted or replaced.
+pub trait ChangeListener: Send + Sync {
+    /// Receives the metadata that the file had before. It must not block.
+    fn on_replaced(&self, path: &Path, previous: &FileStatus);
+}
 
 /// The operations of a worker. All calls are cancel-safe: dropping one does not affect others.
 #[async_trait]
@@ -80,9 +82,9 @@ pub trait Service: Send + Sync + Debug {
         Ok(())
     }
     /// Registers a listener that is called when a previously seen file is found to be replaced or
-    /// deleted, and when a file is written through Larder. The listener runs before any caller sees
-    /// the response that revealed the change. The default implementation never calls it.
-    fn on_replaced(&self, _listener: ChangeListener) {}
+    /// deleted, or is written through Larder. The listener runs before any caller sees the response
+    /// that revealed the change. The default implementation never calls it.
+    fn on_replaced(&self, _listener: &Arc<dyn ChangeListener>) {}
     /// Returns the byte range of one part of a multipart object; `None` if the store does not
     /// report it.
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>>;

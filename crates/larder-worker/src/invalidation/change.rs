@@ -58,15 +58,12 @@ impl Invalidator {
                 (Some(status), UnixMillis(0))
             }
         };
-        match before.map(|known| known.state) {
-            Some(PathState::Present(old)) => {
-                if fact.as_ref().is_some_and(|new| new.version == old.version) {
-                    self.replaced.listeners().notify(path, Some(&old));
-                } else {
-                    self.replaced.drop_replaced(path, old);
-                }
+        if let Some(PathState::Present(old)) = before.map(|known| known.state) {
+            if fact.as_ref().is_some_and(|new| new.version == old.version) {
+                self.replaced.notify(path, &old);
+            } else {
+                self.replaced.drop_replaced(path, old);
             }
-            Some(PathState::Absent) | None => self.replaced.listeners().notify(path, None),
         }
         let is_stored = fact.is_some_and(|status| {
             let state = PathState::Present(status);

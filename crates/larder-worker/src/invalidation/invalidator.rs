@@ -158,7 +158,7 @@ impl Invalidator {
         if status.version != file.version {
             return;
         }
-        self.replaced.listeners().notify(&file.path, Some(status));
+        self.replaced.notify(&file.path, status);
         self.record_stale_plan(&file.mount, &file.path, &known);
         self.metadata.invalidate_metadata(&file.path);
     }

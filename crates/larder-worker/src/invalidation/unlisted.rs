@@ -67,7 +67,7 @@ impl Invalidator {
         let path = Path::new(mount.clone(), key.clone());
         self.directory_changes.record(path.key.as_str(), self.clock.now());
         self.listings.invalidate_conflicting(&path, &PathState::Absent);
-        self.replaced.listeners().notify(&path, Some(status));
+        self.replaced.notify(&path, status);
         // A zero timestamp forces revalidation on the next access.
         let expired = MetadataEntry { checked_at: UnixMillis(0), is_leaf: false, ..known };
         if let Err(error) = self.meta.put_status(&path, expired) {

@@ -3,10 +3,8 @@
 //!
 //! - `versions` removes the old pages once `readers` shows that they are no longer being read.
 //! - `inherit` lets the new version reuse the old pages if the contents are unchanged.
-//! - `listeners` notifies the front ends.
 
 mod inherit;
-mod listeners;
 mod readers;
 mod versions;
 

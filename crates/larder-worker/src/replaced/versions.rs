@@ -3,14 +3,12 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, FileStatus, Path};
+use larder_core::{Clock, FileStatus, Listeners, Path};
 use larder_meta::PathState;
 use larder_pages::PageStore;
+use larder_protocol::wire::service::ChangeListener;
 
-use super::{
-    listeners::ChangeListeners,
-    readers::{ActiveReaders, IDLE_TIMEOUT},
-};
+use super::readers::{ActiveReaders, IDLE_TIMEOUT};
 use crate::{
     metadata::MetadataCache,
     mount::WorkerMounts,
@@ -22,7 +20,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ReplacedVersions {
     readers: ActiveReaders,
-    listeners: ChangeListeners,
+    listeners: Listeners<dyn ChangeListener>,
     mounts: Arc<WorkerMounts>,
     pages: Arc<PageStore>,
     clock: Clock,
@@ -38,7 +36,7 @@ impl ReplacedVersions {
     ) -> Arc<Self> {
         Arc::new(Self {
             readers: ActiveReaders::default(),
-            listeners: ChangeListeners::default(),
+            listeners: Listeners::default(),
             mounts: Arc::clone(&resources.mounts),
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
@@ -49,7 +47,7 @@ impl ReplacedVersions {
 
     /// Notifies listeners and removes the pages of a replaced version once it has no readers.
     pub(crate) fn drop_replaced(self: &Arc<Self>, path: &Path, old: FileStatus) {
-        self.listeners.notify(path, Some(&old));
+        self.notify(path, &old);
         let Ok(mount) = self.mounts.get(&path.mount) else { return };
         let file = CachedFile { path: path.clone(), content: mount.content(&path.key, &old) };
         let content = file.content.id;
@@ -98,8 +96,12 @@ impl ReplacedVersions {
         &self.readers
     }
 
-    /// Returns the listeners for changed files.
-    pub(crate) fn listeners(&self) -> &ChangeListeners {
-        &self.listeners
+    pub(crate) fn add_listener(&self, listener: &Arc<dyn ChangeListener>) {
+        self.listeners.add(listener);
+    }
+
+    /// Tells the listeners that a file no longer has the metadata `previous`.
+    pub(crate) fn notify(&self, path: &Path, previous: &FileStatus) {
+        self.listeners.for_each(|listener| listener.on_replaced(path, previous));
     }
 }

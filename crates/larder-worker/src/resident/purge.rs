@@ -141,7 +141,7 @@ impl Purger {
                     progress
                         .fetching
                         .extend(self.fetcher.fetches().contains(content).then_some(content));
-                    self.replaced.listeners().notify(&file, Some(status));
+                    self.replaced.notify(&file, status);
                 }
             }
         }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Dispatches client requests to the worker's components.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use larder_core::{
@@ -74,8 +74,8 @@ impl Service for Worker {
         self.plans.check_against_listings(path, status).await
     }
 
-    fn on_replaced(&self, listener: ChangeListener) {
-        self.replaced.listeners().add(listener);
+    fn on_replaced(&self, listener: &Arc<dyn ChangeListener>) {
+        self.replaced.add_listener(listener);
     }
 
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
