@@ -124,7 +124,7 @@ pub struct MissRatioCurve {
 }
 
 /// The part of a [`MissRatioCurve`] for one account (a group of reads, such as one mount's).
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct AccountCurve {
     /// Exact number of segment reads.
     pub reads: u64,
@@ -220,6 +220,10 @@ impl ReadTotals {
     fn curve(&self, strata: &Strata, rate: f64, sizes_error: [f64; HALVES.len()]) -> AccountCurve {
         let (reads, bytes) =
             (self.reads.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
+        // Most accounts are unused, and each status report asks for all curves.
+        if reads == 0 {
+            return AccountCurve::default();
+        }
         let by_reads = |at: usize| {
             strata.estimate(reads as f64, rate, |stratum| (stratum.reads, stratum.missed_reads[at]))
         };
