@@ -74,7 +74,9 @@ class Confined(Larder):
     def __init__(self, root, arguments, variables, user):
         super().__init__(root.parent, {}, {})
         self.root, self.arguments, self.variables, self.user = root, arguments, variables, user
-        self.state = root / variables["LARDER_STATE"].lstrip("/")
+        # A link, because the path through `root` can be too long for the control socket.
+        self.state.unlink(missing_ok=True)
+        self.state.symlink_to(root / variables["LARDER_STATE"].lstrip("/"))
 
     def command(self):
         self.s3_port, self.http_port = free_port(), free_port()
