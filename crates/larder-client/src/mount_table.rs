@@ -25,9 +25,9 @@ pub enum MountChange {
     Location,
 }
 
-/// Is told of changes to existing mounts.
+/// A listener for mounts that are reconfigured or removed.
 pub trait MountListener: Send + Sync {
-    /// Runs after the mount table has changed.
+    /// Called for each affected mount, after the mount table has been updated.
     fn on_mount_change(&self, mount: &MountName, change: MountChange);
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A list of listeners that does not keep them alive.
+//! A registry of event listeners, held by weak references.
 
 use std::{
     fmt,
@@ -22,14 +22,14 @@ impl<T: ?Sized> fmt::Debug for Listeners<T> {
 }
 
 impl<T: ?Sized> Listeners<T> {
-    /// Registers a listener, and forgets those that have been dropped.
+    /// Registers a listener, and removes the entries of dropped listeners.
     pub fn add(&self, listener: &Arc<T>) {
         let mut listeners = self.0.write().unwrap_or_else(PoisonError::into_inner);
         listeners.retain(|it| it.strong_count() > 0);
         listeners.push(Arc::downgrade(listener));
     }
 
-    /// Calls `notify` for each listener. It must not register another.
+    /// Calls `notify` for each listener under a read lock, so `notify` must not call [`Self::add`].
     pub fn for_each(&self, mut notify: impl FnMut(&T)) {
         let listeners = self.0.read().unwrap_or_else(PoisonError::into_inner);
         listeners.iter().filter_map(Weak::upgrade).for_each(|listener| notify(&listener));

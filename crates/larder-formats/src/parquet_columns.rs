@@ -10,7 +10,7 @@ use crate::{
 
 /// Readers join the column chunks of a row group into one request if they are this close.
 const GAP_MAX: u64 = 1 << 20;
-/// Readers guess the length of the footer. This is DataFusion's guess, the largest known.
+/// How much of a file's end readers prefetch to get the footer: DataFusion's metadata size hint.
 const TAIL_LENGTH: u64 = 512 << 10;
 /// The length of a Bloom filter whose writer does not state it.
 const BLOOM_FILTER_GUESS: i64 = 1 << 20;

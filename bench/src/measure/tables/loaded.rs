@@ -26,7 +26,8 @@ const AGE: Duration = Duration::from_millis(1200);
 const MAX_REQUESTS: f64 = 5.0;
 /// A quarter of the table's bytes. They are adjacent, because a load includes small gaps.
 const COLUMNS: [&str; 2] = ["id", "a"];
-/// The share of a whole load that those may cost. The tail with the footer is half of each file.
+/// The most that loading `COLUMNS` may fetch, relative to loading all columns. It is this high
+/// because the last 512 KiB of each 1 MiB file are always loaded, for the Parquet footer.
 const MAX_COLUMNS_SHARE: f64 = 0.85;
 const TIMEOUT: Duration = Duration::from_secs(30);
 

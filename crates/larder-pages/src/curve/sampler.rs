@@ -220,7 +220,7 @@ impl ReadTotals {
     fn curve(&self, strata: &Strata, rate: f64, sizes_error: [f64; HALVES.len()]) -> AccountCurve {
         let (reads, bytes) =
             (self.reads.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed));
-        // Most accounts are unused, and each status report asks for all curves.
+        // Skip the regression for the many accounts that are reserved for future mounts.
         if reads == 0 {
             return AccountCurve::default();
         }

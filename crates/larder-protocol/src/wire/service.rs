@@ -23,9 +23,9 @@ use super::write::{
     OpenUpload, UploadRequest, WriteRequest,
 };
 
-/// Is told of files that are deleted or replaced.
+/// A listener for files that are deleted or overwritten.
 pub trait ChangeListener: Send + Sync {
-    /// Receives the metadata that the file had before. It must not block.
+    /// Called with the file's previous metadata. Implementations must not block.
     fn on_replaced(&self, path: &Path, previous: &FileStatus);
 }
 

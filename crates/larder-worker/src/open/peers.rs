@@ -101,8 +101,9 @@ impl Opener {
         (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
-    /// Completes an entry of a Delta log that this node has just listed with the owner's
-    /// attributes. The owner has not seen that listing, so it would revalidate each entry.
+    /// Returns the owner's metadata of a Delta log entry, if this node's recent listing confirms
+    /// its version. A listing lacks attributes, and delegating the open would cost a request to the
+    /// store, because the owner has not seen the listing.
     async fn log_entry_status_at_owner(
         &self,
         mount: &Mount,

@@ -100,7 +100,7 @@ impl ReplacedVersions {
         self.listeners.add(listener);
     }
 
-    /// Tells the listeners that a file no longer has the metadata `previous`.
+    /// Notifies the listeners that a file's metadata `previous` is stale.
     pub(crate) fn notify(&self, path: &Path, previous: &FileStatus) {
         self.listeners.for_each(|listener| listener.on_replaced(path, previous));
     }
