@@ -206,6 +206,17 @@ def test_a_query_on_any_node_needs_few_requests_and_sees_each_commit(site, kind)
         assert [table.query(node).num_rows for node in nodes] == [9] * 3
 
 
+def test_a_listed_log_entry_is_not_served_in_the_version_that_its_owner_has_cached(site):
+    keys = [f"t/_delta_log/{it:020}.json" for it in range(12)]
+    # With an explicit freshness, the listing itself would announce the new versions to the owners.
+    nodes = start_cluster(site)
+    for content, node in zip([b"1", b"22", b"333"], nodes):
+        for key in keys:
+            site.put(key, content)
+        node.s3.list_objects_v2(Bucket="lake", Prefix="t/_delta_log/")
+        assert {node.s3.get_object(Bucket="lake", Key=key)["Body"].read() for key in keys} == {content}
+
+
 @pytest.mark.parametrize("freshness", ["1d", "immutable"])
 def test_commits_and_a_new_table_of_the_same_name_are_seen_at_once(site, tmp_path, freshness):
     table, larder = Delta(site), start(site, freshness=freshness, fuse=tmp_path / "mnt")
