@@ -300,6 +300,9 @@ pub struct JobCounters {
     pub spared_files: u64,
     /// Files whose copy was deferred until a conflicting destination entry had been handled.
     pub deferred_files: u64,
+    /// The attributes that copies did not keep, each with the number of files that had it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub dropped_attributes: BTreeMap<String, u64>,
     /// Which patterns have matched.
     #[serde(skip_serializing_if = "PatternHits::is_empty")]
     pub pattern_hits: PatternHits,
@@ -407,6 +410,9 @@ impl JobCounters {
         self.excluded_files += other.excluded_files;
         self.spared_files += other.spared_files;
         self.deferred_files += other.deferred_files;
+        for (name, files) in &other.dropped_attributes {
+            *self.dropped_attributes.entry(name.clone()).or_default() += files;
+        }
         self.pattern_hits.add(&other.pattern_hits);
         self.requests += other.requests;
         self.cost += other.cost;
