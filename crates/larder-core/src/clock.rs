@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -95,6 +96,17 @@ impl Clock {
             TimeSource::Manual { now_ms, .. } => {
                 Duration::from_millis(now_ms.load(Ordering::SeqCst))
             }
+        }
+    }
+
+    /// Returns monotonic time that, unlike [`Clock::elapsed`], includes the time for which the
+    /// machine was suspended. Leases are measured with it.
+    #[must_use]
+    pub fn since_boot(&self) -> Duration {
+        match &*self.0 {
+            TimeSource::System { .. } => Duration::try_from(clock_gettime(ClockId::Boottime))
+                .expect("the time since boot is not negative"),
+            TimeSource::Manual { .. } => self.elapsed(),
         }
     }
 

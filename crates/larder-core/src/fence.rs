@@ -1,0 +1,168 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Fencing: keeps work that has lost its lease from changing a store.
+//!
+//! The work runs in a [`Fence::scope`]. The code that talks to a store calls [`check`] at the last
+//! moment before a change leaves the process. Outside a scope, nothing is refused.
+//!
+//! An expired fence never becomes valid again, so a process that wakes from a freeze can't carry
+//! out what it had decided before. Every task that may still change a store holds a clone of the
+//! fence, so a [`WeakFence`] also tells when the last of them has ended.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use crate::{Clock, Error, Result};
+
+/// How long a request may take to reach the store once it has been written. After this time the
+/// kernel discards what the store has not acknowledged.
+pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long after its last check a change is assumed to have taken effect, or to have been lost,
+/// if its sender can't be asked.
+pub const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
+
+tokio::task_local! {
+    static CURRENT: Option<Fence>;
+}
+
+/// The permission to change stores until a deadline. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Fence(Arc<State>);
+
+/// A reference to a [`Fence`] that does not count as work in progress.
+#[derive(Debug, Clone)]
+pub struct WeakFence(Weak<State>);
+
+#[derive(Debug)]
+struct State {
+    clock: Clock,
+    /// On [`Clock::since_boot`]. The clock is read under this lock, so that no extension follows a
+    /// failed check.
+    expiry: Mutex<Duration>,
+}
+
+impl Fence {
+    /// Creates a fence that is valid until `expiry` on [`Clock::since_boot`].
+    #[must_use]
+    pub fn new(clock: Clock, expiry: Duration) -> Self {
+        Self(Arc::new(State { clock, expiry: Mutex::new(expiry) }))
+    }
+
+    /// Returns the fence of the enclosing scope, if there is one.
+    #[must_use]
+    pub fn current() -> Option<Self> {
+        CURRENT.try_with(Option::clone).ok().flatten()
+    }
+
+    /// Runs `work` under this fence.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(Some(self), work)
+    }
+
+    /// Returns whether changes are still allowed.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let expiry = self.expiry();
+        self.0.clock.since_boot() < *expiry
+    }
+
+    /// Moves the deadline to `until` if that is later. Does nothing once the fence has expired.
+    pub fn extend(&self, until: Duration) {
+        let mut expiry = self.expiry();
+        if self.0.clock.since_boot() < *expiry {
+            *expiry = until.max(*expiry);
+        }
+    }
+
+    /// Makes the fence expire now.
+    pub fn revoke(&self) {
+        *self.expiry() = Duration::ZERO;
+    }
+
+    /// Returns a reference that does not count as work in progress.
+    #[must_use]
+    pub fn downgrade(&self) -> WeakFence {
+        WeakFence(Arc::downgrade(&self.0))
+    }
+
+    fn expiry(&self) -> MutexGuard<'_, Duration> {
+        self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WeakFence {
+    /// Returns the fence, unless all work under it has ended.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Fence> {
+        self.0.upgrade().map(Fence)
+    }
+
+    /// Returns whether this refers to `fence`.
+    #[must_use]
+    pub fn is(&self, fence: &Fence) -> bool {
+        std::ptr::eq(self.0.as_ptr(), Arc::as_ptr(&fence.0))
+    }
+}
+
+/// Call this right before changing a store.
+///
+/// # Errors
+/// If the fence of the enclosing scope has expired. The error's kind is one that no layer retries
+/// or holds against the store.
+pub fn check() -> Result<()> {
+    match Fence::current() {
+        Some(fence) if !fence.is_valid() => Err(Error::internal("the job's lease has ended")),
+        _ => Ok(()),
+    }
+}
+
+/// Carries the current fence into a task that is about to be spawned.
+pub fn inherit<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(Fence::current(), work)
+}
+
+/// Carries the current fence to a blocking thread.
+pub fn inherit_blocking<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    let fence = Fence::current();
+    move || CURRENT.sync_scope(fence, work)
+}
+
+/// Runs `cleanup` without a fence. It may only remove what the work itself created and nobody else
+/// can see or use, such as a temporary file or an unfinished upload.
+pub fn exempt<F: Future>(cleanup: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(None, cleanup)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::UnixMillis;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn an_expired_fence_stays_expired() {
+        let clock = Clock::manual(UnixMillis(0));
+        let fence = Fence::new(clock.clone(), SECOND);
+        fence.extend(2 * SECOND);
+        clock.advance(SECOND);
+        assert!(fence.is_valid());
+        clock.advance(SECOND);
+        fence.extend(9 * SECOND);
+        assert!(!fence.is_valid());
+    }
+
+    #[tokio::test]
+    async fn inherited_work_is_fenced_and_counts_until_it_ends() {
+        let fence = Fence::new(Clock::manual(UnixMillis(0)), SECOND);
+        let weak = fence.downgrade();
+        let work = async {
+            (inherit(async { check() }), inherit_blocking(check), exempt(async { check() }))
+        };
+        let (task, thread, cleanup) = fence.scope(work).await;
+        weak.upgrade().expect("the work has not ended").revoke();
+        assert!(task.await.is_err() && thread().is_err() && cleanup.await.is_ok());
+        assert!(weak.upgrade().is_none());
+    }
+}
