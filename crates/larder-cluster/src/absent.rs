@@ -44,6 +44,7 @@ impl Membership {
             );
         }
         members.roster = roster.unwrap_or_default();
+        members.probe_former_address();
         members
     }
 

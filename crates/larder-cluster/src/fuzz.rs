@@ -117,7 +117,7 @@ fn membership(hellos: Vec<Hello>) {
         }
         members.expire_peers(now);
         members.next_heartbeat_targets();
-        let reply = serde_json::to_vec(&members.hello(&address)).expect("a hello serializes");
+        let reply = serde_json::to_vec(&members.hello(&address, now)).expect("a hello serializes");
         serde_json::from_slice::<Hello>(&reply).expect("a hello can be parsed");
         assert!(!members.peers.contains_key(&members.me.id));
         if let Some((_, placed)) = members.pending_ring_update() {

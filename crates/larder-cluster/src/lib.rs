@@ -3,7 +3,8 @@
 //!
 //! Nodes discover each other by gossip, so one address is enough to find the rest (`members`). Each
 //! node persists the list of members (`roster`). A node stays on that list until it leaves or an
-//! operator removes it with `larder forget` (`forget`).
+//! operator removes it with `larder forget` (`forget`). Processes that share a node ID are tracked
+//! apart (`twins`).
 //!
 //! On a cache miss a node requests the piece from its owner, which fetches it once for the whole
 //! cluster ([`PeerFrontEnd`] serves these requests). The protocol is a few HTTP/1.1 routes
@@ -25,6 +26,7 @@ mod frame;
 mod front_end;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod heartbeats;
 mod http_client;
 mod jobs;
 mod key;
@@ -43,6 +45,7 @@ mod sendfile;
 mod simulation;
 mod timing;
 mod tls;
+mod twins;
 mod uploads;
 mod weight;
 mod wire;

@@ -29,15 +29,13 @@ use crate::{
     failure_detector::FailureDetector,
     rings::Rings,
     roster::{Roster, RosterGossip},
+    twins::{SharedAddress, Twin},
     weight::WeightDebouncer,
     wire::{Hello, NodeInfo},
 };
 
 /// How long an unreachable node keeps its ring position.
 pub(crate) const RING_GRACE_PERIOD: Duration = Duration::from_secs(600);
-/// How long a *twin*, a second process with the same node ID, is reported after it was last
-/// detected.
-const TWIN_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of nodes in a cluster.
 const NODES_MAX: usize = 1_000;
 /// Maximum number of away (unreachable) nodes that keep their ring positions. It is one less than
@@ -71,8 +69,9 @@ pub(crate) struct Membership {
     weight: WeightDebouncer,
     /// Round counter, used to rotate through a long roster when gossiping.
     rounds: usize,
-    /// The address of another process that claimed this node's ID, and when it did.
-    pub(crate) twin: Option<(String, Duration)>,
+    /// The processes that have the ID of this node or of a peer, by address.
+    pub(crate) twins: BTreeMap<String, Twin>,
+    pub(crate) shared_address: SharedAddress,
     /// Index of the next peer to send a heartbeat to.
     next: usize,
     /// The rings, and the value of `changes` they were computed for. They are rebuilt
@@ -105,8 +104,8 @@ pub(crate) struct PeerState {
     roster_digest: Option<u64>,
     /// The instance ID of the peer's previous process. If that ID appears again, two running
     /// processes share the node ID.
-    previous_instance: Option<u64>,
-    pub(crate) twin: Option<(String, Duration)>,
+    pub(crate) previous_instance: Option<u64>,
+    pub(crate) shared_address: SharedAddress,
     /// How far the peer's clock is ahead of ours, in milliseconds.
     pub(crate) clock_ahead_ms: i64,
     pub(crate) detector: Arc<FailureDetector>,
@@ -134,7 +133,8 @@ impl Membership {
             next_absent: 0,
             weight: WeightDebouncer::default(),
             rounds: 0,
-            twin: None,
+            twins: BTreeMap::new(),
+            shared_address: SharedAddress::default(),
             next: 0,
             rings: (0, rings),
             changes: 0,
@@ -157,7 +157,7 @@ impl Membership {
     }
 
     /// Builds the hello to send to the node at `address`.
-    pub(crate) fn hello(&self, address: &str) -> Hello {
+    pub(crate) fn hello(&self, address: &str, now: Duration) -> Hello {
         let digest = self.digest();
         let mut others = self.peers.values();
         let is_in_sync = others.any(|o| o.member.address == address && o.digest == digest);
@@ -171,8 +171,15 @@ impl Membership {
         let gossiped =
             reachable.iter().cycle().skip(from).take(reachable.len().min(GOSSIPED_MEMBERS_MAX));
         let others = gossiped.map(|member| (*member).clone()).collect();
-        let roster = Some(self.roster_gossip(address));
-        Hello { me: self.me.clone(), others, digest, about: self.about.clone(), roster }
+        Hello {
+            me: self.me.clone(),
+            others,
+            digest,
+            about: self.about.clone(),
+            roster: Some(self.roster_gossip(address)),
+            twins: self.twin_gossip(),
+            is_address_shared: self.shared_addresses(now).any(|it| it.address == address),
+        }
     }
 
     fn roster_gossip(&self, address: &str) -> RosterGossip {
@@ -222,14 +229,16 @@ impl Membership {
         was_away
     }
 
-    /// Merges a hello and returns its sender's state. Returns `None` if the sender has this node's
-    /// ID or the cluster is full.
+    /// Merges a hello and returns its sender's state. Returns `None` if the sender is this node or
+    /// a twin, or the cluster is full.
     fn merge_hello(&mut self, hello: Hello, now: Duration) -> Option<&mut PeerState> {
-        let Hello { me: member, others, digest, about, roster } = hello;
-        if member.id == self.me.id {
-            if about.instance != self.about.instance {
-                self.twin = Some((member.address, now));
-            }
+        let Hello { me: member, others, digest, about, roster, twins, is_address_shared } = hello;
+        if is_address_shared {
+            self.shared_address.confirm(now);
+        }
+        let is_primary = self.observe_process(&member, about.instance, now);
+        self.merge_twin_gossip(twins, now);
+        if !is_primary {
             return None;
         }
         for peer in others {
@@ -243,22 +252,16 @@ impl Membership {
         }
         let known = self.peers.entry(member.id);
         let known = known.or_insert_with(|| PeerState::discovered(member.clone()));
-        if known.about.instance != about.instance
-            && known.previous_instance.replace(known.about.instance) == Some(about.instance)
-        {
-            known.twin = Some((known.member.address.clone(), now));
-        }
         if known.member != member {
             (known.member, known.fingerprint) = (member.clone(), member_fingerprint(&member));
             self.changes += 1;
             self.digest = OnceLock::new();
         }
-        let is_twin = recent_twin(known.twin.as_ref(), now).is_some();
         known.roster_digest = roster.as_ref().map(|gossip| gossip.digest);
         self.roster.merge(roster.into_iter().flat_map(|gossip| gossip.records));
         // Do not update the roster while two processes share this node ID, since each hello would
         // overwrite the other's record. A tombstone is still replaced.
-        if !is_twin || self.roster.has_tombstone(member.id) {
+        if !self.has_twin(member.id, now) || self.roster.has_tombstone(member.id) {
             self.roster.observe(&member, about.instance, self.about.now);
         }
         let agrees = digest == self.digest();
@@ -274,6 +277,7 @@ impl Membership {
     /// if it was reachable until now.
     pub(crate) fn mark_away(&mut self, address: &str) -> (bool, Option<WorkerId>) {
         let (mut is_known, mut newly_away) = (false, None);
+        self.mark_twin_away(address);
         for (id, peer) in &mut self.peers {
             if peer.member.address == address {
                 is_known = true;
@@ -323,6 +327,7 @@ impl Membership {
         let before = self.peers.len();
         self.record_absences(now);
         self.forget_cache_only(now);
+        self.expire_twins(now);
         self.peers.retain(|id, peer| match peer.answered_at {
             Some(_) if !peer.is_away => true,
             Some(heard) => {
@@ -356,6 +361,7 @@ impl Membership {
         });
         let mut targets: Vec<String> = targets.collect();
         targets.extend(self.next_absent());
+        targets.extend(self.twins.keys().cloned());
         self.rounds += 1;
         targets
     }
@@ -439,18 +445,12 @@ impl PeerState {
             disagrees_since: None,
             roster_digest: None,
             previous_instance: None,
-            twin: None,
+            shared_address: SharedAddress::default(),
             clock_ahead_ms: 0,
             detector: Arc::default(),
             read_bytes: Arc::default(),
         }
     }
-}
-
-/// Returns the address of a second process with the same node ID, if one was detected recently.
-pub(crate) fn recent_twin(twin: Option<&(String, Duration)>, now: Duration) -> Option<&str> {
-    let recent = twin.filter(|(_, seen)| now.saturating_sub(*seen) <= TWIN_TTL);
-    recent.map(|(address, _)| address.as_str())
 }
 
 /// Returns a hash of all fields of a member. Collisions are negligibly rare.

@@ -13,7 +13,8 @@ use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    nodes::{Cluster, HEARTBEAT_INTERVAL},
+    heartbeats::HEARTBEAT_INTERVAL,
+    nodes::Cluster,
     wire::{MOUNT_CHANGE, MOUNTS, MountSource, NodeInfo},
 };
 

@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The cluster client: sends requests to peers and keeps the membership up to date.
+//! The cluster client: sends requests to peers.
 //!
-//! Each node sends a hello (a heartbeat with gossip) to its peers every [`HEARTBEAT_INTERVAL`], so
-//! one seed address is enough to discover the cluster (`members`). A task that waits for a peer
-//! also monitors its liveness (`failure_detector`), and gives up on a dead peer within half a
-//! second.
+//! A task that waits for a peer also monitors its liveness (`failure_detector`), and gives up on a
+//! dead peer within half a second.
 //!
 //! Locking: one lock guards the membership state, and is held only for lookups and updates.
 
@@ -20,7 +18,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, future::join_all, stream};
+use futures::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -37,11 +35,12 @@ use larder_protocol::{
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::watch;
 
 use crate::{
     dedicated_runtime::DedicatedRuntime,
     disk_watchdog::DiskWatchdog,
-    failure_detector::{self, FailureDetector, PROBE_DELAY, PROBE_TIMEOUT},
+    failure_detector::{FailureDetector, PROBE_DELAY, PROBE_TIMEOUT},
     http_client::{HttpClient, client},
     key::ClusterKey,
     members::Membership,
@@ -50,18 +49,11 @@ use crate::{
     rings::Rings,
     roster_file::RosterFile,
     tls::ClusterTls,
-    wire::{ASK, CACHED, HELLO, Hello, MISSING, NodeInfo, PIECE, PROOF, REPLICATE},
+    wire::{ASK, CACHED, MISSING, NodeInfo, PIECE, PROOF, REPLICATE},
 };
 
-/// Interval between heartbeat rounds.
-pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Seed names are resolved once per this many rounds, and in every round while no peer is
-/// reachable.
-const SEED_RESOLVE_ROUNDS: u64 = 30;
 /// A peer heard from within this time still counts as present.
 const PRESENCE_WINDOW: Duration = Duration::from_secs(10);
-/// Timeout for a periodic hello.
-const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum size of a JSON response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
@@ -84,18 +76,20 @@ pub struct ClusterSettings {
 
 /// A handle to the cluster: its membership, and clients for requests to peers.
 pub struct Cluster {
-    this: Weak<Self>,
+    pub(crate) this: Weak<Self>,
     pub(crate) settings: ClusterSettings,
     pub(crate) client: HttpClient,
     /// Heartbeats have their own runtime and their own connection pool.
-    heartbeat_runtime: DedicatedRuntime,
-    heartbeat_client: HttpClient,
+    pub(crate) heartbeat_runtime: DedicatedRuntime,
+    pub(crate) heartbeat_client: HttpClient,
     members: RwLock<Membership>,
     pub(crate) roster_file: RosterFile,
     /// Whether the rings are being rebuilt.
     is_rebuilding_rings: AtomicBool,
     /// Whether a join failure has been logged since the last successful hello.
-    has_warned: AtomicBool,
+    pub(crate) has_warned: AtomicBool,
+    /// Whether another process runs with this node's ID.
+    pub(crate) has_twin: watch::Sender<bool>,
     /// Detects a hung local disk.
     pub(crate) watchdog: DiskWatchdog,
 }
@@ -129,57 +123,14 @@ impl Cluster {
             roster_file,
             is_rebuilding_rings: AtomicBool::new(false),
             has_warned: AtomicBool::new(false),
+            has_twin: watch::Sender::new(false),
             watchdog: DiskWatchdog::default(),
         }))
     }
 
-    /// Sends heartbeats until the future is dropped. `about` supplies the node information in each
-    /// heartbeat. `hints` are addresses of former peers, which are needed if the roster was lost or
-    /// the previous release did not keep one.
-    pub async fn run(self: Arc<Self>, hints: Vec<String>, about: impl Fn() -> NodeInfo + Send) {
-        self.members_mut().hints = hints;
-        tokio::join!(self.rounds(about), self.keep_roster_saved());
-    }
-
-    async fn rounds(&self, about: impl Fn() -> NodeInfo + Send) {
-        for round in 0_u64.. {
-            let about = about();
-            self.members_mut().update_about(about);
-            if self.watchdog.is_healthy(self.settings.clock.elapsed()) {
-                self.round(round).await;
-            }
-            // Shorten the wait after the first round. Its replies list all peers, and they should
-            // learn of this node before it handles any write.
-            self.settings
-                .clock
-                .sleep(if round == 0 { PROBE_DELAY } else { HEARTBEAT_INTERVAL })
-                .await;
-        }
-    }
-
-    pub(crate) async fn round(&self, round: u64) {
-        let mut addresses = self.members_mut().next_heartbeat_targets();
-        let is_due = self.members().is_alone() || round.is_multiple_of(SEED_RESOLVE_ROUNDS);
-        let seeds = if is_due { self.resolve_seeds().await } else { Vec::new() };
-        addresses.extend(seeds.iter().cloned());
-        addresses.sort();
-        addresses.dedup();
-        addresses.retain(|address| *address != self.settings.me.address);
-        let answered = join_all(addresses.iter().map(|address| self.heartbeat(address))).await;
-        let mut greeted = addresses.iter().zip(answered);
-        if !seeds.is_empty() && greeted.all(|(it, answered)| answered || !seeds.contains(it)) {
-            // Every seed answered (trivially so if the only seed is this node), so there are no
-            // undiscovered peers.
-            self.members_mut().isolation = None;
-        }
-        self.members_mut().expire_peers(self.settings.clock.elapsed());
-        self.roster_file.changed.notify_one();
-        self.rebuild_rings();
-    }
-
     /// Rebuilds the rings in the background if the members have changed. The old rings apply until
     /// then.
-    fn rebuild_rings(&self) {
+    pub(crate) fn rebuild_rings(&self) {
         let is_due = self.members().pending_ring_update().is_some();
         let Some(this) = self.this.upgrade().filter(|_| is_due) else { return };
         if !self.is_rebuilding_rings.swap(true, Ordering::AcqRel) {
@@ -192,83 +143,6 @@ impl Cluster {
                 }
                 this.is_rebuilding_rings.store(false, Ordering::Release);
             });
-        }
-    }
-
-    /// Resolves the seed names to addresses.
-    pub(crate) async fn resolve_seeds(&self) -> Vec<String> {
-        let mut addresses = Vec::new();
-        for name in &self.settings.join {
-            match tokio::net::lookup_host(name.as_str()).await {
-                Ok(found) => addresses.extend(found.map(|address| address.to_string())),
-                Err(error) => {
-                    self.warn_once(&format!("cannot resolve join address '{name}': {error}"))
-                }
-            }
-        }
-        addresses
-    }
-
-    /// Sends a heartbeat to `address`. Returns whether a node of this cluster answered.
-    pub(crate) async fn heartbeat(&self, address: &str) -> bool {
-        let response = self.send_hello(address, HELLO_TIMEOUT).await;
-        let is_mismatch = response.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied);
-        self.members_mut().set_key_mismatch(address, is_mismatch);
-        match &response {
-            Ok(()) => self.has_warned.store(false, Ordering::Relaxed),
-            Err(error) if error.kind() == ErrorKind::Exhausted => {}
-            Err(error) if !self.mark_away(address) => {
-                self.warn_once(&format!("cannot join the node at {address}: {error}"));
-            }
-            Err(_) => {}
-        }
-        response.is_ok()
-    }
-
-    pub(crate) async fn send_hello(&self, address: &str, wait: Duration) -> Result<()> {
-        let this =
-            self.this.upgrade().ok_or_else(|| Error::unavailable("this node is shutting down"))?;
-        let address = address.to_owned();
-        self.heartbeat_runtime
-            .run(async move { this.exchange_hellos(&address, wait).await })
-            .await?
-    }
-
-    async fn exchange_hellos(&self, address: &str, wait: Duration) -> Result<()> {
-        let hello = self.members().hello(address);
-        let request = self.send::<Hello>(&self.heartbeat_client, address, HELLO, &hello);
-        let hello = tokio::select! {
-            // Prefer a reply that has already arrived, even if this task was polled late.
-            biased;
-            hello = request => hello?,
-            on_time = failure_detector::wait(&self.settings.clock, wait) => {
-                return Err(match on_time {
-                    true => Error::unavailable("request timed out"),
-                    false => Error::exhausted("this node is too busy to process heartbeats"),
-                });
-            }
-        };
-        let (node, at) = (hello.me.id, hello.me.address.clone());
-        if self.members_mut().on_reply(hello, self.settings.clock.elapsed()) {
-            tracing::info!(%node, address = at, "node is reachable");
-        }
-        self.roster_file.changed.notify_one();
-        Ok(())
-    }
-
-    /// Handles a hello from a peer and returns the reply.
-    pub(crate) fn handle_hello(&self, hello: Hello) -> Hello {
-        let address = hello.me.address.clone();
-        self.members_mut().on_hello(hello, self.settings.clock.elapsed());
-        self.roster_file.changed.notify_one();
-        self.rebuild_rings();
-        self.members().hello(&address)
-    }
-
-    /// Logs a join failure. Further ones are suppressed until a hello succeeds.
-    pub(crate) fn warn_once(&self, message: &str) {
-        if !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!("{message}");
         }
     }
 
@@ -353,7 +227,7 @@ impl Cluster {
     }
 
     /// Marks the node at `address` as away. Returns whether the address is known.
-    fn mark_away(&self, address: &str) -> bool {
+    pub(crate) fn mark_away(&self, address: &str) -> bool {
         let (is_known, newly_away) = self.members_mut().mark_away(address);
         if let Some(node) = newly_away {
             tracing::info!(%node, address, "node is unreachable");
@@ -471,7 +345,10 @@ impl Peers for Cluster {
     }
 
     fn absent(&self) -> Vec<WorkerId> {
-        self.members().absent().map(|record| record.id).collect()
+        let members = self.members();
+        // A request by ID reaches only one of the processes that share it.
+        let twins = members.confirmed_twins(self.settings.clock.elapsed()).map(|(id, _)| id);
+        members.absent().map(|record| record.id).chain(twins).collect()
     }
 
     fn reachable(&self) -> Vec<WorkerId> {

@@ -10,14 +10,13 @@ use larder_client::rights::{
     key_store::{ForgottenNode, KeyStoreCluster},
 };
 use larder_core::{Error, ErrorKind, Result};
-use larder_protocol::member::{Member, WorkerId};
+use larder_protocol::member::WorkerId;
 use larder_replication::{Message, Peer, Reply, Transport};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
     front_end::LocalServices,
-    members::recent_twin,
     nodes::Cluster,
     wire::{REGISTER, REPLICATE},
 };
@@ -36,17 +35,12 @@ impl Transport for Cluster {
             address: address.to_owned(),
             is_away,
         };
-        let mut all = Vec::new();
-        for peer in members.current() {
-            let Member { id, address, .. } = &peer.member;
-            all.push(node(*id, address, peer.is_away));
-            // Include a second process with the same node ID (started from a copied state
-            // directory). It also serves clients, so it needs key updates too.
-            let twin = recent_twin(peer.twin.as_ref(), now).filter(|twin| twin != address);
-            all.extend(twin.map(|twin| node(*id, twin, false)));
-        }
-        let own_twin = recent_twin(members.twin.as_ref(), now);
-        all.extend(own_twin.map(|twin| node(members.me.id, twin, false)));
+        let mut all = Vec::from_iter(
+            members.current().map(|it| node(it.member.id, &it.member.address, it.is_away)),
+        );
+        // A twin serves clients too, so the confirmation of its primary does not count for it.
+        all.extend(members.running_twins().map(|(address, it)| node(it.id, address, it.is_away)));
+        all.extend(members.shared_addresses(now).map(|it| node(it.id, &it.address, true)));
         all.extend(members.absent().map(|record| node(record.id, &record.address, true)));
         all.sort_by_key(|node| node.is_away);
         all
@@ -57,10 +51,17 @@ impl Transport for Cluster {
     }
 
     async fn probe(&self, node: &Peer) -> Result<()> {
+        let now = self.settings.clock.elapsed();
+        if self.members().shared_addresses(now).any(|it| it.address == node.address) {
+            return Err(Error::unavailable(
+                "a second node has this ID and this address, so it cannot be reached",
+            ));
+        }
         self.send_hello(&node.address, PROBE_WAIT_MAX).await?;
         let members = self.members();
-        let mut reachable = members.peers.values().filter(|peer| !peer.is_away);
-        match reachable.any(|peer| peer.member.id.to_string() == node.id) {
+        let peers = members.peers.values().filter(|peer| !peer.is_away).map(|peer| peer.member.id);
+        let twin = members.twins.get(&node.address).map(|twin| twin.id);
+        match peers.chain(twin).any(|id| id.to_string() == node.id) {
             true => Ok(()),
             false => Err(Error::unavailable("a different node responds at its address")),
         }

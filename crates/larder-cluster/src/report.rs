@@ -8,7 +8,7 @@ use larder_core::UnixMillis;
 use larder_protocol::{member::Member, wire::peer::NodeReport};
 
 use crate::{
-    members::{Membership, PeerState, recent_twin},
+    members::{Membership, PeerState},
     nodes::Cluster,
     wire::NodeInfo,
 };
@@ -45,7 +45,7 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
     };
     let me = NodeReport {
         state: if members.me.leaves { "leaving" } else { "here" }.to_owned(),
-        differs: twin_warning(members, now)
+        differs: twin_warning(members, &members.me, now)
             .into_iter()
             .chain(members.isolation().map(str::to_owned))
             .collect(),
@@ -84,14 +84,17 @@ fn key_mismatch_warning(members: &Membership, address: &str) -> Option<String> {
     })
 }
 
-fn twin_warning(members: &Membership, now: Duration) -> Option<String> {
-    recent_twin(members.twin.as_ref(), now).map(|address| {
-        format!("the node at {address} has the same ID as this one; give each its own --state")
+fn twin_warning(members: &Membership, member: &Member, now: Duration) -> Option<String> {
+    let twins = members.confirmed_twins(now).filter(|(id, _)| *id == member.id);
+    let twins: Vec<&str> = twins.map(|(_, address)| address).collect();
+    let (here, there) = (&member.address, twins.join(" and "));
+    (!twins.is_empty()).then(|| {
+        format!("the nodes at {here} and {there} have the same ID; give each its own --state")
     })
 }
 
 fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<String> {
-    let mut differs = Vec::new();
+    let mut differs = Vec::from_iter(twin_warning(members, &peer.member, now));
     if peer.is_away {
         let called = peer
             .contacted_at
@@ -105,12 +108,6 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
         }
         differs.extend(key_mismatch_warning(members, &peer.member.address));
         return differs;
-    }
-    if let Some(address) = recent_twin(peer.twin.as_ref(), now) {
-        let here = &peer.member.address;
-        differs.push(format!(
-            "the nodes at {here} and {address} have the same ID; give each its own --state"
-        ));
     }
     let (mine, its) = (&members.about, &peer.about);
     if mine.version != its.version {

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 
 use crate::{
-    nodes::{Cluster, HEARTBEAT_INTERVAL},
+    heartbeats::HEARTBEAT_INTERVAL,
+    nodes::Cluster,
     roster::{Roster, RosterRecord},
 };
 

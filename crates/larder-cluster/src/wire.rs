@@ -7,7 +7,7 @@ use larder_core::{MountName, UnixMillis};
 use larder_protocol::member::Member;
 use serde::{Deserialize, Serialize};
 
-use crate::roster::RosterGossip;
+use crate::{roster::RosterGossip, twins::TwinGossip};
 
 /// Route for heartbeats and membership gossip.
 pub(crate) const HELLO: &str = "/v1/hello";
@@ -74,6 +74,12 @@ pub(crate) struct Hello {
     /// Roster gossip. `None` from releases that have no roster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) roster: Option<RosterGossip>,
+    /// The processes that share a node ID.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) twins: Vec<TwinGossip>,
+    /// Whether two processes with the receiver's ID advertise the receiver's address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_address_shared: bool,
 }
 
 /// Information that a node reports about itself, mainly for status output.

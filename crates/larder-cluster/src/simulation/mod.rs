@@ -8,6 +8,7 @@
 //! number of seeds. `LARDER_TEST_SEED=17` runs a single seed.
 
 mod membership;
+mod twins;
 
 use std::{
     cell::RefCell,
@@ -122,7 +123,8 @@ impl World {
     }
 
     fn hello(&self, from: usize, to: usize) -> Hello {
-        let mut hello = self.nodes[from].members.hello(&self.nodes[to].members.me.address);
+        let address = &self.nodes[to].members.me.address;
+        let mut hello = self.nodes[from].members.hello(address, self.now(from));
         hello.roster.take_if(|_| self.nodes[from].is_old || self.nodes[to].is_old);
         hello
     }
@@ -268,7 +270,7 @@ impl World {
                 assert!(!known.is_away, "{at} does not reach {other}");
                 assert!(known.disagrees_since.is_none(), "{at} and {other} have different views");
             }
-            assert!(members.twin.is_none(), "{at} has a twin");
+            assert_eq!(members.confirmed_twins(self.now(*at)).count(), 0, "{at} sees a twin");
         }
         for piece in 0..PIECES {
             let owner = |at: &usize| {
@@ -413,10 +415,10 @@ fn many_members() {
                 for address in targets {
                     let to = at_address[&address];
                     if to != from {
-                        let hello = members[from].hello(&address);
+                        let hello = members[from].hello(&address, now);
                         last += serde_json::to_vec(&hello).expect("a hello serializes").len();
                         members[to].on_hello(hello, now);
-                        let hello = members[to].hello(&member(from).address);
+                        let hello = members[to].hello(&member(from).address, now);
                         last += serde_json::to_vec(&hello).expect("a hello serializes").len();
                         members[from].on_reply(hello, now);
                     }
