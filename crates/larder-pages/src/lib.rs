@@ -44,7 +44,7 @@ pub use catalogue::{
 };
 pub use content::Ownership;
 pub use curve::{AccountCurve, MissRatioCurve, MissRatioSampler, SCALES, SegmentRead};
-pub use disks::DIRECTORIES_MAX;
+pub use disks::{DIRECTORIES_MAX, dry_run::check_directories};
 pub use evict::CacheSimulation;
 pub use index::{IndexKey, MemoryIndex, RecordIndex};
 pub use maintenance::inventory::UnaccountedDirectory;

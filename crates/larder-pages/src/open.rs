@@ -151,7 +151,7 @@ fn initial_state(
 }
 
 /// Returns whether an open error is a disk failure rather than a configuration mistake.
-fn is_disk_failure(error: &Error) -> bool {
+pub(crate) fn is_disk_failure(error: &Error) -> bool {
     let source = std::error::Error::source(error);
     let source = source.and_then(|source| source.downcast_ref::<io::Error>());
     let read_only = source.is_some_and(|source| source.kind() == io::ErrorKind::ReadOnlyFilesystem);

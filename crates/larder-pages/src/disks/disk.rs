@@ -229,20 +229,7 @@ fn take_lock(path: &Path) -> Result<DirectoryLock> {
     drop(write().map_err(|error| unusable(path, error))?);
     // Keep the file open read-only, so that the file system can still be remounted read-only.
     let file = File::open(&name).map_err(|error| unusable(path, error))?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {}
-        Err(Errno::WOULDBLOCK) => {
-            let mut holder = String::new();
-            let read = (&file).take(state_file::LENGTH_MAX).read_to_string(&mut holder);
-            let holder = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
-            let holder = holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
-            return Err(Error::already_exists(format!(
-                "cache directory {} is in use by another larder process{holder}",
-                path.display()
-            )));
-        }
-        Err(errno) => return Err(unusable(path, errno.into())),
-    }
+    try_lock(path, &file, None)?;
     let note = write().and_then(|mut file| {
         file.set_len(0)?;
         writeln!(file, "{}", std::process::id())
@@ -251,45 +238,64 @@ fn take_lock(path: &Path) -> Result<DirectoryLock> {
     Ok(DirectoryLock(file))
 }
 
-/// Validates or writes the format file, and returns whether the directory is new. Rejects a `pages`
-/// directory that Larder did not create, because reconciliation would delete its files.
+/// Locks the lock `file` of a directory, unless the process `tolerated` holds it.
+pub(super) fn try_lock(path: &Path, file: &File, tolerated: Option<u32>) -> Result<()> {
+    match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(()),
+        Err(Errno::WOULDBLOCK) => {
+            let mut holder = String::new();
+            let read = file.take(state_file::LENGTH_MAX).read_to_string(&mut holder);
+            let holder = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
+            if holder.is_some() && holder == tolerated {
+                return Ok(());
+            }
+            let holder = holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default();
+            Err(Error::already_exists(format!(
+                "cache directory {} is in use by another larder process{holder}",
+                path.display()
+            )))
+        }
+        Err(errno) => Err(unusable(path, errno.into())),
+    }
+}
+
+/// Validates or writes the format file, and returns whether the directory is new.
 fn check_format(path: &Path) -> Result<bool> {
     let format = path.join("format");
+    let found = read_format(path)?;
     let unusable = |error| unusable(path, error);
-    let found = state_file::read(&format).map_err(unusable)?;
-    let has_pages = path.join("pages").exists();
     match found.as_deref() {
         Some(FORMAT) => return Ok(false),
-        None if !has_pages => {
+        None if !path.join("pages").exists() => {
             state_file::write(&format, FORMAT).map_err(unusable)?;
             return Ok(true);
         }
         Some(text) if LEGACY_FORMATS.contains(&text) => {}
-        found => {
-            let is_ours = match found {
-                Some(text) if state_file::single_bit_flips(text).any(|before| before == FORMAT) => {
-                    true
-                }
-                Some(text) if is_newer_format(text) => false,
-                _ => {
-                    let identity = state_file::read(&path.join("identity")).map_err(unusable)?;
-                    identity.is_some_and(|text| parse_identity(&text).is_some())
-                }
-            };
-            if !is_ours {
-                return Err(format_error(path, found));
-            }
-            tracing::warn!(
-                directory = %path.display(),
-                found = %found.unwrap_or_default().escape_default(),
-                "the format file of a cache directory is corrupt; rewriting it and checking all \
-                 files against the index"
-            );
-        }
+        found => tracing::warn!(
+            directory = %path.display(),
+            found = %found.unwrap_or_default().escape_default(),
+            "the format file of a cache directory is corrupt; rewriting it and checking all files \
+             against the index"
+        ),
     }
     reset_state(path).map_err(unusable)?;
     state_file::write(&format, FORMAT).map_err(unusable)?;
     Ok(false)
+}
+
+/// Returns the format file of a directory that this version may use. Rejects a `pages` directory
+/// that Larder did not create, because reconciliation would delete its files.
+pub(super) fn read_format(path: &Path) -> Result<Option<String>> {
+    let read = |name| state_file::read(&path.join(name)).map_err(|error| unusable(path, error));
+    let found = read("format")?;
+    let is_ours = match found.as_deref() {
+        None if !path.join("pages").exists() => true,
+        Some(text) if text == FORMAT || LEGACY_FORMATS.contains(&text) => true,
+        Some(text) if state_file::single_bit_flips(text).any(|before| before == FORMAT) => true,
+        Some(text) if is_newer_format(text) => false,
+        _ => read("identity")?.is_some_and(|text| parse_identity(&text).is_some()),
+    };
+    if is_ours { Ok(found) } else { Err(format_error(path, found.as_deref())) }
 }
 
 /// Returns whether a later version wrote this format file, allowing for one flipped bit.
@@ -372,12 +378,18 @@ fn probe_hole_punching(path: &Path) -> Result<()> {
         .truncate(true)
         .open(&name)
         .map_err(|error| unusable(path, error))?;
-    let punched = rustix::io::write(&file, &[1]).and_then(|_| {
-        let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        fallocate(&file, how, 0, crate::page_set::BLOCK)
-    });
+    let punched = punch_hole(path, &file);
     // Ignore errors: the next probe overwrites a leftover file.
     drop(fs::remove_file(&name));
+    punched
+}
+
+/// Punches a hole into a scratch `file` on the file system of the directory `path`.
+pub(super) fn punch_hole(path: &Path, file: &File) -> Result<()> {
+    let punched = rustix::io::write(file, &[1]).and_then(|_| {
+        let how = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        fallocate(file, how, 0, crate::page_set::BLOCK)
+    });
     punched.map_err(|errno| match errno {
         Errno::OPNOTSUPP | Errno::NOSYS => Error::unsupported(format!(
             "cache directory {} is on a file system that cannot punch holes; use a local ext4, \
@@ -405,7 +417,7 @@ fn clamp_capacity(path: &Path, wanted: ByteSize) -> Result<u64> {
 }
 
 /// Converts an I/O error on a cache directory into an error with a remedy.
-fn unusable(path: &Path, error: io::Error) -> Error {
+pub(super) fn unusable(path: &Path, error: io::Error) -> Error {
     let path = path.display();
     match error.kind() {
         IoErrorKind::PermissionDenied => Error::denied(format!(

@@ -3,6 +3,7 @@
 
 pub(crate) mod backing;
 pub(crate) mod disk;
+pub(crate) mod dry_run;
 pub(crate) mod state_file;
 pub(crate) mod table;
 
