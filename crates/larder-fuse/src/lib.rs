@@ -42,6 +42,7 @@
 //! - `prune`: inode eviction.
 //! - `mount_changes`: invalidation when a mount is changed or removed.
 //! - `mount_updater`: added mounts, and the switch from `ro` to `rw`.
+//! - `mount_watch`: whether programs still reach the mount.
 //! - `listing` and `readdir`: open directories and their entries.
 //! - `open_file` and `reopen`: open files, and those of a previous process.
 //! - `faults`: random page faults in mapped files.
@@ -76,6 +77,7 @@ mod listing;
 mod mount;
 mod mount_changes;
 mod mount_updater;
+mod mount_watch;
 mod mountinfo;
 mod mountpoint;
 mod namespace;
@@ -104,6 +106,7 @@ pub use bare::{
 };
 pub use mount::FuseFrontEnd;
 pub use mount_updater::MountUpdater;
+pub use mount_watch::{MountLoss, MountWatch};
 pub use mountinfo::{MountLine, mount_table};
 pub use mountpoint::{MARK, is_mounted, mark, mount_device};
 pub use passthrough::{Passthrough, passthrough_unavailable_reason};

@@ -30,6 +30,7 @@ use crate::{
     device::Device,
     kernel::FuseServer,
     mount_updater::MountUpdater,
+    mount_watch::MountWatch,
     mountpoint::{self, MountLine, UnmountMode},
     server_builder::ServerBuilder,
     session::{IdleSession, RunningSession, offers_resend},
@@ -287,6 +288,13 @@ impl FuseFrontEnd {
             mountpoint: self.mountpoint.clone(),
             device: self.line.device.clone(),
         }
+    }
+
+    /// Returns a handle that tells whether programs still reach the mount.
+    #[must_use]
+    pub fn watch(&self) -> MountWatch {
+        let (mountpoint, number) = (self.mountpoint.clone(), self.line.device.clone());
+        MountWatch { mountpoint, number, device: Arc::downgrade(&self.device) }
     }
 
     /// Returns the files that are being written, or `None` without a staging directory.

@@ -16,6 +16,9 @@ use crate::mountpoint::SUBTYPE;
 /// A line of `/proc/self/mountinfo`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountLine {
+    id: u64,
+    /// The id of the mount on which this one is mounted.
+    parent: u64,
     /// The mount point.
     pub point: PathBuf,
     /// `major:minor`.
@@ -64,11 +67,29 @@ fn topmost(table: Vec<MountLine>, point: &Path) -> Option<MountLine> {
     table.into_iter().rfind(|line| line.point == point)
 }
 
+/// Returns the mount that hides `line`: one on top of it, or on a directory above it.
+pub(crate) fn covering<'a>(table: &'a [MountLine], line: &MountLine) -> Option<&'a MountLine> {
+    let parent_of = |line: &&MountLine| table.iter().find(|it| it.id == line.parent);
+    let chain = std::iter::successors(Some(line), parent_of).take(table.len());
+    let chain: Vec<u64> = chain.map(|it| it.id).collect();
+    // Paths start below a mount on the root directory, so that hides nothing.
+    let others = table.iter().filter(|it| !chain.contains(&it.id) && it.point != Path::new("/"));
+    others.filter(|it| chain.contains(&it.parent)).find(|other| {
+        // A mount that is itself hidden by one in the chain hides nothing.
+        let mut siblings =
+            table.iter().filter(|it| it.parent == other.parent && it.id != it.parent);
+        let next = siblings.find(|it| chain.contains(&it.id));
+        next.unwrap_or(line).point.starts_with(&other.point)
+    })
+}
+
 /// Malformed lines are skipped.
 fn parse(text: &[u8]) -> Vec<MountLine> {
     let parse_line = |line: &[u8]| {
         let mut fields = line.split(|&byte| byte == b' ');
-        let device = fields.nth(2)?;
+        let mut number = || std::str::from_utf8(fields.next()?).ok()?.parse().ok();
+        let (id, parent) = (number()?, number()?);
+        let device = fields.next()?;
         let is_deleted = fields.next()?.ends_with(b"//deleted");
         let point = unescape(fields.next()?).into();
         let options = fields.next()?;
@@ -76,7 +97,8 @@ fn parse(text: &[u8]) -> Vec<MountLine> {
         let kind = fields.nth(1)?;
         let is_writable = options.starts_with(b"rw") && fields.nth(1)?.starts_with(b"rw");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        Some(MountLine { point, device: text(device), kind: text(kind), is_writable, is_deleted })
+        let (device, kind) = (text(device), text(kind));
+        Some(MountLine { id, parent, point, device, kind, is_writable, is_deleted })
     };
     text.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
 }
@@ -103,6 +125,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mount_is_covered_from_the_top_or_from_above() {
+        let cover = |more: &str| {
+            let text = format!(
+                "1 1 8:1 / / rw - ext4 a rw\n2 1 0:2 / /srv/a rw - tmpfs a rw\n\
+                 3 2 0:3 / /srv/a/b/mnt rw - fuse.larder a rw\n4 {more} rw - tmpfs a rw\n"
+            );
+            let table = parse(text.as_bytes());
+            covering(&table, &table[2]).is_some()
+        };
+        for hides in ["3 0:4 / /srv/a/b/mnt", "2 0:4 / /srv/a/b", "2 0:4 / /srv/a", "1 0:4 / /srv"]
+        {
+            assert!(cover(hides), "{hides}");
+        }
+        for not in ["3 0:4 / /srv/a/b/mnt/x", "2 0:4 / /srv/a/b/m", "1 0:4 / /srv/a/b", "1 0:4 / /"]
+        {
+            assert!(!cover(not), "{not}");
+        }
+    }
+
+    #[test]
     fn finds_topmost_mount_with_escaped_name() {
         let text = b"22 27 0:21 / /proc rw,relatime - proc proc rw\n\
             40 27 0:50 / /mnt/a\\040b\\134 ro shared:1 master:2 - fuse.sshfs s rw\n\
@@ -111,6 +153,8 @@ mod tests {
             42 27 0:52 / /mnt/a\\040b rw - tmpfs x\\0 rw\n";
         let at = |point: &str| topmost(parse(text), Path::new(point));
         let larder = MountLine {
+            id: 41,
+            parent: 27,
             point: "/mnt/a b\\".into(),
             device: "0:51".into(),
             kind: "fuse.larder".into(),

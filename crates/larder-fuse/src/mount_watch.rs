@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells whether programs still reach a mount at its mount point. Never accesses the mount.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Weak,
+};
+
+use crate::{
+    device::Device,
+    mountinfo::{covering, mount_table},
+};
+
+/// A handle to a FUSE mount that does not keep it alive.
+#[derive(Debug, Clone)]
+pub struct MountWatch {
+    pub(crate) mountpoint: PathBuf,
+    /// The mount's `major:minor`.
+    pub(crate) number: String,
+    pub(crate) device: Weak<Device>,
+}
+
+/// Why programs do not reach a mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MountLoss {
+    /// It was unmounted, perhaps lazily, or moved.
+    Unmounted,
+    /// It is still mounted, but its connection was aborted.
+    Aborted,
+    /// It is hidden by the mount at this path.
+    Covered(PathBuf),
+}
+
+impl MountWatch {
+    /// Returns the mount point as an absolute path with symlinks resolved.
+    #[must_use]
+    pub fn mountpoint(&self) -> &Path {
+        &self.mountpoint
+    }
+
+    /// Returns why the mount is lost, or `None` if it is not.
+    #[must_use]
+    pub fn loss(&self) -> Option<MountLoss> {
+        let is_connected = self.device.upgrade().is_some_and(|device| device.is_connected());
+        // This fails only for lack of descriptors or memory, which says nothing about the mount.
+        let table = mount_table().ok()?;
+        // The topmost is last, if the mount is bound onto itself.
+        let own = table.iter().rfind(|it| it.point == self.mountpoint && it.device == self.number);
+        match own.filter(|it| it.is_larder()) {
+            None => Some(MountLoss::Unmounted),
+            Some(_) if !is_connected => Some(MountLoss::Aborted),
+            Some(own) => covering(&table, own).map(|it| MountLoss::Covered(it.point.clone())),
+        }
+    }
+}
