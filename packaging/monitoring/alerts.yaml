@@ -7,6 +7,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Larder is not responding. Run `systemctl status larder`.
+      # The other checks have alerts of their own.
+      - alert: LarderUnhealthy
+        expr: larder_health_problems{severity="error",check=~"server|fuse|state|writes|config"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A health check is failing. `larder doctor` says why.
+      - alert: LarderNodesInconsistent
+        expr: larder_health_problems{severity="error",check="node"} > ignoring (check, severity) larder_nodes_away
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes share an ID, or differ in their mounts or clocks. `larder doctor` says which.
       - alert: LarderStoreFailing
         expr: larder_stores_failing > 0
         for: 5m

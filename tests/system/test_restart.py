@@ -33,6 +33,7 @@ from conftest import (
     until,
 )
 from nodes import Cluster, report
+from stores import mount
 
 # Too long to be cached by its lookup, after which the kernel would read it without the daemon.
 BODY = random.Random(1).randbytes(1_100_000)
@@ -184,6 +185,51 @@ def test_a_bad_binary_or_configuration_leaves_the_server_running(node, tmp_path)
             (node.directory / "larder.toml").write_text(text)
             refused(expected)
     assert "handing over" not in node.log.read_text() and (node.fuse / "lake/a").read_bytes() == BODY
+
+
+def test_reload_and_restart_refuse_the_same_files(make_node, tmp_path):
+    (node := make_node(config="[scrub]\nrate = '0'\n")).start()
+    (tmp_path / "empty").touch()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        for text, expected in {
+            "\n": "file is empty",
+            f'[access_log]\nfile = "{tmp_path}"': "access log",
+            '[access_log]\nfile = "/dev/absent/log"': "access log",
+            f'[cluster]\nlisten = "127.0.0.1:{taken.getsockname()[1]}"': "already in use",
+            f'[cluster]\nlisten = "127.0.0.1:{node.s3_port}"': "both have port",
+            f'[cluster]\nlisten = "127.0.0.1:0"\nkey_file = "{tmp_path}/empty"': f"{tmp_path}/empty",
+        }.items():
+            (node.directory / "larder.toml").write_text(text)
+            for command in ("reload", "restart"):
+                done = node.cli(command, check=False)
+                assert done.returncode == 2 and expected in done.stderr, (command, text, done.stderr)
+    assert "handing over" not in node.log.read_text()
+
+
+def test_a_restart_is_refused_if_the_successor_could_not_start(make_node, tmp_path):
+    node, other = make_node(mounted=False), make_node(mounted=False)
+    node.mounts, node.writable, node.config = {}, [], mount(f"file://{tmp_path}/store")
+    flags = node.command
+    node.command = lambda: [it for it in flags() if it != "--cache" and not str(it).endswith(node.capacity)]
+    node.start()
+    other.start()
+
+    def refused(text, expected):
+        (node.directory / "larder.toml").write_text(text)
+        done = node.cli("restart", check=False)
+        assert done.returncode == 2 and expected in done.stderr, done.stderr
+
+    (tmp_path / "foreign/pages").mkdir(parents=True)
+    (tmp_path / "link").symlink_to(tmp_path)
+    caches = lambda *paths: node.config + "".join(f'[[cache]]\npath = "{it}"\n' for it in paths)
+    refused(caches(other.cache), "in use by another larder")
+    refused(caches(tmp_path / "foreign"), "did not create")
+    refused(caches(tmp_path / "new", tmp_path / "link/new"), "given twice")
+    refused(caches(tmp_path / "new") + 'size = "1KiB"', "the minimum is")
+    refused(f'[cluster]\nlisten = "127.0.0.1:{free_port()}"\njoin = ["127.0.0.1:{free_port()}"]', "the cluster's mounts")
+    (node.state / "worker-id").write_text("?")
+    refused(node.config, "worker-id is corrupt")
+    assert "handing over" not in node.log.read_text() and not (tmp_path / "new").exists()
 
 
 def test_a_crash_after_a_killed_keeper_is_survived(node):

@@ -53,7 +53,7 @@ def test_fifty_mounts_fit_and_every_problem_is_counted(start):
     text = on_terminal(larder, 80, TERM="dumb")
     lines = text.splitlines()
     assert len(lines) < 24 and max(map(len, lines)) <= 80, text
-    hidden = int(re.search(r"and (\d+) more: mounts \1\n", text)[1])
+    hidden = int(re.search(r"and (\d+) more: mount \1\n", text)[1])
     assert hidden + text.count("error:   mount down-") == 20, text
     rows = [line for line in lines if line.startswith(("down-", "dir-"))]
     assert rows and all(row.endswith("failing") for row in rows), text

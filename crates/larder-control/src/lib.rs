@@ -9,6 +9,7 @@ mod admin;
 mod bodies;
 mod client;
 mod feeds;
+mod health;
 mod mounts;
 mod problem;
 mod requests;
@@ -25,6 +26,7 @@ pub use bodies::{
 };
 pub use client::{ControlClient, ControlError, ControlResponse, JsonLines, socket_path};
 pub use feeds::{FeedKind, FeedReport};
+pub use health::HealthProblem;
 pub use larder_protocol::wire::{job, job_health};
 pub use mounts::{MountChangeBody, MountChangeResult, MountListing, MountOperation, MountOrigin};
 pub use problem::Problem;

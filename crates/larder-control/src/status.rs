@@ -19,7 +19,7 @@ pub struct FrontEndAddress {
 }
 
 /// The status of a process, as returned by `/api/v1/status` and `larder status --json`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StatusDocument {
     /// The version of the binary.
     pub version: String,
@@ -30,6 +30,10 @@ pub struct StatusDocument {
     /// Why the process is not ready, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// What the health checks have found, the most severe first. `None` from a release that leaves
+    /// them to its clients.
+    #[serde(default)]
+    pub problems: Option<Vec<crate::HealthProblem>>,
     /// The address of each front end.
     pub faces: Vec<FrontEndAddress>,
     /// The mounts.

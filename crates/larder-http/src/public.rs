@@ -29,7 +29,7 @@ use crate::{
     problem::ApiError,
     scrape::{self, MetricsExporter},
     serve::serve,
-    status::{redact_for_public, status_document},
+    status::{not_ready_reason, redact_for_public, status_document},
     timing::with_timing,
     webhook,
 };
@@ -155,7 +155,7 @@ async fn handle_fallback(State(state): SharedState, request: Request) -> Respons
 }
 
 async fn readyz(State(state): SharedState) -> Response {
-    match state.context.readiness.reason() {
+    match not_ready_reason(&state.context) {
         None => "ready\n".into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
     }
@@ -164,14 +164,7 @@ async fn readyz(State(state): SharedState) -> Response {
 async fn metrics(State(state): SharedState) -> Result<Response, ApiError> {
     let filesystem = &state.context.filesystem;
     // Serve the counters even if the worker does not respond.
-    if let Ok(report) = filesystem.report().await {
-        scrape::refresh(filesystem.metrics(), &report);
-        state.scrape.refresh_health(&report);
-    }
-    if let Some(waiting) = state.context.waiting.report().await {
-        scrape::refresh_pending(filesystem.metrics(), &waiting);
-    }
-    state.scrape.refresh_jobs(&state.context.jobs.failures());
+    state.scrape.refresh(filesystem.metrics(), status_document(&state.context).await.ok());
     let text = scrape::pseudonymize_snapshots(&state.scrape.text()?, filesystem);
     Ok(([(CONTENT_TYPE, scrape::CONTENT_TYPE)], text).into_response())
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use larder_client::waiting::WaitingReport;
 use larder_client::{Filesystem, message::WorkerReport};
-use larder_control::job_health::JobFailure;
+use larder_control::{StatusDocument, Verdict, job_health::JobFailure};
 use larder_core::{Error, Metrics, Result, SnapshotName, StoreKind, metric::WaitingKind};
+use larder_overview::health;
 use prometheus_client::{
     encoding::text::encode,
-    metrics::{gauge::Gauge, info::Info},
+    metrics::{family::Family, gauge::Gauge, info::Info},
     registry::Registry,
 };
 use ring::hmac;
@@ -21,6 +22,7 @@ pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 #[derive(Debug)]
 pub(crate) struct MetricsExporter {
     registry: Registry,
+    problems: Family<[(&'static str, &'static str); 2], Gauge>,
     nodes_away: Gauge,
     stores_failing: Gauge,
     jobs_failed: Gauge,
@@ -51,10 +53,39 @@ impl MetricsExporter {
             "Schedules whose last job failed or could not start",
             schedules_failing.clone(),
         );
-        Self { registry, nodes_away, stores_failing, jobs_failed, schedules_failing }
+        let problems = Family::default();
+        registry.register(
+            "larder_health_problems",
+            "Problems that the health checks report",
+            problems.clone(),
+        );
+        Self { registry, problems, nodes_away, stores_failing, jobs_failed, schedules_failing }
     }
 
-    pub(crate) fn refresh_jobs(&self, failures: &[JobFailure]) {
+    /// Updates the gauges from the status, which is `None` if the worker does not respond.
+    pub(crate) fn refresh(&self, metrics: &Metrics, status: Option<StatusDocument>) {
+        let Some(status) = status else {
+            self.problems.get_or_create(&[("check", "server"), ("severity", "error")]).set(1);
+            return;
+        };
+        for name in health::CHECKS.iter().map(|check| check.name) {
+            for (verdict, severity) in [(Verdict::Fail, "error"), (Verdict::Warn, "warning")] {
+                let problems = status.problems.iter().flatten();
+                let count = problems.map(|it| i64::from(it.check == name && it.verdict == verdict));
+                self.problems
+                    .get_or_create(&[("check", name), ("severity", severity)])
+                    .set(count.sum());
+            }
+        }
+        for report in &status.workers {
+            refresh_sizes(metrics, report);
+            self.refresh_worker(report);
+        }
+        status.waiting.iter().for_each(|waiting| refresh_pending(metrics, waiting));
+        self.refresh_jobs(&status.job_failures);
+    }
+
+    fn refresh_jobs(&self, failures: &[JobFailure]) {
         self.jobs_failed.set(failures.iter().map(|it| i64::from(!it.is_scheduled)).sum());
         // Count each schedule once. It can have several failures: repeated failed jobs, or a failed
         // job and a failure to start the next one.
@@ -63,7 +94,7 @@ impl MetricsExporter {
         self.schedules_failing.set(i64::try_from(schedules.len()).unwrap_or(i64::MAX));
     }
 
-    pub(crate) fn refresh_health(&self, report: &WorkerReport) {
+    fn refresh_worker(&self, report: &WorkerReport) {
         self.nodes_away.set(report.nodes.iter().map(|it| i64::from(it.state == "away")).sum());
         self.stores_failing
             .set(report.mounts.iter().map(|it| i64::from(it.last_error.is_some())).sum());
@@ -109,7 +140,7 @@ pub(crate) fn pseudonymize_snapshots(text: &str, filesystem: &Filesystem) -> Str
 }
 
 /// Updates the gauges from the worker's report.
-pub(crate) fn refresh(metrics: &Metrics, report: &WorkerReport) {
+fn refresh_sizes(metrics: &Metrics, report: &WorkerReport) {
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     metrics.pages_resident_bytes.set(signed(report.resident_bytes));
     metrics.pages_capacity_bytes.set(signed(report.capacity_bytes));
@@ -118,7 +149,7 @@ pub(crate) fn refresh(metrics: &Metrics, report: &WorkerReport) {
 }
 
 /// Updates the gauges for data on this machine that is not yet uploaded to its store.
-pub(crate) fn refresh_pending(metrics: &Metrics, waiting: &WaitingReport) {
+fn refresh_pending(metrics: &Metrics, waiting: &WaitingReport) {
     let WaitingReport { files, kept, uploads } = waiting;
     let kinds = [
         ("file", files.count, files.bytes),

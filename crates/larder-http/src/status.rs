@@ -8,9 +8,10 @@ use larder_client::{
     message::{DiskReport, MountReport},
     rights::ReplicatedKeyStore,
 };
-use larder_control::{FrontEndAddress, StatusDocument};
+use larder_control::{Check, FrontEndAddress, StatusDocument};
 use larder_core::{MountName, Result, StoreKind};
 use larder_jobs::Jobs;
+use larder_overview::health;
 use larder_staging::StagingBacklog;
 
 use crate::{AdminSlot, Readiness, timing::waiting_requests};
@@ -34,7 +35,7 @@ pub struct HttpContext {
     pub observer: Arc<larder_overview::StatsRecorder>,
     /// The snapshot service, if available.
     pub snapshots: Option<Arc<larder_snapshots::Snapshots>>,
-    /// The readiness state of the process.
+    /// Whether the process is stopping.
     pub readiness: Readiness,
     /// The address of each front end.
     pub front_ends: Vec<FrontEndAddress>,
@@ -42,26 +43,67 @@ pub struct HttpContext {
     pub version: &'static str,
 }
 
+impl HttpContext {
+    /// Lets the dashboards of all nodes draw on this node's status.
+    pub fn share_status(&self) {
+        let context = self.clone();
+        self.observer.watch_status(move || {
+            let context = context.clone();
+            Box::pin(async move { status_document(&context).await })
+        });
+    }
+}
+
 /// Builds the status document. Fails if the worker's report is unavailable.
 pub(crate) async fn status_document(context: &HttpContext) -> Result<StatusDocument> {
-    let reason = context.readiness.reason();
+    let (worker, waiting, failed) = tokio::join!(
+        context.filesystem.report(),
+        context.waiting.report(),
+        context.admin.failed_checks()
+    );
     let (broken_files, broken) = context.filesystem.corrupt_parquet_files(100);
-    Ok(StatusDocument {
+    let status = StatusDocument {
         broken_files,
         broken,
         last_reload: context.admin.last_reload(),
         job_failures: context.jobs.failures(),
         notifications: context.feeds.reports(),
-        version: context.version.to_owned(),
-        pid: std::process::id(),
-        ready: reason.is_none(),
-        reason,
         faces: context.front_ends.clone(),
         mounts: context.filesystem.mounts().to_vec(),
-        workers: vec![context.filesystem.report().await?],
-        waiting: context.waiting.report().await,
+        workers: vec![worker?],
+        waiting,
         waiting_requests: waiting_requests(&context.filesystem),
-    })
+        ..process_status(context)
+    };
+    Ok(with_health(status, context, failed))
+}
+
+/// Returns why the node can't serve, if it can't. Waits for no disk and no other component.
+pub(crate) fn not_ready_reason(context: &HttpContext) -> Option<String> {
+    with_health(process_status(context), context, Vec::new()).reason
+}
+
+/// Returns a status that has only what the process knows about itself.
+fn process_status(context: &HttpContext) -> StatusDocument {
+    StatusDocument {
+        version: context.version.to_owned(),
+        pid: std::process::id(),
+        reason: context.readiness.is_stopping().then(|| "stopping".to_owned()),
+        ..StatusDocument::default()
+    }
+}
+
+/// Runs the health checks, and derives readiness from them.
+fn with_health(
+    status: StatusDocument,
+    context: &HttpContext,
+    mut failed: Vec<Check>,
+) -> StatusDocument {
+    failed.extend(context.admin.outages());
+    let problems = health::problems(&status, &failed);
+    let outage = problems.iter().find(|it| health::stops_serving(it));
+    let reason = status.reason.or(outage.map(|it| format!("not ready ({} has failed)", it.check)));
+    StatusDocument { ready: reason.is_none(), reason, problems: Some(problems), ..status }
 }
 
 /// Removes private details from the status document, so that it can be served publicly. Rules,
@@ -72,6 +114,9 @@ pub(crate) async fn status_document(context: &HttpContext) -> Result<StatusDocum
 pub(crate) fn redact_for_public(mut document: StatusDocument) -> StatusDocument {
     document.broken.clear();
     document.last_reload = None;
+    for problem in document.problems.iter_mut().flatten() {
+        (problem.detail, problem.private_summary) = (String::new(), None);
+    }
     document.mounts.retain(|mount| mount.kind != StoreKind::Snapshot);
     let is_shown = |name: &MountName| document.mounts.iter().any(|mount| mount.name == *name);
     for failure in &mut document.job_failures {

@@ -11,7 +11,7 @@ use larder_client::{
 use larder_core::UnixMillis;
 use larder_protocol::wire::{
     job::{JobRate, JobReport, JobState},
-    job_health::{JobFailure, JobOutcome},
+    job_health::JobOutcome,
 };
 use serde::{Deserialize, Serialize};
 
@@ -47,8 +47,8 @@ pub struct Overview {
     pub steps: Vec<StatsInterval>,
     #[serde(default)]
     timeline: Timeline,
-    pub(crate) nodes: Vec<NodeSummary>,
-    pub(crate) mounts: Vec<MountSummary>,
+    nodes: Vec<NodeSummary>,
+    mounts: Vec<MountSummary>,
     /// The prefixes with the most missed bytes.
     pub prefixes: Vec<TopRow>,
     /// The access keys with the most missed bytes.
@@ -72,29 +72,25 @@ pub struct StatsInterval {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct NodeSummary {
+struct NodeSummary {
     #[serde(flatten)]
-    pub(crate) report: NodeReport,
+    report: NodeReport,
     /// `None` if the node did not report.
-    pub(crate) figures: Option<TrafficStats>,
+    figures: Option<TrafficStats>,
     /// `None` if the node did not report, or its release does not record activity.
     #[serde(default)]
     activity: Option<ActivitySummary>,
-    pub(crate) disks: Vec<DiskReport>,
-    pub(crate) stuck_files: Option<u64>,
-    pub(crate) broken_files: usize,
-    /// The node's unresolved job failures. They are used to derive findings but never serialized,
-    /// since they contain paths that the viewer may not see.
-    #[serde(skip)]
-    pub(crate) job_failures: Vec<JobFailure>,
+    disks: Vec<DiskReport>,
+    stuck_files: Option<u64>,
+    broken_files: usize,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct MountSummary {
-    pub(crate) name: String,
+struct MountSummary {
+    name: String,
     uri: String,
     figures: TrafficStats,
-    pub(crate) error: Option<String>,
+    error: Option<String>,
     held_reads: i64,
 }
 
@@ -166,11 +162,11 @@ impl Overview {
         refusals.truncate(ROWS_MAX);
         let failures = views().flat_map(|it| &it.job_failures);
         let failed: Vec<&str> = failures.filter_map(|it| it.id.as_deref()).collect();
-        let overview = Self {
+        Self {
             now,
             is_owner,
             node: only,
-            findings: Vec::new(),
+            findings: findings::of(&nodes, is_owner),
             is_complete: views().count() == nodes.len(),
             has_prices: records.iter().any(|it| it.prices.is_some()),
             total: sum.total(),
@@ -187,8 +183,7 @@ impl Overview {
                 .into_iter()
                 .map(|(node, view)| NodeSummary::of(node, view, is_owner))
                 .collect(),
-        };
-        Self { findings: findings::of(&overview), ..overview }
+        }
     }
 }
 
@@ -207,13 +202,13 @@ impl StatsInterval {
 impl NodeSummary {
     fn of(report: NodeReport, view: Option<NodeView>, is_owner: bool) -> Self {
         let figures = view.as_ref().map(|it| it.past.sum.total());
-        let NodeView { activity, mut disks, stuck_files, broken_files, job_failures, .. } =
+        let NodeView { activity, mut disks, stuck_files, broken_files, .. } =
             view.unwrap_or_default();
         for disk in disks.iter_mut().filter(|_| !is_owner) {
             (disk.directory, disk.fault) = (String::new(), None);
         }
         let activity = activity.map(|it| ActivitySummary::of(it.values()));
-        Self { report, figures, activity, disks, stuck_files, broken_files, job_failures }
+        Self { report, figures, activity, disks, stuck_files, broken_files }
     }
 }
 

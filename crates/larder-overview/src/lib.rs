@@ -4,10 +4,13 @@
 //! Each node's [`StatsRecorder`] keeps a month of its own statistics. The node that receives a
 //! request collects those of its peers and aggregates them into an [`Overview`], containing only
 //! the names that the [`Viewer`] may see.
+//!
+//! [`health`] has the health checks, from which every report of a node's state is made.
 
 mod activity;
 mod document;
 mod findings;
+pub mod health;
 mod history;
 mod latency;
 mod observer;

@@ -10,18 +10,18 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use larder_client::{
     Filesystem,
     message::{DiskReport, NodeReport, WorkerReport},
     waiting::WaitingState,
 };
+use larder_control::{HealthProblem, StatusDocument};
 use larder_core::{
     Error, Path, Result,
     metric::{MountLabels, WaitingLabels},
 };
 use larder_protocol::wire::{job::JobReport, job_health::JobFailure};
-use larder_staging::StagingBacklog;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
@@ -37,6 +37,8 @@ use crate::{
 const SAVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Timeout for a peer's response, and for the final save at shutdown.
 const WAIT_MAX: Duration = Duration::from_secs(3);
+/// Maximum number of problems that a node contributes to an overview.
+const PROBLEMS_MAX: usize = 200;
 
 /// Fetches statistics from peers.
 #[async_trait]
@@ -60,14 +62,16 @@ pub struct NodeView {
     pub(crate) stuck_files: Option<u64>,
     pub(crate) broken_files: usize,
     pub(crate) job_failures: Vec<JobFailure>,
+    /// The results of the health checks. `None` from a release that does not run them.
+    pub(crate) problems: Option<Vec<HealthProblem>>,
 }
 
-/// Callback that returns this node's jobs and schedules with unresolved failures.
-struct FailureSource(Box<dyn Fn() -> Vec<JobFailure> + Send + Sync>);
+/// Callback that returns this node's status.
+struct StatusSource(Box<dyn Fn() -> BoxFuture<'static, Result<StatusDocument>> + Send + Sync>);
 
-impl Debug for FailureSource {
+impl Debug for StatusSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FailureSource")
+        f.write_str("StatusSource")
     }
 }
 
@@ -85,9 +89,8 @@ pub struct StatsRecorder {
     filesystem: Arc<Filesystem>,
     directory: PathBuf,
     state: Arc<Mutex<Recording>>,
-    waiting: OnceLock<Arc<StagingBacklog>>,
     peers: OnceLock<Arc<dyn OverviewPeers>>,
-    job_failures: OnceLock<FailureSource>,
+    status: OnceLock<StatusSource>,
     /// Serializes overview requests, so that peers receive one query at a time.
     query_lock: Mutex<()>,
     /// Serializes access to the history files. Held from collecting the pending changes until they
@@ -105,9 +108,8 @@ impl StatsRecorder {
             filesystem: Arc::clone(filesystem),
             directory,
             state: Arc::new(Mutex::new(state)),
-            waiting: OnceLock::new(),
             peers: OnceLock::new(),
-            job_failures: OnceLock::new(),
+            status: OnceLock::new(),
             query_lock: Mutex::default(),
             save_lock: Mutex::default(),
         })
@@ -118,19 +120,16 @@ impl StatsRecorder {
         self.peers.get_or_init(|| peers);
     }
 
-    /// Sets the callback that returns this node's failed jobs and schedules. Only the first call
-    /// has an effect.
-    pub fn watch_jobs(&self, failures: impl Fn() -> Vec<JobFailure> + Send + Sync + 'static) {
-        self.job_failures.get_or_init(|| FailureSource(Box::new(failures)));
+    /// Sets the callback that returns this node's status. Only the first call has an effect.
+    pub fn watch_status(
+        &self,
+        status: impl Fn() -> BoxFuture<'static, Result<StatusDocument>> + Send + Sync + 'static,
+    ) {
+        self.status.get_or_init(|| StatusSource(Box::new(status)));
     }
 
     /// Records and saves the history until `shutdown` resolves.
-    pub async fn run(
-        self: Arc<Self>,
-        waiting: Arc<StagingBacklog>,
-        shutdown: impl Future<Output = ()>,
-    ) {
-        self.waiting.get_or_init(|| waiting);
+    pub async fn run(self: Arc<Self>, shutdown: impl Future<Output = ()>) {
         let (directory, mut is_read) = (self.directory.clone(), false);
         let keep = async {
             let guard = self.save_lock.lock().await;
@@ -250,23 +249,19 @@ impl StatsRecorder {
                 self.filesystem.metrics().store_waiting.get(&labels).map_or(0, |it| it.get());
             (labels.mount, (mount.last_error, held))
         });
-        let stores = stores.collect();
-        let (stuck_files, broken_files) =
-            (self.stuck_files().await, self.filesystem.corrupt_parquet_files(0).0);
-        let job_failures = self.job_failures.get().map(|it| it.0()).unwrap_or_default();
-        let disks = report.disks;
-        Ok(NodeView { past, activity, disks, stores, stuck_files, broken_files, job_failures })
-    }
-
-    async fn stuck_files(&self) -> Option<u64> {
-        let Some(waiting) = self.waiting.get() else { return Some(0) };
-        let waiting = waiting.report().await?;
-        let stuck = waiting
-            .files
-            .oldest
-            .iter()
-            .filter(|it| matches!(it.state, WaitingState::Refused | WaitingState::Left));
-        Some(waiting.kept.count + stuck.count() as u64)
+        let (stores, disks, stuck_files) = (stores.collect(), report.disks, Some(0));
+        let view = NodeView { past, activity, disks, stores, stuck_files, ..NodeView::default() };
+        // A node that is starting has no status yet.
+        let Some(status) = self.status.get() else { return Ok(view) };
+        let StatusDocument { waiting, broken_files, job_failures, mut problems, .. } =
+            status.0().await?;
+        problems.iter_mut().for_each(|it| it.truncate(PROBLEMS_MAX));
+        let stuck_files = waiting.map(|waiting| {
+            let is_stuck = |state| matches!(state, WaitingState::Refused | WaitingState::Left);
+            let stuck = waiting.files.oldest.iter().filter(|it| is_stuck(it.state));
+            waiting.kept.count + stuck.count() as u64
+        });
+        Ok(NodeView { stuck_files, broken_files, job_failures, problems, ..view })
     }
 
     /// Returns the cluster's current state and its statistics for the last `since`. With `only`,

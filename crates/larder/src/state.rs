@@ -26,6 +26,8 @@ use crate::keeper;
 
 /// How long to wait for the lock of a server that may just have been killed.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// File that holds the node's ID.
+const WORKER_ID: &str = "worker-id";
 /// File that records the missing capabilities detected for each store.
 pub(crate) const STORES: &str = "stores.json";
 /// Directory for background job state.
@@ -94,25 +96,14 @@ impl StateDirectory {
     /// # Errors
     /// `Invalid` if the file exists but does not contain a valid ID.
     pub(crate) fn worker_id(&self) -> Result<WorkerId> {
-        let path = self.path("worker-id");
-        let failed = |error: io::Error| unusable(&path, error);
-        match fs::read_to_string(&path) {
-            Ok(text) => u64::from_str_radix(text.trim(), 16).map(WorkerId).map_err(|_| {
-                Error::invalid(format!(
-                    "{} is corrupt: expected 16 hexadecimal digits; remove it to generate a new \
-                     worker ID",
-                    path.display()
-                ))
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let mut bytes = [0; 8];
-                random_bytes(&mut bytes)?;
-                let id = WorkerId(u64::from_be_bytes(bytes));
-                write_private(&path, &format!("{id}\n")).map_err(failed)?;
-                Ok(id)
-            }
-            Err(error) => Err(failed(error)),
+        if let Some(id) = read_worker_id(&self.directory)? {
+            return Ok(id);
         }
+        let (path, mut bytes) = (self.path(WORKER_ID), [0; 8]);
+        random_bytes(&mut bytes)?;
+        let id = WorkerId(u64::from_be_bytes(bytes));
+        write_private(&path, &format!("{id}\n")).map_err(|error| unusable(&path, error))?;
+        Ok(id)
     }
 
     /// Returns the sizes chosen earlier for cache directories that have no configured size.
@@ -132,6 +123,32 @@ impl StateDirectory {
         let text = serde_json::to_string(sizes).map_err(|error| failed(error.into()))?;
         write_private(&path, &text).map_err(failed)
     }
+}
+
+/// Checks that a state directory could be opened once its lock is free, and returns the worker's ID
+/// if it has one.
+///
+/// # Errors
+/// As [`StateDirectory::open`] and [`StateDirectory::worker_id`].
+pub(crate) fn check_state(directory: &Path) -> Result<Option<WorkerId>> {
+    let lock = OpenOptions::new().write(true).open(directory.join("lock"));
+    lock.map_err(|error| unusable(directory, error))?;
+    read_worker_id(directory)
+}
+
+fn read_worker_id(directory: &Path) -> Result<Option<WorkerId>> {
+    let path = directory.join(WORKER_ID);
+    let text = match fs::read_to_string(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(|error| unusable(&path, error))?,
+    };
+    let id = u64::from_str_radix(text.trim(), 16).map_err(|_| {
+        Error::invalid(format!(
+            "{} is corrupt: expected 16 hexadecimal digits; remove it to generate a new worker ID",
+            path.display()
+        ))
+    })?;
+    Ok(Some(WorkerId(id)))
 }
 
 /// Takes the lock. If a keeper is there, waits briefly for a killed server to finish exiting.

@@ -45,7 +45,7 @@ const ALLOWED: [(&str, &[&str]); 27] = [
             "larder-replication",
         ],
     ),
-    ("larder-overview", &["larder-core", "larder-protocol", "larder-client", "larder-staging"]),
+    ("larder-overview", &["larder-core", "larder-protocol", "larder-client", "larder-control"]),
     ("larder-control", &["larder-core", "larder-protocol"]),
     (
         "larder-http",

@@ -10,7 +10,7 @@ use axum::{
     routing::{get, post},
 };
 use futures::future::BoxFuture;
-use larder_control::{Diagnosis, ReloadReport, RunningConfig};
+use larder_control::{Check, Diagnosis, ReloadReport, RunningConfig};
 use larder_core::Error;
 use tokio::{sync::watch, time::timeout};
 
@@ -32,6 +32,13 @@ pub trait NodeAdmin: Debug + Send + Sync {
 
     /// Checks the configuration, the machine and the stores.
     fn diagnose(self: Arc<Self>) -> BoxFuture<'static, Diagnosis>;
+
+    /// Returns the checks of the configuration and the machine that fail. Sends no request, and
+    /// waits only briefly.
+    fn failed_checks(self: Arc<Self>) -> BoxFuture<'static, Vec<Check>>;
+
+    /// Returns a failed check for each front end that its clients cannot reach. Never waits.
+    fn outages(&self) -> Vec<Check>;
 }
 
 /// Holds the [`NodeAdmin`], which is created after the front ends. Cheap to clone.
@@ -46,6 +53,16 @@ impl AdminSlot {
 
     pub(crate) fn last_reload(&self) -> Option<ReloadReport> {
         self.0.borrow().as_ref()?.last_reload()
+    }
+
+    pub(crate) async fn failed_checks(&self) -> Vec<Check> {
+        let admin = self.0.borrow().clone();
+        let Some(admin) = admin else { return Vec::new() };
+        admin.failed_checks().await
+    }
+
+    pub(crate) fn outages(&self) -> Vec<Check> {
+        self.0.borrow().as_ref().map(|admin| admin.outages()).unwrap_or_default()
     }
 
     async fn wait(&self) -> Result<Arc<dyn NodeAdmin>, Error> {

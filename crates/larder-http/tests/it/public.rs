@@ -17,7 +17,7 @@ struct TestServer {
 }
 
 async fn start() -> TestServer {
-    let readiness = Readiness::waiting_for(&["faces"]);
+    let readiness = Readiness::default();
     let settings = HttpSettings { listen: "127.0.0.1:0".parse().expect("legal") };
     let front_end = PublicFrontEnd::bind(settings).await.expect("a free port");
     let peer = Endpoint::Tcp(front_end.address());
@@ -32,15 +32,15 @@ async fn start() -> TestServer {
 }
 
 #[tokio::test]
-async fn ready_only_when_all_parts_are() {
+async fn ready_until_the_process_stops() {
     let running = start().await;
     assert_eq!(send(&running.peer, "GET", "/healthz", "").await.code, 200);
-    let reply = send(&running.peer, "GET", "/readyz", "").await;
-    assert_eq!((reply.code, reply.text().as_str()), (503, "waiting for: faces\n"));
-    running.readiness.set_ready("faces");
     assert_eq!(send(&running.peer, "GET", "/readyz", "").await.code, 200);
-    running.readiness.set_missing("faces");
-    assert_eq!(send(&running.peer, "GET", "/readyz", "").await.code, 503);
+    running.readiness.set_stopping();
+    let reply = send(&running.peer, "GET", "/readyz", "").await;
+    assert_eq!((reply.code, reply.text().as_str()), (503, "stopping\n"));
+    let metrics = send(&running.peer, "GET", "/metrics", "").await.text();
+    assert!(metrics.contains("larder_health_problems{check=\"server\",severity=\"error\"} 1"));
     running.stop.send(()).expect("running");
     running.task.await.expect("clean shutdown");
 }

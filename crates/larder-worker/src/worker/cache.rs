@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The [`Worker`]'s cache settings that a reload changes, and its capacity.
+//! The [`Worker`]'s cache settings that a reload changes, its capacity, and the state of stores.
 
 use std::path::Path;
 
@@ -13,6 +13,11 @@ impl Worker {
     #[must_use]
     pub fn cache_directories(&self) -> Vec<DiskUsage> {
         self.pages.usage()
+    }
+
+    /// Records that the store of `mount` has answered a request from outside the worker.
+    pub fn clear_store_error(&self, mount: &larder_core::MountName) {
+        let _ = self.mounts.get(mount).and_then(|mount| mount.record_result(Ok(())));
     }
 
     /// Returns the total capacity, in bytes, of the directories that accept pages.

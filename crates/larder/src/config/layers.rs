@@ -225,6 +225,12 @@ impl ConfigLayers {
         entries.iter().map(given).collect()
     }
 
+    /// Returns whether any value comes from the configuration file.
+    pub(crate) fn has_file_settings(&self) -> bool {
+        let mut values = self.0.values().flatten().flat_map(|table| table.0.values());
+        values.any(|(_, source)| matches!(source, ConfigSource::File { .. }))
+    }
+
     /// Adds a table from another node or a command to a list. Unknown keys are skipped.
     ///
     /// # Errors

@@ -8,6 +8,10 @@ use std::{
 
 use larder_control::{Check, Verdict};
 use larder_core::ByteSize;
+use rustix::{
+    fs::{Mode, OFlags, open},
+    io::Errno,
+};
 
 use crate::machine::{DiskInfo, encryption_of};
 
@@ -92,6 +96,14 @@ fn encryption(location: &Path) -> Check {
 fn writable(directory: &Path) -> Result<(), String> {
     let existing = directory.ancestors().find(|ancestor| ancestor.exists());
     let existing = existing.unwrap_or(Path::new("."));
+    // An unnamed file leaves the directory unchanged, for example for a backup that is reading it.
+    match open(existing, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
+        Err(Errno::OPNOTSUPP) => {}
+        opened => {
+            let written = opened.and_then(|file| rustix::io::write(file, b"x"));
+            return written.map(drop).map_err(|error| error.to_string());
+        }
+    }
     let temporary = existing.join(format!(".larder-doctor-{}", std::process::id()));
     let written = fs::write(&temporary, b"x").map_err(|error| error.to_string());
     // Removal can only fail if the write failed too.

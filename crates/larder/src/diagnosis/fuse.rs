@@ -6,9 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use larder_control::{Check, StatusDocument, Verdict};
+use larder_control::{Check, Verdict};
 use larder_fuse::{
-    Passthrough, adoption_unavailable_reason, is_placeholder, passthrough_unavailable_reason,
+    MountLoss, MountWatch, Passthrough, adoption_unavailable_reason, is_placeholder,
+    passthrough_unavailable_reason,
 };
 
 use crate::{config::Config, machine::mounted_at};
@@ -43,16 +44,21 @@ pub(crate) fn availability(config: &Config) -> Check {
     Check::new(Verdict::Ok, subject, finding)
 }
 
-/// Checks that the mount of this process is still there.
-pub(crate) fn served_mountpoint(point: &Path) -> Check {
-    let absolute = canonicalize_parent(point);
-    let shown = absolute.display();
-    // The last component may be a symbolic link to the mount point.
-    let kind = mounted_at(&absolute).or_else(|| mounted_at(&absolute.canonicalize().ok()?));
-    if kind.is_some_and(|kind| kind.starts_with("fuse")) {
-        return Check::new(Verdict::Ok, "fuse", format!("{shown} is served by this larder"));
-    }
-    let message = format!("{shown} was unmounted; stop larder and start it again");
+/// Checks that programs still reach the mount of this process.
+pub(crate) fn served_mount(mount: &MountWatch) -> Check {
+    let shown = mount.mountpoint().display();
+    let message = match mount.loss() {
+        None => {
+            return Check::new(Verdict::Ok, "fuse", format!("{shown} is served by this larder"));
+        }
+        Some(MountLoss::Unmounted) => format!("{shown} was unmounted; run `larder restart`"),
+        Some(MountLoss::Aborted) => {
+            format!("the FUSE connection of {shown} was aborted; run `larder restart`")
+        }
+        Some(MountLoss::Covered(by)) => {
+            format!("{shown} is hidden by another mount; run `umount {}`", by.display())
+        }
+    };
     Check::new(Verdict::Fail, "fuse", message)
 }
 
@@ -67,12 +73,6 @@ pub(crate) fn strays(point: &Path) -> Vec<Check> {
         Check::new(Verdict::Fail, "writes", message)
     };
     larder_fuse::stray_directories(point).into_iter().map(describe).collect()
-}
-
-/// Like [`strays`], for the mount point of a running server.
-pub(crate) fn strays_of(status: &StatusDocument) -> Vec<Check> {
-    let mounts = status.faces.iter().filter(|it| it.face == "fuse");
-    mounts.flat_map(|it| strays(Path::new(&it.address))).collect()
 }
 
 /// Checks that a server could mount on `point`.

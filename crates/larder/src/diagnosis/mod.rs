@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The checks of `larder doctor`. A running server makes them itself (`up::admin`); otherwise the
-//! command does (`commands::doctor`).
+//! The checks of the machine and the stores. A running server makes them itself (`up::inspection`);
+//! otherwise `larder doctor` does (`commands::doctor`).
 
 pub(crate) mod disks;
 pub(crate) mod fuse;

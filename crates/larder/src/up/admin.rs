@@ -2,35 +2,34 @@
 //! Answers `larder reload`, `config show` and `doctor` from inside the server, which alone has its
 //! flags, environment, credentials and resource limits.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc};
 
 use futures::{FutureExt, future::BoxFuture};
 use larder_control::{Check, Diagnosis, ReloadReport, RunningConfig, RunningSetting, Verdict};
-use larder_core::{Result, StoreKind};
+use larder_core::{Error, StoreKind};
+use larder_fuse::MountWatch;
 use larder_http::NodeAdmin;
-use larder_pages::DrainState;
 
 use super::{
     caches::ResolvedCache,
     components::ServerComponents,
     front_ends::FrontEnds,
+    inspection::{Depth, Inspector, describe_pending},
     precondition_probe::current_stores,
-    probe::probe,
-    reload::{ReloadTargets, Reloader, is_reloadable},
+    probe::{ProbeResult, probe},
+    reload::{ReloadTargets, Reloader},
 };
 use crate::{
-    config::SettingChange,
-    diagnosis::{disks, fuse, host, stores},
+    diagnosis::{fuse, stores},
     effective::EffectiveConfig,
     logging::LogGuard,
     state::StateDirectory,
 };
 
-/// How long the checks of the disks may take.
-const DISKS_WAIT_MAX: Duration = Duration::from_secs(20);
-
 struct Admin {
     reloader: Arc<Reloader>,
+    inspector: Arc<Inspector>,
+    mount: Option<MountWatch>,
     components: ServerComponents,
 }
 
@@ -42,16 +41,17 @@ pub(super) fn start(
     front_ends: &FrontEnds,
     components: ServerComponents,
 ) -> Arc<Reloader> {
-    let own = [&front_ends.credentials].into_iter().chain(&front_ends.cluster_credentials);
     let targets = ReloadTargets {
         components: components.clone(),
         state: Arc::clone(state),
         log_level: log.level(),
-        own_credentials: own.cloned().collect(),
+        server: front_ends.server.clone(),
     };
     let reloader = Reloader::new(effective.clone(), caches.to_vec(), targets);
     let slot = components.admin.clone();
-    slot.fill(Arc::new(Admin { reloader: Arc::clone(&reloader), components }));
+    let inspector = Inspector::spawn(Arc::clone(&reloader), components.clone());
+    let mount = front_ends.mount_watch();
+    slot.fill(Arc::new(Admin { reloader: Arc::clone(&reloader), inspector, mount, components }));
     reloader
 }
 
@@ -66,7 +66,7 @@ impl NodeAdmin for Admin {
 
     fn config(self: Arc<Self>) -> BoxFuture<'static, RunningConfig> {
         Box::pin(async move {
-            let pending = check_file(self.reloader.pending_changes().await);
+            let pending = describe_pending(self.reloader.pending_changes().await);
             let mut running = self.reloader.running();
             if let Err(error) = super::add_saved_mounts(&mut running) {
                 tracing::warn!(%error, "failed to list the settings of the saved mounts");
@@ -85,73 +85,49 @@ impl NodeAdmin for Admin {
 
     fn diagnose(self: Arc<Self>) -> BoxFuture<'static, Diagnosis> {
         Box::pin(async move {
-            let running = self.reloader.running();
-            let (file, pending) = (running.absolute_file(), self.reloader.pending_changes());
-            let (pending, machine, stores) =
-                tokio::join!(pending, self.check_machine(running), self.check_stores());
-            let mut checks = check_file(pending);
-            if let Some(file) = file.as_ref().filter(|_| checks.is_empty()) {
-                let finding = format!("{} is in effect", file.display());
-                checks.push(Check::new(Verdict::Ok, "config", finding));
-            }
-            checks.extend(machine.into_iter().chain(stores));
-            Diagnosis { file, checks }
+            let (mut checks, stores) =
+                tokio::join!(self.inspector.inspect(Depth::Full), self.check_stores());
+            checks.extend(self.mount.as_ref().map(fuse::served_mount));
+            checks.extend(stores.into_iter().chain(self.check_definitions()));
+            Diagnosis { file: self.reloader.running().absolute_file(), checks }
         })
+    }
+
+    fn failed_checks(self: Arc<Self>) -> BoxFuture<'static, Vec<Check>> {
+        Box::pin(
+            async move { [self.inspector.failures().await, self.check_definitions()].concat() },
+        )
+    }
+
+    fn outages(&self) -> Vec<Check> {
+        let checks = self.mount.iter().map(fuse::served_mount);
+        checks.filter(|check| check.verdict == Verdict::Fail).collect()
     }
 }
 
 impl Admin {
-    async fn check_machine(&self, running: EffectiveConfig) -> Vec<Check> {
-        // A disk that is out of service may hang, and the status reports it.
-        let mut caches = self.components.worker.cache_directories();
-        caches.retain(|disk| disk.fault.is_none() && disk.drain_state == DrainState::Serving);
-        let checks = tokio::task::spawn_blocking(move || {
-            let EffectiveConfig { config, state, .. } = &running;
-            let caches: Vec<_> =
-                caches.into_iter().map(|it| (it.path, Some(it.capacity))).collect();
-            let mut checks = Vec::from_iter(disks::unwritable_state(state));
-            checks.extend(disks::caches(&caches, state));
-            checks.extend(host::credentials(config));
-            checks.push(fuse::availability(config));
-            checks.extend(config.fuse.mountpoint.as_deref().map(fuse::served_mountpoint));
-            checks.extend([host::descriptors(), host::memory(config)]);
-            checks
-        });
-        match tokio::time::timeout(DISKS_WAIT_MAX, checks).await {
-            Ok(Ok(checks)) => checks,
-            Ok(Err(_)) | Err(_) => {
-                let finding = "the state directory or a cache directory does not respond; check \
-                               the disks (dmesg)";
-                vec![Check::new(Verdict::Fail, "cache", finding)]
+    /// Probes the stores. Each result counts as the store's last request in the status.
+    async fn check_stores(&self) -> Vec<Check> {
+        let ServerComponents { worker, filesystem, .. } = &self.components;
+        let mut opened = current_stores(worker, filesystem);
+        opened.retain(|store| store.record.kind != StoreKind::Snapshot);
+        let results = probe(&opened).await;
+        for (mount, result) in &results {
+            match result {
+                ProbeResult::Reachable => worker.clear_store_error(mount),
+                ProbeResult::Unavailable(why) | ProbeResult::Rejected(why) => {
+                    worker.record_store_error(mount, &Error::unavailable(why.to_string()));
+                }
             }
         }
+        stores::reachability(&opened, results, Verdict::Fail)
     }
 
-    async fn check_stores(&self) -> Vec<Check> {
-        let mut opened = current_stores(&self.components.worker, &self.components.filesystem);
-        opened.retain(|store| store.record.kind != StoreKind::Snapshot);
-        let mut checks = stores::reachability(&opened, probe(&opened).await, Verdict::Fail);
-        checks.extend(self.components.mounts.problems().into_iter().map(|(name, why)| {
-            let finding = format!("{name}: its definition is not in effect: {why}");
-            Check::new(Verdict::Fail, "mount", finding)
-        }));
-        checks
-    }
-}
-
-/// Describes each way in which the configuration file differs from what is in effect.
-fn check_file(pending: Result<Vec<SettingChange>>) -> Vec<Check> {
-    let describe = |change: SettingChange| {
-        let command = if is_reloadable(&change) { "reload" } else { "restart" };
-        let finding = format!("{change} is not in effect; run `larder {command}`");
-        Check::new(Verdict::Warn, "config", finding)
-    };
-    match pending {
-        Ok(changes) => changes.into_iter().map(describe).collect(),
-        Err(error) => {
-            let error = error.to_string().replace('\n', "; ");
-            vec![Check::new(Verdict::Fail, "config", format!("a reload would fail: {error}"))]
-        }
+    fn check_definitions(&self) -> Vec<Check> {
+        let problems = self.components.mounts.problems().into_iter();
+        let describe =
+            |(name, why)| format!("mount {name}: its definition is not in effect: {why}");
+        problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).collect()
     }
 }
 

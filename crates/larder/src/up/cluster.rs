@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Validates the cluster settings and joins the cluster.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use larder_cluster::{Cluster, ClusterKey, ClusterSettings, LocalServices, NodeInfo, PeerFrontEnd};
 use larder_core::{Clock, Error, Random, Result, StoreKind};
@@ -21,6 +21,8 @@ use crate::{
 
 /// The file in the state directory that lists the cluster's members.
 const MEMBERS: &str = "members";
+/// How long the check before a restart waits for a seed node.
+const SEED_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A node whose peer listener is bound, but which has not announced itself yet.
 pub(super) struct PendingJoin {
@@ -104,6 +106,32 @@ pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Checks that a seed node would tell a node without mounts those of the cluster. Does not join.
+///
+/// # Errors
+/// If there are seeds, and none answers.
+pub(super) async fn check_seeds(settings: &config::Cluster, state: &Path) -> Result<()> {
+    let Some(listen) = settings.listen else { return Ok(()) };
+    let address = settings.advertise.clone().unwrap_or_else(|| listen.0.to_string());
+    let settings = ClusterSettings {
+        me: Member { address, ..Member::default() },
+        join: settings.join.clone().unwrap_or_default(),
+        roster_file: state.join(MEMBERS),
+        key: key_of(settings)?,
+        tls: settings.tls,
+        clock: Clock::system(),
+    };
+    let nodes = Cluster::new(settings, NodeInfo::default())?;
+    if nodes.has_seeds() {
+        nodes.wait_for_peer_mounts(SEED_WAIT_MAX).await?;
+    }
+    Ok(())
+}
+
+fn key_of(settings: &config::Cluster) -> Result<ClusterKey> {
+    settings.key_file.as_deref().map_or_else(|| Ok(ClusterKey::none()), ClusterKey::read)
+}
+
 impl PendingJoin {
     /// Binds the peer listener, or returns `None` for a standalone node.
     ///
@@ -119,10 +147,7 @@ impl PendingJoin {
         check_peer_address(settings)?;
         let Some(address) = settings.listen.map(|it| it.0) else { return Ok(None) };
         let join = settings.join.clone().unwrap_or_default();
-        let key = match &settings.key_file {
-            Some(file) => ClusterKey::read(file)?,
-            None => ClusterKey::none(),
-        };
+        let key = key_of(settings)?;
         let front_end = PeerFrontEnd::bind(address, key.clone())?;
         let zone = settings.zone.clone().unwrap_or_default();
         let me = Member {
@@ -199,6 +224,7 @@ impl PendingJoin {
         running.spawn(Arc::clone(&nodes).run(key_store.saved_peer_addresses(), about));
         worker.set_peers(Arc::clone(&nodes) as _);
         jobs.set_peers(Arc::clone(&nodes) as _, &components.replicator);
+        running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
         running.spawn(Arc::clone(mounts).follow_peers(nodes));
         (running, secret)
     }

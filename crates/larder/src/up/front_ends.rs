@@ -10,12 +10,13 @@ use futures::FutureExt;
 use larder_cluster::ClusterKey;
 use larder_control::FrontEndAddress;
 use larder_core::{Error, Result};
+use larder_fuse::MountWatch;
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
 use larder_notifications::Feeds;
 use larder_s3::S3FrontEnd;
 use larder_snapshots::Snapshots;
 use larder_staging::StagingBacklog;
-use tokio::{runtime, task::JoinSet, time::timeout};
+use tokio::{runtime, sync::watch, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -27,18 +28,18 @@ use super::{
     signals::{Ending, ShutdownSignals},
     takeover::{KeptMount, Takeover},
     tls::TlsConfigs,
+    validation::Predecessor,
     volumes::Volumes,
 };
 use crate::{
     config::Config,
     credentials,
+    effective::EffectiveConfig,
     exit::{CliError, Exit},
     keeper::KeeperLink,
     state::{STAGING, StateDirectory, UPLOADS},
 };
 
-/// The components that must be running before the process is ready.
-const PARTS: [&str; 2] = ["page store", "faces"];
 /// How long in-flight requests may delay a handover. New connections wait meanwhile.
 const HANDOVER_DRAIN_MAX: Duration = Duration::from_secs(2);
 
@@ -54,6 +55,8 @@ pub(super) struct FrontEnds {
     /// The credentials file that is valid on every node of the cluster.
     pub(super) cluster_credentials: Option<PathBuf>,
     pub(super) keeper: KeeperLink,
+    /// What a changed configuration finds in use.
+    pub(super) server: watch::Sender<Predecessor>,
     /// Whether SIGTERM leaves the mount with a separately started keeper.
     keeps_mount: bool,
     running: JoinSet<&'static str>,
@@ -69,12 +72,13 @@ impl FrontEnds {
     /// Starts all front ends. The worker must already be running. If a cluster secret is provided,
     /// also derives credentials from it that are valid on every node.
     pub(super) async fn start(
-        config: &Config,
+        effective: &EffectiveConfig,
         secret: Option<ClusterKey>,
         state: &StateDirectory,
         components: ServerComponents,
         mut takeover: Takeover,
     ) -> Result<Self, CliError> {
+        let config = &effective.config;
         let ServerComponents { filesystem, jobs, key_store, mounts, observer, .. } = &components;
         let host = Box::new(WorkerSnapshotHost::new(mounts, state.worker_id()?.0));
         let snapshots = Snapshots::open(filesystem, host, state.path(""));
@@ -88,14 +92,15 @@ impl FrontEnds {
             Feeds::new(Arc::clone(filesystem), feeds::from_config(config, filesystem.clock())?);
         let http = takeover.http_front_end(config)?.with_tls(tls.http.clone());
         let (credentials, cluster_credentials) = write_credentials_files(state, secret)?;
-        let own = [Some(&credentials), cluster_credentials.as_ref()];
-        let own: Vec<&PathBuf> = own.into_iter().flatten().collect();
+        let own: Vec<_> = [&credentials].into_iter().chain(&cluster_credentials).cloned().collect();
         let s3 = takeover.s3_listener(config)?;
         let s3 = s3_front_end(config, (s3, &tls), &own, &components)?;
         components.endpoints.s3.get_or_init(|| (scheme(tls.s3.is_some()), s3.local_addr()));
         components.endpoints.http.get_or_init(|| (scheme(tls.http.is_some()), http.address()));
-        let restarter = Restarter::new(&takeover, config, state, [s3.local_addr(), http.address()]);
+        let restarter =
+            Restarter::new(&takeover, effective, [s3.local_addr(), http.address()], own);
         let (keeper, restart) = (restarter.keeper.clone(), restarter.accepted.clone());
+        let server = restarter.predecessor.clone();
         let adoption = components.purge_targets.adoption.lock().await;
         let waiting = Arc::new(StagingBacklog::new(state.path(STAGING), state.path(UPLOADS)));
         let keeps_mount = takeover.keeps_mount;
@@ -106,9 +111,7 @@ impl FrontEnds {
         let addresses = addresses(&tls, &s3, &http, &control, fuse.as_ref());
         let waiting = components.purge_targets.waiting.get_or_init(|| waiting);
         drop(adoption);
-        let readiness = Readiness::waiting_for(&PARTS);
-        // Before serving starts, because a health check may already be waiting on the listener.
-        PARTS.into_iter().for_each(|part| readiness.set_ready(part));
+        let (readiness, stopping) = (Readiness::default(), CancellationToken::new());
         let context = HttpContext {
             waiting: Arc::clone(waiting),
             key_store: Arc::clone(key_store),
@@ -122,13 +125,13 @@ impl FrontEnds {
             front_ends: addresses.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };
-        let stopping = CancellationToken::new();
         let running = spawn((control, http, s3), context, snapshots, &components, &stopping);
         Ok(Self {
             addresses,
             credentials,
             cluster_credentials,
             keeper,
+            server,
             keeps_mount,
             running,
             fuse,
@@ -139,9 +142,14 @@ impl FrontEnds {
         })
     }
 
+    /// Returns a handle that tells whether programs still reach the FUSE mount, if there is one.
+    pub(super) fn mount_watch(&self) -> Option<MountWatch> {
+        self.fuse.as_ref().map(|it| it.front_end.watch())
+    }
+
     /// Marks the process as not ready and ends the keeper, while it continues to serve requests.
     pub(super) fn begin_shutdown(&self) {
-        self.readiness.set_missing(PARTS[1]);
+        self.readiness.set_stopping();
         tokio::task::block_in_place(|| self.keeper.release());
     }
 
@@ -212,7 +220,8 @@ fn spawn(
     let ServerComponents { key_store, mounts, observer, replicator, .. } = components;
     let end = || stopping.clone().cancelled_owned();
     let mut running = JoinSet::new();
-    running.spawn(named("history", Arc::clone(observer).run(Arc::clone(&context.waiting), end())));
+    context.share_status();
+    running.spawn(named("history", Arc::clone(observer).run(end())));
     running.spawn(named("control", control.run(context.clone(), end())));
     running.spawn(named("http", http.run(context.clone(), end())));
     for (name, work) in [
@@ -290,13 +299,12 @@ fn addresses(
 fn s3_front_end(
     config: &Config,
     (listener, tls): (TcpListener, &TlsConfigs),
-    own: &[&PathBuf],
+    own: &[PathBuf],
     components: &ServerComponents,
 ) -> Result<S3FrontEnd, CliError> {
     let ServerComponents { filesystem, uploads, endpoints, .. } = components;
-    let keys = credentials::load_files(
-        own.iter().copied().chain(config.s3.credentials_files.iter().flatten()),
-    )?;
+    let keys =
+        credentials::load_files(own.iter().chain(config.s3.credentials_files.iter().flatten()))?;
     let settings = larder_s3::Settings {
         address: config.s3.listen.0,
         anonymous: config.s3.anonymous,

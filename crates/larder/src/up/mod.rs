@@ -20,6 +20,7 @@ mod components;
 mod feeds;
 mod front_ends;
 mod handover;
+mod inspection;
 mod mounts;
 mod own_files;
 mod peer_routes;
@@ -225,7 +226,7 @@ async fn serve(
         }
     };
     let started = match joined.and_then(|()| probes.check_completed(&worker)) {
-        Ok(()) => FrontEnds::start(config, secret, &state, components.clone(), takeover).await,
+        Ok(()) => FrontEnds::start(&effective, secret, &state, components.clone(), takeover).await,
         Err(failure) => Err(failure),
     };
     let outcome = match started {
@@ -296,8 +297,6 @@ async fn open(
         seams,
     })?;
     let observer = StatsRecorder::new(&filesystem, state.path("history"));
-    let watched = jobs.clone();
-    observer.watch_jobs(move || watched.failures());
     let purge_targets = Arc::new(purge_targets::PurgeTargets {
         worker: Arc::downgrade(&worker),
         filesystem: Arc::downgrade(&filesystem),

@@ -1,47 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder up --preflight`: checks that this binary and its configuration could replace the running
-//! server, without disturbing that server.
+//! server, without disturbing that server. The validation is that of a reload (`validation`). This
+//! module adds what only a new process does: it opens the directories and stores, and mounts.
 //!
 //! The running server starts this check. It may be of an older release, so the flag, its argument
 //! and [`PASSED`] are a protocol between releases.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::{self, ErrorKind},
-    net::{SocketAddr, TcpListener},
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use futures::future::join_all;
-use larder_cluster::ClusterKey;
-use larder_core::{Clock, Error, MemoryBudget, Metrics, Result, listen::bind_error};
-use larder_fuse::{Passthrough, passthrough_unavailable_reason};
+use larder_core::{Clock, Error, MemoryBudget, Metrics, Result};
+use larder_fuse::{BareMountpoint, Passthrough, passthrough_unavailable_reason};
+use larder_protocol::member::WorkerId;
 use larder_ufs::mount::StoreContext;
-use rustix::fs::{Access, AtFlags, CWD, accessat};
-use serde::{Deserialize, Serialize};
 
-use super::{ProbeResult, check, check_peer_address, mounts::probe_buckets, open_stores, probe};
+use super::{
+    ProbeResult, add_saved_mounts, cluster,
+    mounts::{probe_buckets, read_adopted},
+    open_stores, probe,
+    validation::{Predecessor, check_change},
+};
 use crate::{
     config::{Config, MountSelector},
-    credentials,
     effective::EffectiveConfig,
     exit::CliError,
     output,
+    state::check_state,
 };
 
 /// What a successful check prints to stdout.
 pub(super) const PASSED: &str = "larder can take over";
-
-/// What the running server has, and its successor therefore finds in use.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Predecessor {
-    pub(super) state: PathBuf,
-    pub(super) ports: Vec<u16>,
-    pub(super) mountpoint: Option<PathBuf>,
-    /// The [`mount_settings`] of its FUSE mount, if the successor must keep that mount.
-    pub(super) mount_settings: Option<BTreeMap<String, bool>>,
-}
 
 /// Returns the settings that are fixed for the life of a FUSE mount.
 pub(super) fn mount_settings(config: &Config) -> BTreeMap<String, bool> {
@@ -57,20 +45,33 @@ pub(super) fn mount_settings(config: &Config) -> BTreeMap<String, bool> {
 
 /// Checks the configuration against `predecessor`, which is JSON.
 pub(crate) async fn run(effective: &EffectiveConfig, predecessor: &str) -> Result<(), CliError> {
-    let predecessor: Predecessor = serde_json::from_str(predecessor)
+    let mut predecessor: Predecessor = serde_json::from_str(predecessor)
         .map_err(|error| Error::invalid("invalid argument of --preflight").with_source(error))?;
     let config = &effective.config;
     if fs::canonicalize(&effective.state).ok() != fs::canonicalize(&predecessor.state).ok() {
         let message = "the state directory has changed; stop the server and start it again";
         return Err(Error::invalid(message).into());
     }
-    check(config)?;
-    check_peer_address(&config.cluster)?;
-    config.cluster.key_file.as_deref().map(ClusterKey::read).transpose()?;
-    credentials::load_files(config.s3.credentials_files.iter().flatten())?;
-    check_addresses(config, &predecessor)?;
+    // A start writes the missing ones again.
+    predecessor.credentials.retain(|file| file.exists());
+    check_change(effective, &predecessor)?;
+    let id = check_state(&effective.state)?.unwrap_or_default();
     check_mount_is_kept(config, &predecessor)?;
-    check_paths(config, &predecessor)?;
+    let same = config.fuse.mountpoint.as_deref().filter(|_| predecessor.has_mountpoint_of(config));
+    same.map(|point| check_lost_mountpoint(point, id)).transpose()?;
+    let mut caches: Vec<_> = config.cache.iter().map(|cache| cache.path.clone()).collect();
+    if caches.is_empty() {
+        caches.push(effective.state.join("cache"));
+    }
+    larder_pages::check_directories(&caches, predecessor.pid)?;
+    check_stores(config).await?;
+    if waits_for_mounts(effective) {
+        cluster::check_seeds(&config.cluster, &effective.state).await?;
+    }
+    output::line(PASSED)
+}
+
+async fn check_stores(config: &Config) -> Result<()> {
     let context = StoreContext::new(Clock::system(), Metrics::new().into(), MemoryBudget::new(0));
     let stores = open_stores(config, &context)?;
     let all = config.mount.iter().filter(|it| it.name == MountSelector::AllBuckets);
@@ -79,59 +80,30 @@ pub(crate) async fn run(effective: &EffectiveConfig, predecessor: &str) -> Resul
     for (mount, result) in named.chain(all.into_iter().map(|it| ("*".to_owned(), it))) {
         // An unavailable store must not prevent an upgrade.
         if let ProbeResult::Rejected(error) = result {
-            return Err(error.context(format!("mount {mount}")).into());
+            return Err(error.context(format!("mount {mount}")));
         }
     }
-    output::line(PASSED)
+    Ok(())
 }
 
-fn check_addresses(config: &Config, predecessor: &Predecessor) -> Result<()> {
-    let check = |name, flag, address: SocketAddr| match TcpListener::bind(address) {
-        Err(error)
-            if error.kind() != ErrorKind::AddrInUse
-                || !predecessor.ports.contains(&address.port()) =>
-        {
-            Err(bind_error(name, flag, address, error))
-        }
-        _ => Ok(()),
-    };
-    check("S3", "--s3", config.s3.listen.0)?;
-    check("HTTP", "--http", config.http.listen.0)?;
-    config.cluster.listen.map_or(Ok(()), |it| check("peer", "--peer-listen", it.0))
+/// Returns whether the successor would have no mounts unless another node sends it some.
+fn waits_for_mounts(effective: &EffectiveConfig) -> bool {
+    let mut saved = effective.clone();
+    add_saved_mounts(&mut saved).is_ok()
+        && saved.config.mount.is_empty()
+        && read_adopted(&effective.state).is_none()
 }
 
-fn check_paths(config: &Config, predecessor: &Predecessor) -> Result<()> {
-    let unusable = |what: &str, path: &Path, error: io::Error| {
-        let path = path.display();
-        Error::invalid(format!("cannot use {path} as {what}: {error}; correct the configuration"))
-    };
-    for cache in &config.cache {
-        // A server starts without a failed disk, but not with a misconfigured directory.
-        if let Err(error) = check_creatable(&cache.path)
-            && (config.cache.len() == 1
-                || matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory))
-        {
-            return Err(unusable("a cache directory", &cache.path, error));
-        }
+/// Checks that the successor can mount afresh, if the running server has lost its mount.
+fn check_lost_mountpoint(point: &Path, id: WorkerId) -> Result<()> {
+    if larder_fuse::is_mounted(point) {
+        return Ok(());
     }
-    if let Some(file) = config.access_log.file.as_ref().filter(|it| !it.starts_with("/dev")) {
-        let opened = fs::OpenOptions::new().append(true).open(file).map(drop);
-        let directory = file.parent().unwrap_or(file).join(".");
-        let usable = if file.exists() { opened } else { check_writable(&directory) };
-        usable.map_err(|error| unusable("the access log", file, error))?;
+    // The successor would move these files too.
+    if let Some(bare) = BareMountpoint::find(point, id.to_string()) {
+        bare.set_strays_aside();
     }
-    match &config.fuse.mountpoint {
-        Some(point) if !has_same_mountpoint(config, predecessor) => {
-            larder_fuse::prepare_mountpoint(point)
-        }
-        _ => Ok(()),
-    }
-}
-
-fn has_same_mountpoint(config: &Config, predecessor: &Predecessor) -> bool {
-    let resolved = |path: &PathBuf| fs::canonicalize(path).ok();
-    let (new, old) = (config.fuse.mountpoint.as_ref(), predecessor.mountpoint.as_ref());
-    new == old || new.and_then(resolved).is_some_and(|new| old.and_then(resolved) == Some(new))
+    larder_fuse::prepare_mountpoint(point)
 }
 
 fn check_mount_is_kept(config: &Config, predecessor: &Predecessor) -> Result<()> {
@@ -140,21 +112,11 @@ fn check_mount_is_kept(config: &Config, predecessor: &Predecessor) -> Result<()>
     let changed = settings.find(|(name, now)| before.get(name).is_some_and(|it| it != now));
     let setting = match &changed {
         Some((name, _)) => name,
-        None if has_same_mountpoint(config, predecessor) => return Ok(()),
+        None if predecessor.has_mountpoint_of(config) => return Ok(()),
         None => "fuse.mountpoint",
     };
     Err(Error::invalid(format!(
         "the change of {setting} ends the FUSE mount, which fails all open files; undo it, or run \
          `larder restart --remount`"
     )))
-}
-
-/// Checks that `directory` is writable, or could be created.
-fn check_creatable(directory: &Path) -> io::Result<()> {
-    let directory = std::path::absolute(directory)?;
-    check_writable(&directory.ancestors().find(|it| it.exists()).unwrap_or(&directory).join("."))
-}
-
-fn check_writable(path: &Path) -> io::Result<()> {
-    Ok(accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?)
 }

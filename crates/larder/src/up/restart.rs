@@ -21,19 +21,22 @@ use futures::FutureExt;
 use larder_control::{MountContinuity, ServerRun};
 use larder_core::{Error, Random, Result};
 use larder_http::RestartHook;
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    preflight::{PASSED, Predecessor, mount_settings},
+    preflight::{PASSED, mount_settings},
     takeover::Takeover,
+    validation::Predecessor,
 };
 use crate::{
-    config::Config,
+    effective::EffectiveConfig,
     exit::{CliError, Exit},
     keeper::KeeperLink,
     machine::{DeferredSignals, OpenDescriptors},
-    state::StateDirectory,
 };
 
 /// Time limit for the successor's checks.
@@ -102,7 +105,8 @@ impl Invocation {
 /// Accepts restart requests from the control socket.
 pub(super) struct Restarter {
     invocation: Arc<Invocation>,
-    predecessor: Predecessor,
+    /// A reload keeps this up to date.
+    pub(super) predecessor: watch::Sender<Predecessor>,
     pub(super) keeper: KeeperLink,
     /// Cancelled once a restart has passed its checks.
     pub(super) accepted: CancellationToken,
@@ -111,17 +115,20 @@ pub(super) struct Restarter {
 impl Restarter {
     pub(super) fn new(
         takeover: &Takeover,
-        config: &Config,
-        state: &StateDirectory,
+        EffectiveConfig { config, layers, state, .. }: &EffectiveConfig,
         listeners: [SocketAddr; 2],
+        credentials: Vec<PathBuf>,
     ) -> Self {
         let addresses = listeners.into_iter().chain(config.cluster.listen.map(|it| it.0));
-        let predecessor = Predecessor {
-            state: state.path(""),
+        let predecessor = watch::Sender::new(Predecessor {
+            pid: std::process::id(),
+            state: state.clone(),
             ports: addresses.map(|it| it.port()).collect(),
             mountpoint: config.fuse.mountpoint.clone(),
             mount_settings: config.fuse.mountpoint.as_ref().map(|_| mount_settings(config)),
-        };
+            has_file_settings: layers.has_file_settings(),
+            credentials,
+        });
         let (invocation, keeper) = (Arc::clone(&takeover.invocation), takeover.keeper.clone());
         Self { invocation, predecessor, keeper, accepted: CancellationToken::new() }
     }
@@ -151,7 +158,7 @@ impl Restarter {
     }
 
     async fn request(&self, may_remount: bool) -> Result<()> {
-        let mut predecessor = self.predecessor.clone();
+        let mut predecessor = self.predecessor.borrow().clone();
         predecessor.mount_settings.take_if(|_| may_remount);
         self.invocation.check(&predecessor).await?;
         let (keeper, accepted) = (self.keeper.clone(), self.accepted.clone());

@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder doctor`: diagnoses problems and suggests a fix for each.
 //!
-//! If a server is running, the command reports that server's state (`running`). Otherwise it checks
-//! whether one could start (`before_start`). It writes only test data: a temporary file to check
-//! that a directory is writable, and scratch objects to check which preconditions a writable store
-//! enforces.
+//! If a server is running, the command reports its health checks, with advice on its setup
+//! (`running`). Otherwise it checks whether one could start (`before_start`). It writes only test
+//! data: a temporary file to check that a directory is writable, and scratch objects to check which
+//! preconditions a writable store enforces.
 
 mod before_start;
 mod running;
-mod status;
 
 use std::path::Path;
 

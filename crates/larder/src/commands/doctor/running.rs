@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reports the state of a running server: its own checks, its status, and the capabilities of its
-//! stores. Of the command's configuration, only what the server does not have is checked.
+//! Reports the state of a running server: its health checks, advice on its setup, and the
+//! capabilities of its stores. Of the command's configuration, only what the server does not have
+//! is checked.
 
 use std::{
     collections::BTreeMap,
@@ -9,19 +10,19 @@ use std::{
 };
 
 use larder_control::{Check, ControlClient, ControlError, Diagnosis, StatusDocument, Verdict};
-use larder_core::Result;
+use larder_core::{ByteSize, Result};
 use larder_ufs::location::canonical;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::{before_start, status, store_context};
+use super::{before_start, store_context};
 use crate::{
     arguments::Overrides,
+    commands::{display::count, status::problems_of},
     config::Config,
     diagnosis::{disks, fuse, host, stores},
     effective::EffectiveConfig,
     exit::CliError,
-    machine::mounted_at,
 };
 
 /// How long the server may take to report its status.
@@ -38,7 +39,7 @@ pub(super) async fn checks(
     overrides: &Overrides,
 ) -> Vec<Check> {
     let shown = state.display();
-    let status: StatusDocument = match within(STATUS_WAIT_MAX, control.get("/v1/status", &[])).await
+    let before: StatusDocument = match within(STATUS_WAIT_MAX, control.get("/v1/status", &[])).await
     {
         Ok(status) => status,
         Err(why) => {
@@ -46,15 +47,22 @@ pub(super) async fn checks(
             return vec![Check::new(Verdict::Fail, "state", message)];
         }
     };
-    let finding = format!("{shown}: larder {} is running, pid {}", status.version, status.pid);
+    let finding = format!("{shown}: larder {} is running, pid {}", before.version, before.pid);
     let mut checks = vec![Check::new(Verdict::Ok, "state", finding)];
     let diagnosis = post(state, "/v1/doctor", CHECKS_WAIT_MAX).await.unwrap_or_else(|why| {
         let message = format!("the server did not check its disks and stores: {why}");
         Diagnosis { file: None, checks: vec![Check::new(Verdict::Warn, "state", message)] }
     });
-    checks.extend(diagnosis.checks);
+    // The diagnosis has brought the health checks up to date.
+    let status = read_status(state).await.unwrap_or_else(|_| before.clone());
+    let mut advice = diagnosis.checks;
+    advice.retain(|check| check.verdict != Verdict::Fail || status.problems.is_none());
+    checks.extend(advice.into_iter().chain(in_order(&status)).chain(recovered(&before, &status)));
+    checks.extend(problems_of(&status).iter().map(|it| {
+        let finding = it.detail.strip_prefix(&format!("{} ", it.check)).unwrap_or(&it.detail);
+        Check::new(it.verdict, &it.check, finding)
+    }));
     checks.extend(hidden_mount(&status).filter(|_| !has_failed(&checks, "fuse")));
-    checks.extend(status::checks(&status));
     let wait = if has_failed(&checks, "mount") { FAILING_STORE_WAIT_MAX } else { CHECKS_WAIT_MAX };
     let inconclusive = post(state, "/v1/stores/probe", wait).await;
     let inconclusive =
@@ -74,6 +82,45 @@ pub(super) async fn checks(
         }
     }
     checks
+}
+
+/// Describes the listeners, the cluster and the pending uploads, as far as they are in order.
+fn in_order(status: &StatusDocument) -> Vec<Check> {
+    let listeners = status.faces.iter().filter(|it| matches!(it.face.as_str(), "s3" | "http"));
+    let mut checks = Vec::from_iter(listeners.map(|it| {
+        let address = it.address.trim_start_matches("http://");
+        Check::new(Verdict::Ok, &it.face, format!("{address} is served by this larder"))
+    }));
+    let nodes = Vec::from_iter(status.workers.iter().flat_map(|worker| &worker.nodes));
+    if !nodes.is_empty() && nodes.iter().all(|it| it.state != "away" && it.differs.is_empty()) {
+        let nodes = count(nodes.len() as u64, "node");
+        checks.push(Check::new(
+            Verdict::Ok,
+            "node",
+            format!("the cluster has {nodes}, all reachable"),
+        ));
+    }
+    if let Some(files) = status.waiting.as_ref().map(|it| &it.files).filter(|it| it.count > 0) {
+        let (files, bytes) = (count(files.count, "written file"), ByteSize(files.bytes));
+        checks.push(Check::new(
+            Verdict::Ok,
+            "writes",
+            format!("{files} ({bytes}) not uploaded yet"),
+        ));
+    }
+    checks
+}
+
+/// Reports the errors that a successful probe has replaced. They may concern only some files.
+fn recovered(before: &StatusDocument, now: &StatusDocument) -> Vec<Check> {
+    let errors = |status: &StatusDocument| -> BTreeMap<String, String> {
+        let mounts = status.workers.iter().flat_map(|worker| &worker.mounts);
+        mounts.filter_map(|it| Some((it.record.name.to_string(), it.last_error.clone()?))).collect()
+    };
+    let (before, now) = (errors(before), errors(now));
+    let gone = before.into_iter().filter(|(name, _)| !now.contains_key(name));
+    let describe = |(name, error)| format!("{name}: the request before this check failed: {error}");
+    gone.map(|it| Check::new(Verdict::Warn, "mount", describe(it))).collect()
 }
 
 /// Checks the mounts, directories and addresses that the command's flags or another configuration
@@ -129,11 +176,16 @@ fn hidden_mount(status: &StatusDocument) -> Option<Check> {
     let message = format!(
         "the mount at {point} is visible only to larder; start larder-mount.service instead"
     );
-    mounted_at(Path::new(point)).is_none().then(|| Check::new(Verdict::Fail, "fuse", message))
+    (!larder_fuse::is_mounted(Path::new(point))).then(|| Check::new(Verdict::Fail, "fuse", message))
 }
 
 fn has_failed(checks: &[Check], subject: &str) -> bool {
     checks.iter().any(|check| check.verdict == Verdict::Fail && check.subject == subject)
+}
+
+async fn read_status(state: &Path) -> Result<StatusDocument, String> {
+    let request = async { ControlClient::connect(state).await?.get("/v1/status", &[]).await };
+    within(STATUS_WAIT_MAX, request).await
 }
 
 async fn post<T: DeserializeOwned>(state: &Path, route: &str, wait: Duration) -> Result<T, String> {

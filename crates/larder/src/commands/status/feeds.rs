@@ -24,18 +24,3 @@ pub(super) fn describe(feed: &FeedReport, now: UnixMillis) -> String {
     };
     display::sanitize(&format!("{}: {state}; {events}", feed.name))
 }
-
-/// Returns what keeps a feed from working.
-pub(super) fn problem(feed: &FeedReport) -> Option<String> {
-    let cause = if let Some(problem) = &feed.problem {
-        problem.clone()
-    } else if feed.rejected_requests > 0 && feed.last_contact.is_none() {
-        let requests = count(feed.rejected_requests, "request");
-        format!("{requests} had no valid token; give the store the one in token_file")
-    } else if feed.events > 0 && feed.events == feed.unmounted_events {
-        "all events are about buckets that have no mount".to_owned()
-    } else {
-        return None;
-    };
-    Some(format!("notifications {}: {cause}", feed.name))
-}

@@ -14,13 +14,13 @@ use serde::Serialize;
 
 use super::failed_uploads::{self, FailedUpload};
 use crate::{
-    diagnosis,
     exit::CliError,
     keeper,
     output::{self, Format, Terminal},
 };
 pub(super) use details::disks;
 use problems::Problems;
+pub(super) use problems::problems_of;
 
 /// The output of `status --json`: the server's status and the failed uploads in its state
 /// directory.
@@ -51,8 +51,7 @@ pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> Result<
     if format == Format::Json {
         return output::json(&StatusOutput { status, kept });
     }
-    let (mut problems, terminal) = (Problems::find(&status, &kept), Terminal::of_stdout());
-    problems.add_strays(&diagnosis::fuse::strays_of(&status));
+    let (problems, terminal) = (Problems::of(&status), Terminal::of_stdout());
     match detail {
         Detail::Summary => output::line(&summary::render(&status, &problems, terminal).join("\n")),
         Detail::Full => {

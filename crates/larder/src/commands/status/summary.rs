@@ -209,7 +209,7 @@ mod tests {
     }
 
     fn screen(status: &StatusDocument) -> Vec<String> {
-        render(status, &Problems::find(status, &[]), Terminal { width: 80, has_colour: false })
+        render(status, &Problems::of(status), Terminal { width: 80, has_colour: false })
     }
 
     #[test]
@@ -235,10 +235,10 @@ mod tests {
     fn troubled_rows_come_first_and_the_rest_is_counted() {
         let text = screen(&status(50, 30, 20)).join("\n");
         for expected in [
-            "22 problems need attention.",
+            "42 problems need attention.",
             "out of service",
-            "Only 10 of 30 known nodes",
-            "… and 19 more: mounts 19",
+            "node 0000000000000010 at",
+            "… and 39 more: mount 19, node 20",
             "\nmount-30 ",
             "… and 49 more, 19 of them not ok",
             "\n0000000000000010 ",

@@ -375,6 +375,11 @@ impl MountRegistry {
         self.state().problems.clone()
     }
 
+    /// Returns why programs cannot write through the FUSE mount, if they should be able to. Blocks.
+    pub(crate) fn write_warning(&self) -> Option<String> {
+        self.table.write_warning()
+    }
+
     pub(super) fn filesystem(&self) -> &Filesystem {
         &self.table.filesystem
     }

@@ -77,7 +77,7 @@ pub(super) fn commands(map: &VersionedMap) -> impl Iterator<Item = (String, toml
 }
 
 /// Returns the mounts that the last run adopted, if they are readable.
-pub(super) fn read_adopted(state: &Path) -> Option<PeerMounts> {
+pub(crate) fn read_adopted(state: &Path) -> Option<PeerMounts> {
     let saved: PeerMounts = serde_json::from_slice(&fs::read(state.join(ADOPTED)).ok()?).ok()?;
     parse_adopted(&saved.mounts).is_ok().then_some(saved)
 }

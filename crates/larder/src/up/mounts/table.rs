@@ -36,6 +36,8 @@ struct Parts {
     snapshots: BTreeMap<MountName, SnapshotMount>,
     /// What the worker and the client have.
     installed: Stores,
+    /// Whether shared mounts revalidate on every open, whatever their settings say.
+    always_revalidates: bool,
     observer: Option<TableObserver>,
     /// What the observer last returned.
     write_warning: Option<String>,
@@ -62,6 +64,11 @@ impl MountTable {
     /// Replaces the mounts of `*`. Blocks on the disk.
     pub(super) fn set_buckets(&self, buckets: Stores) {
         self.update(|parts| parts.buckets = buckets);
+    }
+
+    /// Overrides the freshness of all shared mounts with `always`, or ends that. Blocks.
+    pub(super) fn set_always_revalidates(&self, is_on: bool) {
+        self.update(|parts| parts.always_revalidates = is_on);
     }
 
     /// Mounts a snapshot as `view` of the store of `origin`, or unmounts it.
@@ -149,6 +156,9 @@ impl Parts {
             }
             true
         });
+        for store in all.values_mut().filter(|it| self.always_revalidates && it.record.is_shared) {
+            Arc::make_mut(store).record.freshness = Freshness::Always;
+        }
         all.extend(self.snapshots.iter().map(|(name, it)| (name.clone(), Arc::clone(&it.mount))));
         all
     }

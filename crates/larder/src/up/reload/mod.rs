@@ -9,7 +9,6 @@ mod caches;
 mod plan;
 
 use std::{
-    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -17,8 +16,12 @@ use std::{
 use larder_client::access::AccessLogEntry;
 use larder_control::ReloadReport;
 use larder_core::{Error, Result};
+use tokio::sync::watch;
 
-use super::{caches::ResolvedCache, components::ServerComponents, rules, signals::ReloadSignal};
+use super::{
+    caches::ResolvedCache, components::ServerComponents, rules, signals::ReloadSignal,
+    validation::Predecessor,
+};
 use crate::{
     config::{Config, SettingChange},
     effective::EffectiveConfig,
@@ -45,8 +48,8 @@ pub(super) struct ReloadTargets {
     pub(super) components: ServerComponents,
     pub(super) state: Arc<StateDirectory>,
     pub(super) log_level: LogLevelHandle,
-    /// The credentials files that Larder itself has written.
-    pub(super) own_credentials: Vec<PathBuf>,
+    /// What this server has, which a restart needs to know too.
+    pub(super) server: watch::Sender<Predecessor>,
 }
 
 /// Owns the running configuration.
@@ -112,6 +115,11 @@ impl Reloader {
         Ok(self.plan().await?.changes)
     }
 
+    /// Like [`Self::pending_changes`], but blocks for as long as the files take.
+    pub(super) fn read_changes(&self) -> Result<Vec<SettingChange>> {
+        Ok(self.read_plan()?.changes)
+    }
+
     async fn reload_in_turn(self: Arc<Self>) -> ReloadReport {
         let mut caches = self.caches.lock().await;
         let mut report = match self.plan().await {
@@ -131,10 +139,15 @@ impl Reloader {
 
     async fn plan(self: &Arc<Self>) -> Result<ReloadPlan> {
         let this = Arc::clone(self);
-        let plan = unblock(move || ReloadPlan::read(&this.running(), &this.targets));
+        let plan = unblock(move || this.read_plan());
         tokio::time::timeout(READ_WAIT_MAX, plan).await.unwrap_or_else(|_| {
             Err(Error::unavailable("timed out reading the configuration and the files it names"))
         })
+    }
+
+    fn read_plan(&self) -> Result<ReloadPlan> {
+        let server = self.targets.server.borrow().clone();
+        ReloadPlan::read(&self.running(), &server)
     }
 
     async fn apply(&self, plan: ReloadPlan, caches: &mut Vec<ResolvedCache>) -> ReloadReport {
@@ -178,6 +191,8 @@ impl Reloader {
                 report.applied.push(change.to_string());
             }
         }
+        let has_file_settings = new.layers.has_file_settings();
+        self.targets.server.send_modify(|server| server.has_file_settings = has_file_settings);
         let running = &mut self.current().running;
         running.config = Config::from_layers(&new.layers).unwrap_or(new.config);
         (running.layers, running.file) = (new.layers, new.file);

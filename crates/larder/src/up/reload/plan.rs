@@ -1,18 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads and validates the configuration for a reload, without changing anything.
 
-use std::fs;
-
-use larder_core::{Error, Result};
-use larder_pages::DirectoryOptions;
+use larder_core::Result;
 use larder_s3::AccessKeys;
 
-use super::ReloadTargets;
 use crate::{
     config::{ConfigLayers, SettingChange},
-    credentials,
     effective::EffectiveConfig,
-    up::{check, check_peer_address},
+    up::validation::{Predecessor, check_change, check_not_truncated},
 };
 
 /// A valid configuration, and how it differs from the running one.
@@ -25,35 +20,16 @@ pub(super) struct ReloadPlan {
 }
 
 impl ReloadPlan {
-    /// Reads the files. The settings that need a restart are validated too, so that the restart
-    /// does not fail.
-    pub(super) fn read(running: &EffectiveConfig, targets: &ReloadTargets) -> Result<Self> {
-        let was_blank = is_blank(running);
+    /// Reads the files.
+    pub(super) fn read(running: &EffectiveConfig, server: &Predecessor) -> Result<Self> {
+        // The file may be complete again by the time that it is validated.
+        check_not_truncated(running.file.as_deref(), server)?;
         let new = running.load_again()?;
+        let keys = check_change(&new, server)?;
         let changes = running.layers.changes_to(&new.layers);
-        // An editor that saves in place truncates the file first.
-        if !changes.is_empty() && (was_blank || is_blank(running)) {
-            return Err(Error::invalid(
-                "the configuration file is empty; to remove all settings, leave a comment in it",
-            ));
-        }
-        let config = &new.config;
-        check(config)?;
-        check_peer_address(&config.cluster)?;
-        for cache in &config.cache {
-            let sized = |capacity| DirectoryOptions { path: cache.path.clone(), capacity }.check();
-            cache.size.map_or(Ok(()), sized)?;
-        }
-        let files = config.s3.credentials_files.iter().flatten();
-        let keys = credentials::load_files(targets.own_credentials.iter().chain(files))?;
         let overridden = overridden(&new)?;
         Ok(Self { new, changes, overridden, keys })
     }
-}
-
-fn is_blank(running: &EffectiveConfig) -> bool {
-    let text = running.file.as_ref().and_then(|file| fs::read(file).ok());
-    text.is_some_and(|text| text.trim_ascii().is_empty())
 }
 
 fn overridden(new: &EffectiveConfig) -> Result<Vec<String>> {

@@ -1,0 +1,176 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The server's checks of its configuration and its machine. They run in the background, so that
+//! the health checks report whatever `larder doctor` would fail for.
+//!
+//! The files may be on a disk that hangs. So one inspection runs at a time, on a blocking thread,
+//! and nobody waits for it without a limit.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use larder_control::{Check, Verdict};
+use larder_core::Result;
+use larder_pages::DrainState;
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
+
+use super::{
+    components::ServerComponents,
+    reload::{Reloader, is_reloadable},
+};
+use crate::{
+    config::SettingChange,
+    diagnosis::{disks, fuse, host},
+    effective::EffectiveConfig,
+};
+
+/// Interval between inspections.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// An unchanged configuration file is validated this often, for the sake of the files it names.
+const CONFIG_INTERVAL: Duration = Duration::from_secs(300);
+/// An inspection that takes longer than this has failed.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long a status request waits to learn whether a failure has been repaired.
+const RECHECK_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Runs inspections, and keeps the failures of the last one.
+pub(super) struct Inspector {
+    reloader: Arc<Reloader>,
+    components: ServerComponents,
+    /// The last configuration file that was valid, and when. Locked for a whole inspection.
+    validated: Arc<Mutex<Option<(FileStamp, Duration)>>>,
+    /// `None` before the first inspection.
+    failed: watch::Sender<Option<Vec<Check>>>,
+}
+
+/// A file's inode number, length and modification time.
+type FileStamp = Option<(u64, u64, SystemTime)>;
+
+/// Whether an inspection trusts a recent validation of the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Routine,
+    Full,
+}
+
+impl Inspector {
+    /// Starts the inspections, which go on until the runtime ends.
+    pub(super) fn spawn(reloader: Arc<Reloader>, components: ServerComponents) -> Arc<Self> {
+        let clock = components.filesystem.clock().clone();
+        let validated = Arc::new(Mutex::new(Some((stamp(&reloader.running()), clock.elapsed()))));
+        let this =
+            Arc::new(Self { reloader, components, validated, failed: watch::Sender::new(None) });
+        let inspector = Arc::clone(&this);
+        tokio::spawn(async move {
+            loop {
+                clock.sleep(INTERVAL).await;
+                inspector.inspect(Depth::Routine).await;
+            }
+        });
+        this
+    }
+
+    /// Returns the checks that fail. They are repeated first, so that a repair shows at once.
+    pub(super) async fn failures(self: &Arc<Self>) -> Vec<Check> {
+        let is_due = self.failed.borrow().as_ref().is_none_or(|failed| !failed.is_empty());
+        if is_due {
+            let _ = timeout(RECHECK_WAIT_MAX, self.inspect(Depth::Routine)).await;
+        }
+        self.failed.borrow().clone().unwrap_or_default()
+    }
+
+    /// Runs all checks, and returns their results.
+    pub(super) async fn inspect(self: &Arc<Self>, depth: Depth) -> Vec<Check> {
+        let this = Arc::clone(self);
+        let inspection = async {
+            let mut validated = Arc::clone(&self.validated).lock_owned().await;
+            let inspect = move || {
+                let running = this.reloader.running();
+                let config = this.check_config(&running, &mut validated, depth);
+                this.record([config, this.check_machine(&running)].concat())
+            };
+            tokio::task::spawn_blocking(inspect).await.ok()
+        };
+        timeout(WAIT_MAX, inspection).await.ok().flatten().unwrap_or_else(|| {
+            let finding = "the state directory, a cache directory or the configuration file does \
+                           not respond; check the disks (dmesg)";
+            self.record(vec![Check::new(Verdict::Fail, "state", finding)])
+        })
+    }
+
+    fn record(&self, checks: Vec<Check>) -> Vec<Check> {
+        let failed = checks.iter().filter(|check| check.verdict == Verdict::Fail);
+        self.failed.send_replace(Some(failed.cloned().collect()));
+        checks
+    }
+
+    fn check_config(
+        &self,
+        running: &EffectiveConfig,
+        validated: &mut Option<(FileStamp, Duration)>,
+        depth: Depth,
+    ) -> Vec<Check> {
+        let (stamp, now) = (stamp(running), self.components.filesystem.clock().elapsed());
+        let is_known =
+            validated.is_some_and(|(valid, at)| valid == stamp && now < at + CONFIG_INTERVAL);
+        // Reading a pipe or a terminal again would wait, or take somebody else's input.
+        let is_stream = running.file.iter().flat_map(fs::metadata).any(|it| !it.is_file());
+        if depth == Depth::Routine && (is_known || is_stream) {
+            return Vec::new();
+        }
+        let pending = self.reloader.read_changes();
+        *validated = pending.is_ok().then_some((stamp, now));
+        let mut checks = describe_pending(pending);
+        if let Some(file) = running.absolute_file().filter(|_| checks.is_empty()) {
+            let finding = format!("{} is in effect", file.display());
+            checks.push(Check::new(Verdict::Ok, "config", finding));
+        }
+        checks
+    }
+
+    fn check_machine(&self, EffectiveConfig { config, state, .. }: &EffectiveConfig) -> Vec<Check> {
+        // A disk that is out of service may hang, and the status reports it.
+        let mut caches = self.components.worker.cache_directories();
+        caches.retain(|disk| disk.fault.is_none() && disk.drain_state == DrainState::Serving);
+        let caches: Vec<_> = caches.into_iter().map(|it| (it.path, Some(it.capacity))).collect();
+        let mut checks = Vec::from_iter(disks::unwritable_state(state));
+        checks.extend(disks::caches(&caches, state));
+        checks.extend(config.fuse.mountpoint.iter().flat_map(|it| fuse::strays(it)));
+        let read_only = self.components.mounts.write_warning();
+        checks.extend(read_only.map(|why| Check::new(Verdict::Fail, "writes", why)));
+        let mut fuse = fuse::availability(config);
+        // What a new mount would lack does not affect the one that is served.
+        if fuse.verdict == Verdict::Fail {
+            fuse.verdict = Verdict::Warn;
+        }
+        checks.extend([fuse, host::descriptors(), host::memory(config)]);
+        checks
+    }
+}
+
+/// Describes each way in which the configuration file differs from what is in effect.
+pub(super) fn describe_pending(pending: Result<Vec<SettingChange>>) -> Vec<Check> {
+    let describe = |change: SettingChange| {
+        let command = if is_reloadable(&change) { "reload" } else { "restart" };
+        let finding = format!("{change} is not in effect; run `larder {command}`");
+        Check::new(Verdict::Warn, "config", finding)
+    };
+    match pending {
+        Ok(changes) => changes.into_iter().map(describe).collect(),
+        Err(error) => {
+            let error = error.to_string().replace('\n', "; ");
+            vec![Check::new(Verdict::Fail, "config", format!("a reload would fail: {error}"))]
+        }
+    }
+}
+
+fn stamp(running: &EffectiveConfig) -> FileStamp {
+    let file = fs::metadata(running.file.as_ref()?).ok()?;
+    Some((file.ino(), file.len(), file.modified().ok()?))
+}
