@@ -177,6 +177,31 @@ def test_what_cannot_be_loaded_is_named(site, actions, code, expected):
     assert (told.returncode, expected in told.stderr) == (code, True), told.stderr
 
 
+def test_files_outside_the_directory_are_loaded_and_pinned_only_on_request(site):
+    (table := Delta(site)).append(rows(0))
+    [own], others = table.data_files(), ["t2/file", "other/vector"]
+    for key in others:
+        site.put(key, b"not the table's")
+    vector = {"storageType": "p", "pathOrInlineDv": "s3://lake/other/vector"}
+    table.commit(1, {"add": {"path": f"s3a://{site.bucket}/t2/file", "deletionVector": vector}})
+    larder = start(site, '[[load]]\ntable = "/lake/t"\nevery = "1h"\n')
+    until(lambda: is_cached(larder, own))
+    assert "skipping 2 of the table's files" in larder.cli("load", "--table", "/lake/t", "--pin").stderr
+    assert not any(is_cached(larder, key) for key in others) and pinned(larder) == 3
+    larder.cli("load", "--table", "/lake/t", "--pin", "--external-files")
+    larder.stop()
+    larder.start()
+    assert all(is_cached(larder, key) for key in others)
+    until(lambda: pinned(larder) == 5)
+
+
+def test_manifests_outside_the_directory_are_not_read(site):
+    (table := Iceberg(site)).append(rows(0))
+    site.put(copy := "copy/metadata/v1.metadata.json", site.content(table.key(table.open().metadata_location)))
+    assert loaded(site, path="/lake/copy") == {copy}
+    assert data(loaded(site, "--external-files", path="/lake/copy")) == table.data_files()
+
+
 def test_a_directory_that_is_no_table_is_refused(site):
     site.put("t/part-0.parquet", b"x")
     told = start(site).cli("load", "--table", "/lake/t", check=False)

@@ -79,7 +79,11 @@ struct DataFile {
 }
 
 /// Resolves the latest snapshot in a table's directory, if that has Iceberg metadata.
-pub(crate) async fn find(reader: &TableReader, directory: &Path) -> Result<Option<Snapshot>> {
+pub(crate) async fn find(
+    reader: &TableReader,
+    directory: &Path,
+    wanted: &SnapshotRef,
+) -> Result<Option<Snapshot>> {
     let metadata = child(directory, &format!("{ICEBERG_METADATA}/"))?;
     let is_wanted = |name: &str| name == VERSION_HINT || iceberg_version(name).is_some();
     let (hints, files): (Vec<_>, Vec<_>) =
@@ -88,6 +92,7 @@ pub(crate) async fn find(reader: &TableReader, directory: &Path) -> Result<Optio
     let path = |it: &ListEntry| Path::new(directory.mount.clone(), it.key.clone());
     let Some(latest) = latest_metadata(reader, &files, path).await? else { return Ok(None) };
     let is_guess = has_uuid(latest.key.as_str());
+    let latest = SnapshotRef { path: latest, ..*wanted };
     let mut snapshot = from_metadata(reader, directory.clone(), latest).await?;
     snapshot.whole_files.extend(hints.iter().map(|it| TableFile { path: path(it), length: 0 }));
     Ok(Some(Snapshot { is_guess, ..snapshot }))
@@ -126,32 +131,36 @@ async fn latest_metadata(
 pub(crate) async fn from_metadata(
     reader: &TableReader,
     directory: Path,
-    file: Path,
+    reference: SnapshotRef,
 ) -> Result<Snapshot> {
+    let file = reference.path.clone();
     let metadata = read_metadata(reader, &file).await?;
     metadata.check_features().map_err(|error| error.context(&directory))?;
     let locations =
         Locations::new(reader.filesystem.mounts(), &directory, metadata.location.as_deref());
     let mut snapshot = Snapshot {
         directory,
-        reference: SnapshotRef { path: file.clone(), delta_version: None },
+        reference,
         description: format!("Iceberg metadata {}", name_of(&file.key)),
         is_guess: false,
         whole_files: Vec::new(),
         parquet_files: Vec::new(),
+        skipped_files: 0,
         schema: Schema { columns: metadata.columns(), required: Vec::new() },
     };
     let mut paths = vec![file.clone()];
-    let mut manifests = Vec::new();
+    let mut manifests: Vec<Path> = Vec::new();
     if let Some(current) = metadata.current_snapshot().map_err(|why| corrupt(&file, why))? {
         let mut uris = current.manifests.clone().unwrap_or_default();
         if let Some(list) =
             current.manifest_list.as_deref().map(|it| locations.path(it)).transpose()?
+            && snapshot.admit(&list)
         {
             uris = reader.parse(&list, manifest_uris).await?;
             paths.push(list);
         }
         manifests = uris.iter().map(|uri| locations.path(uri)).collect::<Result<_>>()?;
+        manifests.retain(|manifest| snapshot.admit(manifest));
         for uri in metadata.statistics_of(current.snapshot_id) {
             paths.push(locations.path(uri)?);
         }

@@ -10,7 +10,8 @@
 //! | `locations` | maps the URIs in a table's metadata to mounts |
 //! | `reader` | reads through the cache, with a caller's rights |
 //!
-//! Nothing outside a mount is read, and no catalog is asked.
+//! Nothing outside a mount is read, and no catalog is asked. Whoever can commit to a table chooses
+//! the names in its metadata, so files outside its directory count only on request.
 
 mod avro;
 mod checkpoint;
@@ -19,6 +20,8 @@ mod delta;
 mod iceberg;
 mod locations;
 mod reader;
+
+use std::mem::take;
 
 pub use columns::column_ranges;
 use futures::future::BoxFuture;
@@ -37,6 +40,9 @@ pub struct SnapshotRef {
     pub path: Path,
     /// The version of a Delta table; `None` for the latest.
     pub delta_version: Option<u64>,
+    /// Whether the snapshot includes the files that are outside the table's directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub external_files: bool,
 }
 
 /// One state of a table.
@@ -54,6 +60,8 @@ pub struct Snapshot {
     pub whole_files: Vec<TableFile>,
     /// The data files of which single columns can be read.
     pub parquet_files: Vec<TableFile>,
+    /// The number of files that were left out because they are outside the table's directory.
+    pub skipped_files: u64,
     schema: columns::Schema,
 }
 
@@ -67,16 +75,21 @@ impl TableReader {
         Box::pin(async move {
             let directory = table_directory(&wanted.path)?;
             let mut snapshot = if is_metadata_file(&wanted.path) {
-                iceberg::from_metadata(self, directory, wanted.path.clone()).await?
-            } else if let Some(found) = delta::find(self, &directory, wanted.delta_version).await? {
+                iceberg::from_metadata(self, directory, wanted.clone()).await?
+            } else if let Some(found) = delta::find(self, &directory, wanted).await? {
                 found
             } else {
-                iceberg::find(self, &directory).await?.ok_or_else(|| no_table(&directory))?
+                iceberg::find(self, &directory, wanted)
+                    .await?
+                    .ok_or_else(|| no_table(&directory))?
             };
-            for files in [&mut snapshot.whole_files, &mut snapshot.parquet_files] {
+            let mut lists = [take(&mut snapshot.whole_files), take(&mut snapshot.parquet_files)];
+            for files in &mut lists {
                 files.sort_unstable();
                 files.dedup_by(|one, other| one.path == other.path);
+                files.retain(|file| snapshot.admit(&file.path));
             }
+            [snapshot.whole_files, snapshot.parquet_files] = lists;
             Ok(snapshot)
         })
     }
@@ -89,6 +102,16 @@ impl Snapshot {
     /// `Invalid` if the table has no such column.
     pub fn columns(&self, names: &[String]) -> Result<Vec<ColumnId>> {
         self.schema.select(names).map_err(|error| error.context(&self.directory))
+    }
+
+    /// Returns whether a file that the metadata names may be read, and counts it if not.
+    fn admit(&mut self, file: &Path) -> bool {
+        let relative = file.key.as_str().strip_prefix(self.directory.key.as_str());
+        let relative = relative.filter(|_| file.mount == self.directory.mount);
+        let is_inside = relative.is_some_and(|it| it.split(['/', '\\']).all(|name| name != ".."));
+        let is_admitted = is_inside || self.reference.external_files;
+        self.skipped_files += u64::from(!is_admitted);
+        is_admitted
     }
 }
 

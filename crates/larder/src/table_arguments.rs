@@ -25,20 +25,32 @@ pub(crate) struct LoadArgs {
     /// End the table's pin. Its files stay cached until they are evicted.
     #[arg(long, requires = "table", conflicts_with = "pin", help_heading = TABLES)]
     unpin: bool,
+    /// Also load and pin the files that the table names outside its directory. Whoever can commit
+    /// to the table chooses them.
+    #[arg(long, requires = "table", help_heading = TABLES)]
+    external_files: bool,
 }
 
 impl LoadArgs {
     pub(crate) fn table(&self) -> Option<Box<TableOptions>> {
         let columns = self.columns.iter().map(|name| name.trim().to_owned()).collect();
         let pin = (self.pin || self.unpin).then_some(self.pin);
-        self.table.then(|| TableOptions { columns, pin, ..TableOptions::default() }.into())
+        let external_files = self.external_files;
+        self.table.then(|| {
+            TableOptions { columns, pin, external_files, ..TableOptions::default() }.into()
+        })
     }
 }
 
 /// Formats the options as command-line flags, each with a leading space.
-pub(crate) fn format_flags(TableOptions { columns, pin, snapshot, .. }: &TableOptions) -> String {
+pub(crate) fn format_flags(options: &TableOptions) -> String {
+    let TableOptions { columns, pin, external_files, snapshot, .. } = options;
     let columns = (!columns.is_empty()).then(|| format!(" --columns {}", columns.join(",")));
     let pin = pin.map(|is_pinned| if is_pinned { " --pin" } else { " --unpin" }.to_owned());
-    let snapshot = snapshot.as_ref().map(|it| format!(" ({})", it.description));
-    [Some(" --table".to_owned()), columns, pin, snapshot].into_iter().flatten().collect()
+    let external = external_files.then(|| " --external-files".to_owned());
+    let snapshot = snapshot.as_ref().map(|it| match it.skipped_files {
+        0 => format!(" ({})", it.description),
+        skipped => format!(" ({}, external files skipped: {skipped})", it.description),
+    });
+    [Some(" --table".to_owned()), columns, pin, external, snapshot].into_iter().flatten().collect()
 }

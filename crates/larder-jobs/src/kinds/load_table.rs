@@ -64,8 +64,15 @@ pub(crate) async fn resolve(
     options: &TableOptions,
 ) -> Result<ResolvedTable> {
     let path: Path = options.metadata_file.as_deref().unwrap_or(path).parse()?;
-    let wanted = SnapshotRef { path, delta_version: None };
+    let wanted = SnapshotRef { path, delta_version: None, external_files: options.external_files };
     let snapshot = reader.snapshot(&wanted).await?;
+    if snapshot.skipped_files > 0 {
+        tracing::warn!(
+            table = %snapshot.directory,
+            files = snapshot.skipped_files,
+            "skipping files outside the table's directory; load them with --external-files"
+        );
+    }
     let columns = snapshot.columns(&options.columns)?;
     match pins.zip(options.pin) {
         Some((pins, true)) => pins.pin(&snapshot).await?,
@@ -86,6 +93,7 @@ pub(crate) async fn resolve(
             description: snapshot.description,
             is_guess: snapshot.is_guess,
             columns,
+            skipped_files: snapshot.skipped_files,
         }),
         ..options.clone()
     };

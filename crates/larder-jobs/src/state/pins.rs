@@ -222,7 +222,7 @@ impl TablePins {
         let Some(wanted) = &pin.snapshot else { return Ok(Arc::default()) };
         let caller = Caller::new(FrontEndKind::Control, Principal::User(u32::MAX));
         let reader = TableReader::new(Arc::clone(&self.filesystem), Grant::deferred(caller));
-        let latest = SnapshotRef { path: pin.directory.clone(), delta_version: None };
+        let latest = SnapshotRef { path: pin.directory.clone(), delta_version: None, ..*wanted };
         match reader.snapshot(wanted).await {
             Err(error) if !error.is_transient() => Ok(files_of(&reader.snapshot(&latest).await?)),
             found => Ok(files_of(&found?)),

@@ -16,6 +16,9 @@ pub struct TableOptions {
     /// Whether the table is pinned from now on. `None` leaves that as it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<bool>,
+    /// Whether files outside the table's directory are loaded too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub external_files: bool,
     /// The Iceberg metadata file that the request named. The job's path is the table's directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_file: Option<String>,
@@ -35,6 +38,9 @@ pub struct LoadedSnapshot {
     pub whole_files: u64,
     /// The columns to load of the other files.
     pub columns: Vec<ColumnId>,
+    /// The number of files that are not loaded because they are outside the table's directory.
+    #[serde(default)]
+    pub skipped_files: u64,
 }
 
 /// How a top-level column is identified in a table's data files.

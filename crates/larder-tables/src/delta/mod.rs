@@ -24,10 +24,12 @@ use segment::LogSegment;
 pub(crate) async fn find(
     reader: &TableReader,
     directory: &Path,
-    version: Option<u64>,
+    wanted: &SnapshotRef,
 ) -> Result<Option<Snapshot>> {
     let log = child(directory, &format!("{DELTA_LOG}/"))?;
-    let Some(segment) = LogSegment::find(reader, &log, version).await? else { return Ok(None) };
+    let Some(segment) = LogSegment::find(reader, &log, wanted.delta_version).await? else {
+        return Ok(None);
+    };
     let LogSegment { version, checkpoint, commits, others } = segment;
     let mut state = TableState::default();
     replay(reader, &checkpoint, &mut state).await?;
@@ -45,11 +47,12 @@ pub(crate) async fn find(
     whole_files.extend(log_files.map(|path| TableFile { path, length: 0 }));
     Ok(Some(Snapshot {
         directory: directory.clone(),
-        reference: SnapshotRef { path: directory.clone(), delta_version: Some(version) },
+        reference: SnapshotRef { path: directory.clone(), delta_version: Some(version), ..*wanted },
         description: format!("Delta version {version}"),
         is_guess: false,
         whole_files,
         parquet_files,
+        skipped_files: 0,
         schema,
     }))
 }

@@ -219,7 +219,14 @@ pub(super) async fn start_detached(
 
 /// Says which snapshot of a table a job loads.
 fn announce_snapshot(options: &JobOptions, format: Format) {
-    match options.table.as_ref().and_then(|table| table.snapshot.as_ref()) {
+    let snapshot = options.table.as_ref().and_then(|table| table.snapshot.as_ref());
+    if let Some(skipped) = snapshot.map(|it| it.skipped_files).filter(|it| *it > 0) {
+        output::message(&format!(
+            "larder: warning: skipping {skipped} of the table's files, which are outside its \
+             directory; if you trust the table's writers, load them with --external-files"
+        ));
+    }
+    match snapshot {
         Some(snapshot) if snapshot.is_guess => output::message(&format!(
             "loading {}, the latest in the directory; if the table's catalog names another file, \
              load that one",

@@ -377,6 +377,9 @@ settings! {
         columns: Option<Vec<String>>,
         /// Protect the live files from eviction. If `false`, each run ends an earlier pin.
         pin: Option<bool>,
+        /// Also load and pin the files that the table names outside its directory. If unset, they
+        /// are skipped.
+        external_files: Option<bool>,
     }
 }
 

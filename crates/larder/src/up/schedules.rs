@@ -98,7 +98,9 @@ fn table_load(load: &ScheduledLoad, config: &Config) -> Result<Schedule> {
     }
     let (path, _) = resolve_directory(&load.table, config)?;
     let (columns, pin) = (load.columns.clone().unwrap_or_default(), load.pin);
-    let table = Some(TableOptions { columns, pin, ..TableOptions::default() }.into());
+    let external_files = load.external_files.unwrap_or(false);
+    let table =
+        Some(TableOptions { columns, pin, external_files, ..TableOptions::default() }.into());
     let options = JobOptions { table, ..JobOptions::default() };
     let spec = JobSpec { options, ..JobSpec::new(JobKind::Load { path }) };
     Ok(Schedule { spec, every: load.every.0 })
