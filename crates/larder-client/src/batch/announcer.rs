@@ -169,6 +169,11 @@ impl Announcer {
         AnnouncementReply { rejected, overflow, queued, expired }
     }
 
+    /// Drops the waiting entries of the files that `path` covers.
+    pub(crate) fn cancel(&self, path: &Path) {
+        self.state().queues.remove(|file| path.covers(&file.path));
+    }
+
     /// Checks what a read would check before it looks for the file. `mounts` holds the results of
     /// looking for snapshots, so that a missing one costs only one request.
     async fn admit(

@@ -125,6 +125,22 @@ impl<T> Queues<T> {
         self.free += memory;
     }
 
+    /// Removes the waiting entries that match from all queues.
+    pub(super) fn remove(&mut self, is_match: impl Fn(&T) -> bool) {
+        for key in self.keys.values_mut() {
+            for queue in key.queues.values_mut() {
+                queue.waiting.retain(|(entry, cost, _)| {
+                    let is_removed = is_match(entry);
+                    if is_removed {
+                        (key.waiting, key.memory) = (key.waiting - 1, key.memory - cost);
+                        self.free += cost;
+                    }
+                    !is_removed
+                });
+            }
+        }
+    }
+
     /// Returns how many entries wait in a queue, and how many have expired since the last call.
     pub(super) fn report(&mut self, id: &QueueId) -> (usize, u64) {
         self.queue(id).map_or((0, 0), |it| (it.waiting.len(), std::mem::take(&mut it.expired.0)))

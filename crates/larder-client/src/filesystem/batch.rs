@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use larder_core::Result;
+use larder_core::{Path, Result};
 
 use super::Filesystem;
 use crate::{
@@ -37,5 +37,10 @@ impl Filesystem {
         announcement: Announcement,
     ) -> BoxFuture<'a, AnnouncementReply> {
         Box::pin(self.announcer.announce(caller, announcement))
+    }
+
+    /// Cancels the queued prefetches of all callers for the files that `path` covers.
+    pub fn cancel_prefetches(&self, path: &Path) {
+        self.announcer.cancel(path);
     }
 }

@@ -46,17 +46,17 @@ impl MetadataCache {
         }
     }
 
-    /// Ensures that a future purge can find the pages of a completed fetch. If the file was purged
+    /// Ensures that a future purge can find the pages of a completed fetch. If the file was freed
     /// since the fetch started, at mount generation `generation`, removes the pages instead.
     pub(crate) fn trace_fetched(&self, file: &FileVersion, length: u64, generation: u64) {
-        if self.is_purged(file, generation) {
+        if self.is_freed(file, generation) {
             let (pages, content) = (Arc::clone(&self.pages), file.content_id());
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = pages.remove(content) {
                     tracing::warn!(
                         %content,
                         %error,
-                        "failed to remove the pages of a purged file; they remain until evicted"
+                        "failed to remove the pages of a freed file; they remain until evicted"
                     );
                 }
             });
@@ -68,10 +68,15 @@ impl MetadataCache {
         }
     }
 
-    /// Returns whether a file version was purged or freed since its mount's generation counter had
-    /// the value `generation`.
-    pub(crate) fn is_purged(&self, file: &FileVersion, generation: u64) -> bool {
+    /// Returns whether a file version was freed since its mount's generation counter had the value
+    /// `generation`.
+    pub(crate) fn is_freed(&self, file: &FileVersion, generation: u64) -> bool {
         file.mount.history.generation.load(Ordering::SeqCst) != generation && !self.is_traced(file)
+    }
+
+    /// Returns whether a file was purged, and the store has not reported this version since.
+    pub(crate) fn is_purged(&self, file: &FileVersion) -> bool {
+        file.mount.history.purges.last(&file.path.key).is_some() && !self.is_traced(file)
     }
 
     /// Returns whether a file may have been purged recently and has not been requested since.

@@ -79,7 +79,7 @@ impl Fetcher {
         let has_body = body.is_some();
         let waits = fetch.waits.clone();
         let generation = file.mount.history.generation.load(Ordering::SeqCst);
-        let task = FetchTask { file, fetch };
+        let task = self.new_task(file, fetch);
         let mut driving = waits.run(async move {
             let result = this.pump((&task, generation), body, stream).await;
             if let Err(error) = &result
@@ -89,7 +89,9 @@ impl Fetcher {
             }
             task.fetch.finish(result);
             task.fetch.wait_drained().await;
-            this.metadata.trace_fetched(&task.file, task.fetch.content.length, generation);
+            if let Some(_admitted) = task.fence.admit() {
+                this.metadata.trace_fetched(&task.file, task.fetch.content.length, generation);
+            }
             drop(guard);
         });
         // The first bytes usually arrive with the headers. Poll once, so the reader finds them
@@ -107,7 +109,7 @@ impl Fetcher {
         mut body: Option<FetchBody>,
         mut stream: StreamTracker,
     ) -> Result<()> {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, .. } = task;
         let (mut position, mut resumes) = (fetch.start, 0);
         let mut intake = ChunkIntake::new(&self.budget);
         let mut pages = PageAssembler::new(position, fetch.content.length);
@@ -188,7 +190,7 @@ impl Fetcher {
     /// have no notification: memory becoming available, and other requests needing this fetch's
     /// store permit.
     async fn wait_for_demand(&self, task: &FetchTask, body: &mut Option<FetchBody>) -> FetchDemand {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, .. } = task;
         let mut next_permit_check = self.clock.elapsed() + PERMIT_POLL_INTERVAL;
         loop {
             let short = self.is_memory_low();
@@ -229,13 +231,18 @@ impl Fetcher {
         range: ByteRange,
         stream: &mut StreamTracker,
     ) -> Result<FetchBody> {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, .. } = task;
         stream.begin(self.clock.elapsed());
-        if let Some((bytes, end)) = self.copies.read(fetch.content, range).await {
+        // A purged file must come from the store, because a peer may not have purged it yet.
+        let is_purged = self.metadata.is_purged(file);
+        if !is_purged && let Some((bytes, end)) = self.copies.read(fetch.content, range).await {
             *stream = StreamTracker::uncounted();
             return Ok(FetchBody::from_cache(bytes, end));
         }
-        let (reply, end) = self.read_from_peers(task, range).await;
+        let (reply, end) = match is_purged {
+            true => (None, range.end),
+            false => self.read_from_peers(task, range).await,
+        };
         if let Some(reply) = reply {
             let bytes = self.peer_body(reply, fetch.content.id);
             *stream = StreamTracker::uncounted();
@@ -311,13 +318,13 @@ impl Fetcher {
         pages: &mut PageAssembler,
         mut received: ReceivedChunk,
     ) -> u32 {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, fence } = task;
         // Look up the cache rules for every chunk, since they can change during a fetch. Save their
         // revision to detect a change between now and the page write below.
         let revisions = self.rules.revision_handle();
         let revision = revisions.get();
         let runtime = Handle::current();
-        let treatment = if self.metadata.is_purged(file, since) {
+        let treatment = if self.metadata.is_freed(file, since) {
             CacheDecision::Bypass
         } else {
             self.rules.cache_decision(&file.path)
@@ -328,7 +335,7 @@ impl Fetcher {
             let Some(page) = pages.add(&mut received) else { break };
             completed += 1;
             let index = page.index;
-            let CacheDecision::Cache(class) = treatment else {
+            let (CacheDecision::Cache(class), Some(queued)) = (treatment, fence.admit()) else {
                 fetch.settle(index, PutOutcome::Rejected(PutRejection::Excluded));
                 continue;
             };
@@ -346,6 +353,7 @@ impl Fetcher {
             let (rules, revisions) = (Arc::downgrade(&self.rules), revisions.clone());
             let runtime = runtime.clone();
             self.pages.put(page, move |outcome| {
+                drop(queued);
                 if outcome != PutOutcome::Cached || revisions.get() == revision {
                     settling.settle(index, outcome);
                     return;

@@ -147,11 +147,6 @@ impl FetchTable {
         }
     }
 
-    /// Returns whether any fetch of `content` is in flight.
-    pub(crate) fn contains(&self, content: ContentId) -> bool {
-        self.table().contains_key(&content)
-    }
-
     /// Returns whether an in-flight fetch covers the byte at `position`.
     pub(crate) fn covers(&self, content: ContentId, position: u64) -> bool {
         let page = PageIndex::at(position);

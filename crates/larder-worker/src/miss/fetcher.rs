@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_core::{
-    ByteRange, Clock, FileContent, MemoryBudget, PAGE_SIZE, Path, SEGMENT_SIZE,
+    ByteRange, Clock, FileContent, MemoryBudget, PAGE_SIZE, Path, SEGMENT_SIZE, UnixMillis,
     page::{self, SMALL_FILE_MAX},
 };
 use larder_pages::{PageStore, RangePart};
@@ -28,7 +28,7 @@ use crate::{
     peers::PeerRouter,
     replaced::ReplacedVersions,
     resources::Resources,
-    reuse::Copies,
+    reuse::{Copies, Fence, PageSinks},
     rules::RuleEngine,
 };
 
@@ -36,6 +36,8 @@ use crate::{
 pub(super) struct FetchTask {
     pub(super) file: FileVersion,
     pub(super) fetch: Arc<Fetch>,
+    /// Closed if the file was purged after the fetch, or the request that led to it, began.
+    pub(super) fence: Arc<Fence>,
 }
 
 /// Fetches missing data once for all of its readers, and caches it.
@@ -50,6 +52,7 @@ pub(crate) struct Fetcher {
     pub(super) router: Arc<PeerRouter>,
     pub(super) rules: Arc<RuleEngine>,
     pub(crate) copies: Arc<Copies>,
+    sinks: Arc<PageSinks>,
     replaced: Arc<ReplacedVersions>,
     pub(super) invalidator: Arc<Invalidator>,
 }
@@ -66,6 +69,7 @@ impl Fetcher {
             router: Arc::clone(&foundation.router),
             rules: Arc::clone(&foundation.rules),
             copies: Arc::clone(&foundation.copies),
+            sinks: Arc::clone(&foundation.sinks),
             replaced: Arc::clone(&foundation.replaced),
             invalidator: Arc::clone(&foundation.invalidator),
         })
@@ -91,12 +95,12 @@ impl Fetcher {
 
     /// Turns the body returned by an open request into a fetch, so that its bytes are cached and
     /// other readers can join it. The fetch runs while the returned handle is held or it has
-    /// readers. `priority` is the priority of the body's request.
+    /// readers. `priority` and `checked` are the priority and the time of the body's request.
     pub(crate) fn adopt_body(
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         path: &Path,
-        content: Content,
+        (content, checked): (Content, UnixMillis),
         priority: Priority,
     ) -> Option<FetchReader> {
         let Content { status, range, body } = content;
@@ -106,7 +110,7 @@ impl Fetcher {
             return None;
         }
         let version = status.version.clone();
-        let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version };
+        let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version, checked };
         let whole = mount.content(&path.key, &status);
         let pages = ByteRange::new(start, end);
         let is_small = status.length <= SMALL_FILE_MAX && !self.rules.bypasses_cache(path);
@@ -142,6 +146,19 @@ impl Fetcher {
         let (fetch, reader) = self.fetches.reserve(gap, missing_to)?;
         self.spawn_fetch(file.clone(), fetch, None);
         Some(reader)
+    }
+
+    /// Registers a fetch for later purges. Its fence starts closed if a purge has already overtaken
+    /// the request that resolved the version.
+    pub(super) fn new_task(&self, file: FileVersion, fetch: Arc<Fetch>) -> FetchTask {
+        // A purge records its time before it closes fences, so one of the two reaches this fetch.
+        let fence = self.sinks.fences().add(&file.path);
+        if file.mount.history.purges.purged_since(&file.path.key, file.checked)
+            && self.metadata.is_purged(&file)
+        {
+            fence.close();
+        }
+        FetchTask { file, fetch, fence }
     }
 
     /// Returns whether over a quarter of the memory budget is in use. Memory beyond that is

@@ -54,7 +54,7 @@ impl Fetcher {
         task: &FetchTask,
         range: ByteRange,
     ) -> (Option<PieceReply>, u64) {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, .. } = task;
         let Some(peers) = self.router.peers(&file.mount) else { return (None, range.end) };
         let request = PieceRequest {
             path: file.path.clone(),
@@ -114,7 +114,7 @@ impl Fetcher {
 
     /// Switches a fetch to the next source after a peer has failed.
     pub(super) fn fail_over(&self, task: &FetchTask, position: u64, error: &Error) {
-        let FetchTask { file, fetch } = task;
+        let FetchTask { file, fetch, .. } = task;
         // On corrupt data, retry the same peer once: the retry makes it verify its pages and
         // replace the corrupt ones.
         if error.kind() == ErrorKind::Corrupt && fetch.selector.record_corruption() {

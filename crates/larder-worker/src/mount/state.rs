@@ -27,8 +27,8 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
 use super::{
-    change_times::FileChangeTimes, cost::StoreCost, streams::ParallelismEstimator,
-    unresponsive::UnresponsivePeers, watermark::Watermark,
+    change_times::FileChangeTimes, cost::StoreCost, purge_times::PurgeTimes,
+    streams::ParallelismEstimator, unresponsive::UnresponsivePeers, watermark::Watermark,
 };
 
 /// A file up to this size is uploaded instead of copied if its name must be unused. That takes as
@@ -80,6 +80,8 @@ pub(crate) struct MountHistory {
     bucket_changed_at: AtomicI64,
     /// When files were last changed through Larder.
     pub(crate) changes: FileChangeTimes,
+    /// When files were last purged.
+    pub(crate) purges: PurgeTimes,
     /// Absences that the store reported before this time are not used.
     pub(crate) watermark: Watermark,
     is_retired: AtomicBool,
@@ -93,6 +95,7 @@ impl MountHistory {
             freed_at: AtomicI64::new(0),
             bucket_changed_at: AtomicI64::new(i64::MIN),
             changes: FileChangeTimes::default(),
+            purges: PurgeTimes::default(),
             watermark: Watermark::default(),
             is_retired: AtomicBool::new(false),
         }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{ContentId, FileId, Path, Version};
+use larder_core::{ContentId, FileId, Path, UnixMillis, Version};
 
 use super::state::Mount;
 
@@ -13,6 +13,8 @@ pub(crate) struct FileVersion {
     pub(crate) mount: Arc<Mount>,
     pub(crate) path: Path,
     pub(crate) version: Version,
+    /// When the request that resolved this version was sent, or a handle asked for it.
+    pub(crate) checked: UnixMillis,
 }
 
 impl FileVersion {

@@ -157,6 +157,11 @@ impl Opener {
             .invalidate(|(it, ..)| it.mount == path.mount && it.key.name() == path.key.as_str());
     }
 
+    /// Detaches the in-flight opens of all files that a purge covers.
+    pub(crate) fn detach_opens_below(&self, path: &Path) {
+        self.open_flights.invalidate(|(it, ..)| path.covers(it));
+    }
+
     /// Returns the predictor of whether a read follows a stat.
     pub(crate) fn head_predictor(&self) -> &HeadPredictor {
         &self.head_predictor

@@ -119,8 +119,8 @@ impl Opener {
             (Ok(OpenResponse::Content(content)), _) => {
                 // Register the fetch first, so that a reader that finds the metadata also finds the
                 // fetch.
-                let status = content.status.clone();
-                let fetch = self.fetcher.adopt_body(mount, path, content, priority).map(Arc::new);
+                let (status, body) = (content.status.clone(), (content, requested_at));
+                let fetch = self.fetcher.adopt_body(mount, path, body, priority).map(Arc::new);
                 Ok(ResolvedFile { fetch, ..self.cache_opened(mount, path, status, requested_at) })
             }
             (Ok(OpenResponse::Unchanged), Some(status)) => {

@@ -10,7 +10,8 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, stream::try_unfold};
 use larder_core::{
-    ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Result, SEGMENT_SIZE, page,
+    ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Result, SEGMENT_SIZE,
+    UnixMillis, page,
 };
 use larder_pages::{PageStore, RangePart, SegmentRead};
 use larder_protocol::wire::{
@@ -60,18 +61,19 @@ impl ContentReader {
         })
     }
 
-    /// Creates a cursor over `range` of one file version.
+    /// Creates a cursor over `range` of one file version, which was resolved at `checked`.
     pub(crate) fn cursor(
         self: &Arc<Self>,
         mount: &Arc<Mount>,
         path: &Path,
-        status: &FileStatus,
+        (status, checked): (&FileStatus, UnixMillis),
         range: ByteRange,
     ) -> ReadCursor {
         let file = FileVersion {
             mount: Arc::clone(mount),
             path: path.clone(),
             version: status.version.clone(),
+            checked,
         };
         let content = mount.content(&path.key, status);
         self.replaced.readers().enter(content, self.clock.elapsed());

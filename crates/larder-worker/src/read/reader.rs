@@ -86,7 +86,8 @@ impl Reader {
         let age = self.clock.now().since(opened.checked);
         let range = request.span.resolve(opened.status.length);
         let rest = range.unwrap_or(ByteRange::new(0, 0));
-        let mut cursor = self.contents.cursor(&mount, &request.path, &opened.status, rest);
+        let mut cursor =
+            self.contents.cursor(&mount, &request.path, (&opened.status, opened.checked), rest);
         // Read ahead to the end of a small file, which is cheaper than a second request.
         let small = if cursor.content.length <= SMALL_FILE_MAX { cursor.content.length } else { 0 };
         cursor.for_peer = request.for_peer;

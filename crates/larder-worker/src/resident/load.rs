@@ -7,7 +7,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_core::{
     ByteRange, Clock, ErrorKind, FileContent, FileStatus, MissingAttributes, Path, RangeSpec,
-    Result, SEGMENT_SIZE, TransferProgress,
+    Result, SEGMENT_SIZE, TransferProgress, UnixMillis,
 };
 use larder_meta::PathState;
 use larder_pages::{PageStore, RangePart};
@@ -22,7 +22,7 @@ use crate::{
     invalidation::Invalidator,
     metadata::MetadataCache,
     miss::Fetcher,
-    mount::{Mount, WorkerMounts},
+    mount::{FileVersion, Mount, WorkerMounts},
     open::{OpenIntent, Opener, ResolvedFile, no_such_file},
     peers::{FileToLoad, PeerRouter, pieces},
     read::ContentReader,
@@ -165,7 +165,8 @@ impl Loader {
         }
         // Read whole pages, so that the last one has arrived when the cached bytes are counted.
         let pages = larder_core::page::align(range, opened.status.length);
-        let mut cursor = self.contents.cursor(mount, &request.path, &opened.status, pages);
+        let mut cursor =
+            self.contents.cursor(mount, &request.path, (&opened.status, opened.checked), pages);
         match request.is_prefetch {
             true => cursor.mark_as_prefetch(),
             false => cursor.mark_as_load(),
@@ -256,6 +257,10 @@ impl Loader {
             None => self.opener.open_file(mount, &path, intent).await?,
         };
         let (path, status) = (&path, &status);
+        let version = status.version.clone();
+        let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version, checked };
+        // The owners cache this metadata unless it predates their purge.
+        let checked = if self.metadata.is_purged(&file) { UnixMillis(0) } else { checked };
         let file = FileToLoad { path, status, checked };
         let wanted = part.map_or(ByteRange::new(0, status.length), |part| part.range);
         let pieces = pieces(status.length).into_iter();

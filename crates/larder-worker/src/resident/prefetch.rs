@@ -71,7 +71,8 @@ impl Prefetcher {
             return Ok(None);
         }
         let range = ByteRange::new(wanted.start, wanted.start + granted);
-        let mut cursor = self.contents.cursor(&mount, &path, &opened.status, range);
+        let mut cursor =
+            self.contents.cursor(&mount, &path, (&opened.status, opened.checked), range);
         cursor.mark_as_prefetch();
         cursor.ahead = if length <= SMALL_FILE_MAX { length } else { 0 };
         cursor.set_initial_fetch(opened.fetch);

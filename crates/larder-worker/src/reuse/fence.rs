@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets a purge stop in-progress writes from caching further pages. The writes themselves continue.
+//! Lets a purge stop writes and fetches from caching further pages. The transfers continue.
 
 use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
@@ -11,12 +11,12 @@ use larder_core::{Error, Path, Result};
 /// How long a purge waits for queued pages to be written to disk.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The fences of all writes and open uploads that cache their bytes.
+/// The fences of all writes, open uploads and fetches that cache their bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Fences(Mutex<Vec<Weak<Fence>>>);
 
-/// Lets a purge stop one write from caching pages. Counts the write's queued pages, and admits no
-/// more once it is closed.
+/// Lets a purge stop one transfer from caching pages. Counts its queued pages, and admits no more
+/// once it is closed.
 #[derive(Debug)]
 pub(crate) struct Fence {
     path: Path,
@@ -40,13 +40,16 @@ impl Fences {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() == all.capacity() {
             all.retain(|fence| fence.strong_count() > 0);
+            // Leave room, so that a nearly full list is not scanned for each new fence.
+            let live = all.len();
+            all.reserve(live);
         }
         all.push(Arc::downgrade(&fence));
         fence
     }
 
-    /// Closes the fences of all writes at or below `path`, and blocks until their queued pages are
-    /// written.
+    /// Closes the fences of all transfers at or below `path`, and blocks until their queued pages
+    /// are written.
     pub(crate) fn close(&self, path: &Path) -> Result<()> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for fence in all.iter().filter_map(Weak::upgrade).filter(|it| path.covers(&it.path)) {
@@ -71,6 +74,11 @@ impl Fence {
             state.queued += 1;
             QueuedPage(Arc::clone(self))
         })
+    }
+
+    /// Closes a fence that has admitted nothing yet.
+    pub(crate) fn close(&self) {
+        self.lock().is_closed = true;
     }
 
     fn lock(&self) -> MutexGuard<'_, FenceState> {

@@ -4,7 +4,7 @@
 //! - `copies` lets a server-side copy use the pages of its source.
 //! - `pieces` reads cached bytes and verifies them.
 //! - `sink` stores pages, and assembles them from pieces of other contents.
-//! - `fence` lets a purge stop a sink.
+//! - `fence` lets a purge stop a sink or a fetch.
 //!
 //! Nothing here decides whether two versions have the same bytes: `write` proves that.
 
@@ -14,5 +14,6 @@ mod pieces;
 mod sink;
 
 pub(crate) use copies::{CachedFile, Copies};
+pub(crate) use fence::Fence;
 pub(crate) use pieces::{Piece, read_cached};
 pub(crate) use sink::{PageSink, PageSinks, PendingWrites};

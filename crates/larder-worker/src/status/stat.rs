@@ -98,7 +98,8 @@ impl StatResolver {
             && self.opener.is_fetching(mount, path, status)
         {
             // Read-ahead has sent that request already, and caches the attributes of the response.
-            let mut cursor = self.contents.cursor(mount, path, status, ByteRange::new(0, 1));
+            let version = (status, self.metadata.validated_at(path));
+            let mut cursor = self.contents.cursor(mount, path, version, ByteRange::new(0, 1));
             cursor.mark_as_prefetch();
             // If the fetch fails, the request below reports the error.
             let _ = cursor.next_chunk().await;
@@ -130,7 +131,8 @@ impl StatResolver {
         if opened.fetch.is_some()
             && let Some(range) = range
         {
-            let mut cursor = self.contents.cursor(mount, path, &opened.status, range);
+            let mut cursor =
+                self.contents.cursor(mount, path, (&opened.status, opened.checked), range);
             cursor.mark_as_prefetch();
             cursor.set_initial_fetch(opened.fetch);
             // Errors are ignored here; a later reader of the file gets them.

@@ -285,7 +285,7 @@ impl Worker {
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources),
             loader: Loader::new(&resources, &foundation, &fetcher, &opener, &contents),
             prefetcher: Prefetcher::new(&resources, &foundation, &opener, &contents),
-            purger: Purger::new(&resources, &foundation, &fetcher, &evictor),
+            purger: Purger::new(&resources, &foundation, &opener, &evictor),
             orphans: OrphanRemover::new(&resources),
             handover: Handover::new(&resources, &foundation),
             reporter: Reporter::new(&resources, &foundation, &directories),

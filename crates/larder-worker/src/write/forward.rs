@@ -15,7 +15,7 @@ use http::{
     header::{CONTENT_LENGTH, ETAG},
 };
 use larder_core::{
-    Error, Key, Path, Result, Version,
+    Clock, Error, Key, Path, Result, UnixMillis, Version,
     request::{Wait, inherit, waiting},
 };
 use larder_protocol::wire::write::{
@@ -53,6 +53,7 @@ const UNCACHEABLE_HEADERS: [&str; 2] =
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     mounts: Arc<WorkerMounts>,
+    clock: Clock,
     publisher: Arc<ChangePublisher>,
     write_cache: Arc<WriteCache>,
     sources: Arc<CopySources>,
@@ -67,6 +68,7 @@ impl Forwarder {
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),
+            clock: resources.clock.clone(),
             publisher: Arc::clone(publisher),
             write_cache: Arc::clone(write_cache),
             sources: Arc::clone(sources),
@@ -102,6 +104,7 @@ impl Forwarder {
             effect,
             signer,
         } = request;
+        let started = self.clock.now();
         self.announce_part(&mount, &effect);
         let cacheable = is_cacheable(&headers, &query);
         let (caching, body) = match cacheable {
@@ -121,7 +124,7 @@ impl Forwarder {
         };
         if response.status.is_client_error() {
             self.expire_after_conflict(&mount, &effect, response.status);
-            return Ok(self.deferred_reply(mount, response, Effect::None, None));
+            return Ok(self.deferred_reply((mount, started), response, Effect::None, None));
         }
         let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.filter(|_| response.status.is_success());
@@ -135,23 +138,39 @@ impl Forwarder {
                 let now = version.map_or(NewFileState::Unknown, |version| {
                     NewFileState::Version(version, length)
                 });
-                self.publisher.publish_changes(&mount, &[(key, now)]).await;
+                self.publish(&mount, vec![(key, now)], started).await;
                 Ok(reply(response))
             }
             (effect, BodyCaching::Part(part)) => {
                 if let Some(etag) = etag {
                     part.set_etag(etag);
                 }
-                Ok(self.deferred_reply(mount, response, effect, None))
+                Ok(self.deferred_reply((mount, started), response, effect, None))
             }
             // An empty response has no body to hold back, so publish the change before replying.
             (effect, _) if has_empty_body(&response) => {
                 let changed = self.changes_from_response(&mount, &effect, &[], None).await;
-                self.publisher.publish_changes(&mount, &changed).await;
+                self.publish(&mount, changed, started).await;
                 Ok(reply(response))
             }
-            (effect, _) => Ok(self.deferred_reply(mount, response, effect, source)),
+            (effect, _) => Ok(self.deferred_reply((mount, started), response, effect, source)),
         }
+    }
+
+    /// Publishes the changes of a request that began at `started`. The state of a file that has
+    /// been purged since is not cached.
+    async fn publish(
+        &self,
+        mount: &Mount,
+        mut files: Vec<(Key, NewFileState)>,
+        started: UnixMillis,
+    ) {
+        for (key, state) in &mut files {
+            if mount.history.purges.purged_since(key, started) {
+                *state = NewFileState::Unknown;
+            }
+        }
+        self.publisher.publish_changes(mount, &files).await;
     }
 
     /// Marks a file for revalidation after a conditional write has failed. The failure shows that
@@ -225,7 +244,7 @@ impl Forwarder {
     /// have been notified of the change.
     fn deferred_reply(
         self: Arc<Self>,
-        mount: Arc<Mount>,
+        (mount, started): (Arc<Mount>, UnixMillis),
         response: PassthroughResponse,
         effect: Effect,
         source: Option<CachedSource>,
@@ -241,7 +260,7 @@ impl Forwarder {
                 document.as_deref().unwrap_or_default(),
                 source,
             );
-            self.publisher.publish_changes(&mount, &changed.await).await;
+            self.publish(&mount, changed.await, started).await;
             // The client may have disconnected.
             let _ = sender.send(document).await;
         }));

@@ -140,7 +140,7 @@ impl Writer {
 
     /// Updates cached state after a write that was sent to the store at `started`. If another write
     /// changed the file concurrently, its state is marked unknown, because the order of the
-    /// responses does not show which write won.
+    /// responses does not show which write won. The same applies after a concurrent purge.
     pub(super) async fn finish_write(
         &self,
         mount: &Mount,
@@ -150,10 +150,10 @@ impl Writer {
     ) -> Result<FileStatus> {
         if may_have_changed(&result) {
             let after = UnixMillis(started.0 + 1);
+            let is_outdated = mount.history.changes.changed_since(&path.key, after)
+                || mount.history.purges.purged_since(&path.key, started);
             let now = match &result {
-                Ok(status) if !mount.history.changes.changed_since(&path.key, after) => {
-                    NewFileState::Complete(status.clone())
-                }
+                Ok(status) if !is_outdated => NewFileState::Complete(status.clone()),
                 _ => NewFileState::Unknown,
             };
             self.publisher.publish_changes(mount, &[(path.key.clone(), now)]).await;

@@ -10,11 +10,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use larder_core::{Error, Key, RangeSpec, Result};
+use larder_core::{Error, ErrorKind, Key, RangeSpec, Result};
 use larder_protocol::{
     member::WorkerId,
     ring::Slot,
     wire::{
+        message::ReadRequest,
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest,
         },
@@ -22,7 +23,7 @@ use larder_protocol::{
     },
 };
 
-use crate::fixture::{FixtureOptions, WorkerFixture, path, random_bytes};
+use crate::fixture::{FixtureOptions, WorkerFixture, path, random_bytes, request};
 
 /// A peer that owns everything and appears alive, but never responds.
 #[derive(Debug)]
@@ -93,6 +94,20 @@ async fn unresponsive_owner_is_skipped_after_one_timeout() {
     // This read must skip the peer: the clock no longer advances, so waiting for another timeout
     // would hang forever.
     assert!(fixture.read("b", RangeSpec::All).await.unwrap().1 == bytes);
+}
+
+#[tokio::test]
+async fn purged_file_is_not_requested_from_a_peer_that_may_still_have_it() {
+    let fixture =
+        WorkerFixture::new(FixtureOptions { is_shared: true, ..FixtureOptions::default() });
+    fixture.worker.set_peers(Arc::new(HungPeer));
+    let pinned = Some(fixture.put("gone/a", b"purged"));
+    fixture.put("gone/a", b"replaced");
+    fixture.worker.purge(path("gone")).await.unwrap();
+    // The clock stands still, so a request to the peer would never end.
+    let read = fixture.read_with(ReadRequest { pinned, ..request("gone/a", RangeSpec::All) });
+    let read = tokio::time::timeout(Duration::from_secs(30), read).await.expect("no peer is asked");
+    assert_eq!(read.unwrap_err().kind(), ErrorKind::Stale);
 }
 
 /// A peer that is initially unreachable and owns nothing.
