@@ -133,3 +133,26 @@ def test_moving_a_link_needs_the_right_to_make_it(start, tmp_path):
     give(larder, "red", [allow("s3:*")], verb="set")
     (red / "a/b").rename(red / "b")
     assert (disk / "red/b/up").is_symlink()
+
+
+def test_credentials_for_a_deep_prefix_work_on_a_mount_of_the_bucket(minio, larder_on, tmp_path):
+    bucket = minio.bucket()
+    for key in ["a/b/own/file", "a/b/hidden", "open/hidden"]:
+        minio.s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    prefixes = [{"StringLike": {"s3:prefix": "a/b/own/*"}}, {"StringEquals": {"s3:prefix": "open/"}}]
+    statements = [allow("s3:*Object", f"{bucket}/a/b/own/*"), *(allow("s3:ListBucket", bucket, Condition=it) for it in prefixes)]
+    sts = client(minio, {"AccessKeyId": minio.access, "SecretAccessKey": minio.secret}, "sts")
+    issued = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="any",
+                             Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))["Credentials"]
+    environment = {"AWS_ACCESS_KEY_ID": issued["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": issued["SecretAccessKey"],
+                   "AWS_SESSION_TOKEN": issued["SessionToken"]}
+    larder = larder_on(minio, {"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt", environment=environment)
+    larder.start()
+    lake = larder.fuse / "lake"
+    (lake / "a/b/own/new").write_bytes((lake / "a/b/own/file").read_bytes())
+    assert sorted(os.listdir(lake / "a/b/own")) == ["file", "new"]
+    for hidden in ["", "a", "a/b", "a/b/hidden"]:
+        with pytest.raises(PermissionError):
+            os.listdir(lake / hidden)
+    # Where the parent can be listed, nothing is guessed.
+    assert not (lake / "open/missing").exists() and not (lake / "a/b/own/missing").exists()

@@ -76,6 +76,7 @@ struct ErrorInner {
     message: String,
     retry_after: Option<Duration>,
     is_permanent: bool,
+    is_store_policy: bool,
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
@@ -89,6 +90,7 @@ impl Error {
             message,
             retry_after: None,
             is_permanent: false,
+            is_store_policy: false,
             source: None,
         }))
     }
@@ -112,6 +114,14 @@ impl Error {
     #[must_use]
     pub fn permanent(mut self) -> Self {
         self.0.is_permanent = true;
+        self
+    }
+
+    /// Marks a denial as the decision of a store's policy. The store has accepted the credentials,
+    /// and may allow them other paths.
+    #[must_use]
+    pub fn by_store_policy(mut self) -> Self {
+        self.0.is_store_policy = true;
         self
     }
 
@@ -152,6 +162,13 @@ impl Error {
         self.0.is_permanent
     }
 
+    /// Returns whether the error was marked with [`Error::by_store_policy`]. The mark is not
+    /// serialized.
+    #[must_use]
+    pub fn is_by_store_policy(&self) -> bool {
+        self.0.is_store_policy
+    }
+
     /// Copies the error, so that several waiters on one shared result can each receive it. The
     /// cause is converted to text.
     #[must_use]
@@ -162,6 +179,7 @@ impl Error {
             message: self.0.message.clone(),
             retry_after: self.0.retry_after,
             is_permanent: self.0.is_permanent,
+            is_store_policy: self.0.is_store_policy,
             source,
         }))
     }

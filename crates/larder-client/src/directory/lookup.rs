@@ -6,8 +6,15 @@
 //! *probe*: a request for the name, plus a one-key listing with the name as prefix. Once a
 //! probe finishes before the listing, lookups in that mount start with probes for a while. This
 //! keeps slow listings from using up the store's request budget.
+//!
+//! A store's policy may allow only a deep prefix, and reveal nothing about its parents. A path walk
+//! still has to pass through them, so it takes such a name for a directory.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::future::maybe_done;
 use larder_core::{Error, ErrorKind, Freshness, Key, MountName, Path, Result};
@@ -27,6 +34,14 @@ const HEDGE_AFTER: Duration = Duration::from_secs(1);
 /// How long listings are avoided after one was slow or failed.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
 
+/// What a lookup returns if the store's policy denies the listing of the parent, the request for
+/// the name and the listing below it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOpaque {
+    Fail,
+    AssumeDirectory,
+}
+
 /// Which of two hedged attempts produced the result.
 enum Winner {
     First,
@@ -40,25 +55,37 @@ impl DirectoryTree {
         directory: &Path,
         name: &str,
         freshness: Freshness,
+        on_opaque: OnOpaque,
     ) -> Result<LookupResult> {
         let wanted = format!("{}{name}", directory.key);
+        let (hides_parent, hides_name) = (AtomicBool::new(false), AtomicBool::new(false));
         let by_listing = async {
-            match self.find_listed(directory, name, freshness).await? {
+            let listed = self.find_listed(directory, name, freshness).await;
+            match listed.inspect_err(|it| hides_parent.store(it.is_by_store_policy(), Relaxed))? {
                 Some(found) => Ok(found),
                 None => Box::pin(self.find_unlisted(directory, &wanted, freshness)).await,
             }
         };
         // Boxed lazily, since it is rarely polled.
-        let by_probe = async { Box::pin(self.probe(directory, &wanted)).await };
+        let by_probe = async {
+            let found = Box::pin(self.probe(directory, &wanted)).await;
+            found.inspect_err(|it| hides_name.store(it.is_by_store_policy(), Relaxed))
+        };
         let first_page = || ListRequest::for_directory(directory, ListStart::Beginning);
-        if self.avoids(&directory.mount, ListingSize::Page)
+        let found = if self.avoids(&directory.mount, ListingSize::Page)
             && !self.worker.has_page(first_page(), &wanted)
         {
-            return self.hedge(by_probe, by_listing).await.0;
-        }
-        let (found, winner) = self.hedge(by_listing, by_probe).await;
-        if let Winner::Second = winner {
-            self.avoid(&directory.mount, ListingSize::Page);
+            self.hedge(by_probe, by_listing).await.0
+        } else {
+            let (found, winner) = self.hedge(by_listing, by_probe).await;
+            if let Winner::Second = winner {
+                self.avoid(&directory.mount, ListingSize::Page);
+            }
+            found
+        };
+        let is_opaque = hides_parent.load(Relaxed) && hides_name.load(Relaxed);
+        if is_opaque && on_opaque == OnOpaque::AssumeDirectory {
+            return Ok(LookupResult { node: Node::Directory, age: Duration::ZERO });
         }
         found
     }
@@ -139,7 +166,8 @@ impl DirectoryTree {
     }
 
     async fn probe(&self, directory: &Path, wanted: &str) -> Result<LookupResult> {
-        match self.leaf(directory, wanted, LookupStrategy::Single).await? {
+        // A name that was a file is not opaque.
+        match self.leaf(directory, wanted, LookupStrategy::Single).await.map_err(unmarked)? {
             Some(found) => Ok(found),
             None => self.probe_store(directory, wanted).await,
         }
@@ -185,7 +213,11 @@ impl DirectoryTree {
         match (as_directory(&listed), listed) {
             (Some(found), _) => Ok(found),
             (None, Ok(_)) => Err(no_file),
-            (None, Err(error)) => self.unlistable_directory(directory, wanted, error).await,
+            (None, Err(error)) => {
+                let is_denied = no_file.kind() == ErrorKind::Denied;
+                let error = if is_denied { error } else { unmarked(error) };
+                self.unlistable_directory(directory, wanted, error).await
+            }
         }
     }
 
@@ -219,6 +251,11 @@ impl DirectoryTree {
         slow.retain(|_, until| now < *until);
         slow.insert((mount.clone(), size), now + AVOIDED_FOR);
     }
+}
+
+/// Removes the mark of a store's policy from an error that does not show a name to be opaque.
+fn unmarked(error: Error) -> Error {
+    if error.is_by_store_policy() { Error::denied(error.message()) } else { error }
 }
 
 /// Returns whether a result is conclusive: either a success or `NotFound`.

@@ -10,6 +10,7 @@ use larder_protocol::wire::message::{
 };
 
 use super::{
+    lookup::OnOpaque,
     node::{DirectoryEntry, DirectoryPage, LookupResult, Node, child},
     open_predictor::OpenPredictor,
     slow_listings::SlowListings,
@@ -57,30 +58,45 @@ impl DirectoryTree {
         directory: &Path,
         name: &str,
     ) -> Result<Node> {
-        Ok(self.find(caller, directory, name).await?.node)
+        Ok(self.resolve(caller, directory, name, OnOpaque::Fail).await?.node)
     }
 
-    /// Like [`Self::lookup`], but also returns the metadata's age, for front ends whose
-    /// callers cache it.
+    /// Like [`Self::lookup`], for one step of a path walk. Also returns the metadata's age, and
+    /// passes through names about which the store's policy reveals nothing.
     pub(crate) async fn find(
         &self,
         caller: &Caller,
         directory: &Path,
         name: &str,
     ) -> Result<LookupResult> {
-        let mut access = self.authorizer.admit(caller, Action::Stat, directory)?;
-        request::note_path(directory.mount.as_str(), &[directory.key.as_str(), name]);
-        access.record_result(self.find_name(directory, name).await)
+        self.resolve(caller, directory, name, OnOpaque::AssumeDirectory).await
     }
 
-    async fn find_name(&self, directory: &Path, name: &str) -> Result<LookupResult> {
+    async fn resolve(
+        &self,
+        caller: &Caller,
+        directory: &Path,
+        name: &str,
+        on_opaque: OnOpaque,
+    ) -> Result<LookupResult> {
+        let mut access = self.authorizer.admit(caller, Action::Stat, directory)?;
+        request::note_path(directory.mount.as_str(), &[directory.key.as_str(), name]);
+        access.record_result(self.find_name(directory, name, on_opaque).await)
+    }
+
+    async fn find_name(
+        &self,
+        directory: &Path,
+        name: &str,
+        on_opaque: OnOpaque,
+    ) -> Result<LookupResult> {
         if !is_valid_name(name) {
             return Err(not_found(directory, name));
         }
         let wanted = format!("{}{name}", directory.key);
         let freshness = self.mounts.with_mount(&directory.mount, |mount| mount.freshness)?;
         if freshness == Freshness::Always {
-            return Box::pin(self.find_revalidated(directory, name, &wanted)).await;
+            return Box::pin(self.find_revalidated(directory, name, &wanted, on_opaque)).await;
         }
         let is_listed = self.siblings.has_seen(directory, &wanted);
         let strategy = self.lookup_history.choose_strategy(directory, &wanted, is_listed);
@@ -90,7 +106,7 @@ impl DirectoryTree {
             }
             return Ok(found);
         }
-        self.find_hedged(directory, name, freshness).await
+        self.find_hedged(directory, name, freshness, on_opaque).await
     }
 
     /// Looks up a name in a mount that always revalidates. If the name was seen before, as a file
@@ -101,6 +117,7 @@ impl DirectoryTree {
         directory: &Path,
         name: &str,
         wanted: &str,
+        on_opaque: OnOpaque,
     ) -> Result<LookupResult> {
         if let Some(found) = self.leaf(directory, wanted, LookupStrategy::Single).await? {
             return Ok(found);
@@ -113,7 +130,7 @@ impl DirectoryTree {
                 return Ok(LookupResult { node: Node::Directory, age: reply.age });
             }
         }
-        self.find_hedged(directory, name, Freshness::Always).await
+        self.find_hedged(directory, name, Freshness::Always, on_opaque).await
     }
 
     /// Looks up a name in the directory's listing. Returns `None` if the name sorts after the first

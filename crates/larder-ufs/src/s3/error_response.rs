@@ -145,6 +145,9 @@ impl S3ErrorResponse {
         let error = match self.code.as_str() {
             NO_BUCKET => Error::not_found(endpoint.missing_bucket_message()),
             "NoSuchKey" | "NoSuchVersion" => Error::not_found(format!("{what} does not exist")),
+            "AccessDenied" if self.status == StatusCode::FORBIDDEN => {
+                self.by_status(what).by_store_policy()
+            }
             "RequestTimeTooSkewed" => Error::denied(format!(
                 "the store rejected the signature ({summary}); synchronize this machine's clock"
             )),

@@ -27,9 +27,9 @@ const CREDENTIALS_POLL: Duration = Duration::from_secs(1);
 pub(crate) enum ProbeResult {
     /// The listing succeeded.
     Reachable,
-    /// A timeout or another transient failure.
+    /// A transient failure, or a policy that denies the listing but may allow other paths.
     Unavailable(Error),
-    /// A permanent failure, such as a missing bucket, missing permissions or invalid settings.
+    /// A permanent failure, such as a missing bucket, rejected credentials or invalid settings.
     Rejected(Error),
 }
 
@@ -109,6 +109,15 @@ impl StartupProbes {
 fn handle_result(mount: &MountName, result: ProbeResult, worker: &Worker) -> Result<(), CliError> {
     match result {
         ProbeResult::Reachable => Ok(()),
+        ProbeResult::Unavailable(error) if error.is_by_store_policy() => {
+            tracing::warn!(
+                %mount, why = %error,
+                "the credentials may not list the mount's root; only paths that the store's \
+                 policy allows will work"
+            );
+            worker.record_store_error(mount, &error);
+            Ok(())
+        }
         ProbeResult::Unavailable(error) => {
             tracing::warn!(
                 %mount, why = %error,
@@ -152,6 +161,8 @@ pub(super) async fn probe_within(store: &OpenedMount, wait: Duration) -> ProbeRe
             ErrorKind::Unsupported if store.record.kind == StoreKind::Site => {
                 ProbeResult::Reachable
             }
+            // The credentials may be limited to a prefix below the mount's root.
+            ErrorKind::Denied if error.is_by_store_policy() => ProbeResult::Unavailable(error),
             ErrorKind::NotFound
             | ErrorKind::Denied
             | ErrorKind::Invalid
