@@ -2,6 +2,7 @@
 """Replies show nothing from outside the mount or outside the caller's rights, whatever the store says."""
 
 import re
+from urllib.parse import unquote_plus
 
 import pytest
 from forwarding import recorded, send
@@ -69,6 +70,22 @@ def test_listings_of_a_store_that_ignores_the_prefix(larder, parameter, root, en
         ["lake"], ["red/a&amp;b"], ["red/", "red/d/"], ["red/d/"], ["true"], ["larder"]]
     assert texts(page("real-rest"), "IsTruncated") == ["false"]
     assert page("real-before").status == 501
+
+
+@pytest.mark.parametrize(("parameter", "entry"), [("versions", "Version"), ("uploads", "Upload")])
+def test_listings_of_a_store_that_ignores_the_delimiter(larder, parameter, entry):
+    keys = ["real-prefix/a", "real-prefix/d+e/real-one", "real-prefix/d%20e/real-two"]
+    entries = "".join(f"<{entry}><Key>{key}</Key></{entry}>" for key in keys)
+    document = (f"<Result><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>"
+                f"<NextKeyMarker>{keys[-1]}</NextKeyMarker>{entries}</Result>")
+    reply = ask(larder, "GET", f"/lake?delimiter=%2F&encoding-type=url&{parameter}=", document)
+    [prefix], [marker] = ([unquote_plus(it) for it in texts(reply, name)] for name in ["Prefix", "NextKeyMarker"])
+    assert (texts(reply, "Key"), prefix) == (["a"], "d e/") and "d e/real-two" < marker < "d e0"
+
+
+def test_the_parts_of_another_key_are_not_listed(larder):
+    document = "<ListPartsResult><Key>real-prefix/blue/a</Key><Part><Size>3</Size></Part></ListPartsResult>"
+    assert texts(ask(larder, "GET", "/lake/red/a?uploadId=u", document), "Code") == ["NoSuchUpload"]
 
 
 def test_results(larder):

@@ -117,3 +117,17 @@ def test_a_continuation_token_holds_no_prefix_of_the_store(larder, delimiter):
     for page, name in zip(pages[:-1], names, strict=False):
         token = base64.urlsafe_b64decode(page["NextContinuationToken"] + "==").decode()
         assert token.rstrip("\U0010ffff") == f"1:\0{name}"
+
+
+def test_only_the_uploads_of_the_mounted_bucket_are_listed(minio, larder_on):
+    mounted, other = minio.bucket(), minio.bucket()
+    own = {key: minio.s3.create_multipart_upload(Bucket=mounted, Key=key)["UploadId"] for key in ["a b+c", "d/same"]}
+    for key in ["d/same", "hidden", "e/hidden"]:
+        minio.s3.create_multipart_upload(Bucket=other, Key=key)
+    (larder := larder_on(minio, {"lake": f"s3://{mounted}"})).start()
+    for s3 in [larder.s3, client(larder, give(larder, "red", [allow("s3:*")]))]:
+        for options in [{}, {"Prefix": ""}, {"EncodingType": "url"}]:
+            uploads = s3.list_multipart_uploads(Bucket="lake", **options)["Uploads"]
+            assert sorted(it["UploadId"] for it in uploads) == sorted(own.values())
+        grouped = s3.list_multipart_uploads(Bucket="lake", Delimiter="/")
+        assert ([it["Key"] for it in grouped["Uploads"]], grouped["CommonPrefixes"]) == (["a b+c"], [{"Prefix": "d/"}])

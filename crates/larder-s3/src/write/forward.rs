@@ -22,6 +22,7 @@ use super::{
     mapping::NameMapping,
     reply,
     upload::{self, BodyError, Md5Check},
+    upload_origin::ListedBucket,
     view::ClientView,
 };
 use crate::{
@@ -136,8 +137,12 @@ async fn send(
     let CheckedHead { caller, call, operation } = head;
     let (ForwardBody { length, body, trailer, effect }, key) = (sent, call.address.key());
     let query = parameters(operation, &call.query, &mapping);
+    let bucket = ListedBucket { state, caller, mount: state.mount_of(&mapping.mount)? };
+    let may_list_other_buckets = operation == Operation::ListMultipartUploads
+        && mapping.endpoint.is_some()
+        && !query.iter().any(|(name, value)| name == "prefix" && !value.is_empty());
     let forward = ForwardRequest {
-        mount: state.mount_of(&mapping.mount)?,
+        mount: bucket.mount.clone(),
         name: (!key.is_empty()).then(|| mapping.to_store(key)),
         method: operation.method(),
         query,
@@ -150,7 +155,10 @@ async fn send(
     };
     let view = view(state, head, mapping.base);
     view.check_is_visible()?;
-    let reply = state.filesystem.forward(caller, forward).await;
+    let reply = match state.filesystem.forward(caller, forward).await {
+        Ok(reply) if may_list_other_buckets => Box::pin(bucket.retain_own(reply)).await,
+        reply => reply,
+    };
     reply::relay(reply.map_err(|error| store_error(&error, call))?, view).await
 }
 
@@ -160,17 +168,17 @@ fn view(
     base: String,
 ) -> ClientView {
     let mount = call.address.bucket();
+    let parameter = |name| {
+        let value = call.query.get(name).filter(|_| allow_list::stays_in_query(operation, name));
+        value.unwrap_or_default().to_owned()
+    };
     ClientView {
         mount: mount.to_owned(),
         record: MountName::new(mount).and_then(|it| state.filesystem.mount(&it)).ok(),
         operation,
         key: call.address.key().to_owned(),
-        listed: call
-            .query
-            .get("prefix")
-            .filter(|_| allow_list::stays_in_query(operation, "prefix"))
-            .unwrap_or_default()
-            .to_owned(),
+        listed: parameter("prefix"),
+        delimiter: parameter("delimiter"),
         base,
         names_annotation: call.query.has("annotationName"),
         is_restricted: !matches!(caller.principal, Principal::Key(_)),

@@ -22,6 +22,7 @@ mod multipart;
 mod reply;
 mod upload;
 mod upload_listing;
+mod upload_origin;
 mod view;
 
 pub(crate) use form::FormUploads;

@@ -121,6 +121,10 @@ fn rewrite_body(
     let is_listing = name == "ListBucketResult";
     let document = match kind {
         BodyKind::Empty => Some(Vec::new()),
+        _ if root.as_ref().is_some_and(|it| view.lists_other_upload(it)) => {
+            let message = "The specified upload does not exist";
+            return Err(ErrorReply::new(StatusCode::NOT_FOUND, "NoSuchUpload", message));
+        }
         BodyKind::Setting(_) if !view.is_confined() => Some(sent),
         _ if is_listing && view.is_confined() => None,
         BodyKind::Setting(expected) => name.contains(expected).then_some(sent),
@@ -154,7 +158,7 @@ fn delayed(body: ByteStream, view: ClientView) -> ByteStream {
     parts.boxed()
 }
 
-async fn collect(mut body: ByteStream) -> larder_core::Result<Vec<u8>> {
+pub(super) async fn collect(mut body: ByteStream) -> larder_core::Result<Vec<u8>> {
     let mut document = Vec::new();
     while let Some(chunk) = body.try_next().await? {
         append(&mut document, &chunk)?;

@@ -2,15 +2,19 @@
 //! Filters a store's XML documents (listings, results and errors) for the client.
 //!
 //! Each document is parsed and rebuilt from an allow-list of elements, with the mount's names in
-//! place of the store's. A store may ignore `prefix`, so entries outside the listed prefix are
-//! dropped.
+//! place of the store's. A store may ignore the parameters that a policy has tested, so entries
+//! outside `prefix` are dropped, and those beyond `delimiter` are grouped.
+
+use std::{borrow::Cow, collections::BTreeSet};
 
 use http::StatusCode;
 use larder_client::MountRecord;
 use larder_xml::Element;
 use percent_encoding::percent_decode_str;
 
-use crate::{allow_list::in_list, error::ErrorReply, operation::Operation, redact::redact};
+use crate::{
+    allow_list::in_list, error::ErrorReply, list::Encoding, operation::Operation, redact::redact,
+};
 
 /// Elements that contain no bucket, key or account name, and pass through unchanged.
 const NEUTRAL: &str = "ChecksumAlgorithm ChecksumCRC32 ChecksumCRC32C ChecksumCRC64NVME \
@@ -40,6 +44,8 @@ pub(super) struct ClientView {
     pub(super) key: String,
     /// The `prefix` parameter of a listing, as the client sent it.
     pub(super) listed: String,
+    /// The `delimiter` parameter of a listing; empty if it has none.
+    pub(super) delimiter: String,
     /// The base URL that the client used to reach this front end.
     pub(super) base: String,
     /// Whether the request is for the content of an annotation.
@@ -83,6 +89,16 @@ impl ClientView {
             self.operation.name(),
             self.mount
         )))
+    }
+
+    /// Returns whether the store has listed the parts of another key's upload, as one would that
+    /// finds an upload by its id alone.
+    pub(super) fn lists_other_upload(&self, root: &Element) -> bool {
+        let expected = format!("{}{}", self.prefix(), self.key);
+        // Stores differ in how they put control characters into XML.
+        let is_comparable = root.name == "ListPartsResult" && !expected.contains(char::is_control);
+        let differs = |key: &str| key != expected && decode_name(key, true) != expected;
+        is_comparable && root.text("Key").is_some_and(|key| !key.is_empty() && differs(key))
     }
 
     /// Builds the error document for the client. `root` is `None` if the store or a proxy did not
@@ -129,11 +145,7 @@ impl ClientView {
         if let Some(next) =
             root.lossy_text("NextKeyMarker").filter(|it| !it.is_empty() && is_outside(it))
         {
-            let next = if is_encoded {
-                percent_decode_str(&next).decode_utf8_lossy()
-            } else {
-                (&*next).into()
-            };
+            let next = decode_name(&next, is_encoded);
             if *next < *listed && root.text("IsTruncated") == Some("true") {
                 return None;
             }
@@ -141,15 +153,44 @@ impl ClientView {
             root.children.push(Element::new("IsTruncated", "false"));
         }
         root.children.retain(|it| {
-            let name = it.lossy_text("Key").or_else(|| it.lossy_text("Prefix"));
+            let name = entry_name(it);
             // Skip the directory marker of the mount's root, whose key in the mount would be empty.
             let is_inside = |name| {
                 !is_outside(name) && strip_key_prefix(name, self.prefix(), is_encoded) != Some("")
             };
             !in_list(ENTRIES, &it.name) || name.as_deref().is_some_and(is_inside)
         });
+        self.group_by_delimiter(&mut root, &listed, is_encoded);
         self.filter(&mut root, is_encoded);
         Some(root)
+    }
+
+    /// Replaces the entries whose names continue after the delimiter with common prefixes.
+    fn group_by_delimiter(&self, root: &mut Element, listed: &str, is_encoded: bool) {
+        if self.delimiter.is_empty() {
+            return;
+        }
+        let (mut groups, mut is_regrouped) = (BTreeSet::new(), false);
+        root.children.retain(|entry| {
+            let name = entry_name(entry).filter(|_| in_list(ENTRIES, &entry.name));
+            let name = name.as_deref().map(|it| decode_name(it, is_encoded));
+            let rest = name.as_deref().and_then(|it| it.strip_prefix(listed));
+            let group = rest.and_then(|it| it.split_once(&self.delimiter));
+            groups.extend(group.map(|(first, _)| format!("{listed}{first}{}", self.delimiter)));
+            is_regrouped |= group.is_some_and(|(_, deeper)| !deeper.is_empty());
+            group.is_none()
+        });
+        let encoding = if is_encoded { Encoding::Url } else { Encoding::Raw };
+        // The next page starts after the last group, so that its marker names nothing inside.
+        if let Some(last) = groups.last().filter(|_| is_regrouped)
+            && let Some(next) = root.children.iter_mut().find(|it| it.name == "NextKeyMarker")
+            && decode_name(&next.content(), is_encoded).starts_with(last)
+        {
+            next.set_content(encoding.apply(&format!("{last}{}", char::MAX)));
+            root.children.retain(|it| !in_list("NextUploadIdMarker NextVersionIdMarker", &it.name));
+        }
+        let prefixes = groups.iter().map(|it| Element::new("Prefix", &encoding.apply(it)));
+        root.children.extend(prefixes.map(|it| Element::with_children("CommonPrefixes", vec![it])));
     }
 
     fn filter(&self, parent: &mut Element, is_encoded: bool) {
@@ -180,6 +221,19 @@ impl ClientView {
             self.filter(it, is_encoded);
             true
         });
+    }
+}
+
+/// Returns the key or the common prefix that an entry describes.
+pub(super) fn entry_name(entry: &Element) -> Option<Cow<'_, str>> {
+    entry.lossy_text("Key").or_else(|| entry.lossy_text("Prefix"))
+}
+
+/// Decodes a name in a listing. Its URL encoding has `+` for a space.
+pub(super) fn decode_name(name: &str, is_encoded: bool) -> Cow<'_, str> {
+    match is_encoded {
+        true => percent_decode_str(&name.replace('+', " ")).decode_utf8_lossy().into_owned().into(),
+        false => name.into(),
     }
 }
 
