@@ -11,6 +11,7 @@ import pytest
 import urllib3
 from boto3.s3.transfer import TransferConfig
 from conftest import until
+from forwarding import send
 from named_keys import allow, client, code, deny, get, give
 
 DENIED = "AccessDenied"
@@ -64,6 +65,60 @@ def test_headers_are_judged_in_puts_copies_forms_and_multipart_uploads(make):
     give(larder, "ana", [allow("s3:PutObject", Condition=encrypted)], verb="set")
     assert (code(s3.put_object, **new), code(s3.head_bucket, Bucket="lake")) == (DENIED, "ok")
     assert code(s3.put_object, **new, ServerSideEncryption="AES256") != DENIED
+
+
+def test_a_key_that_must_write_conditionally_replaces_nothing(make):
+    larder, old = make(), {"Bucket": "lake", "Key": "pub/a"}
+    conditions = [{"Null": {"s3:if-none-match": "false"}}, {"Bool": {"s3:ObjectCreationOperation": "false"}}]
+    pair = give(larder, "ana", [allow("s3:GetObject"), *(allow("s3:PutObject", Condition=it) for it in conditions)])
+    s3 = client(larder, pair)
+    upload = {**old, "UploadId": s3.create_multipart_upload(**old)["UploadId"]}
+    parts = {"Parts": [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"y")["ETag"]}]}
+    for call, more in [(s3.put_object, old), (s3.copy_object, {**old, "CopySource": "lake/team/bob/a"}),
+                       (s3.complete_multipart_upload, {**upload, "MultipartUpload": parts})]:
+        headers = [{}, {"IfNoneMatch": '"other"'}, {"IfNoneMatch": "*", "IfMatch": "*"}, {"IfNoneMatch": "*"}]
+        assert [code(call, **more, **it) for it in headers] == [DENIED] * 3 + ["PreconditionFailed"]
+    assert send(larder, "PUT", "/lake/pub/a?if-none-match=%2A", pair=pair).status == 403
+    assert (get(s3, "pub/a"), code(s3.put_object, Bucket="lake", Key="new", IfNoneMatch="*")) == (b"x", "ok")
+
+    give(larder, "ana", [allow("s3:*"), deny(["s3:PutObject", "s3:DeleteObject"], Condition={"Null": {"s3:if-match": "true"}})], verb="set")
+    [error] = s3.delete_objects(Bucket="lake", Delete={"Objects": [{"Key": "pub/a"}]})["Errors"]
+    assert [error["Code"], code(s3.delete_object, **old), code(s3.put_object, **old, IfMatch="*")] == [DENIED] * 3
+    written = s3.put_object(**old, Body=b"y", IfMatch=s3.head_object(**old)["ETag"])
+    assert code(s3.delete_object, **old, IfMatch=written["ETag"]) == "ok"
+
+
+def test_tags_copy_sources_and_page_sizes_are_judged(make):
+    larder, new = make(), {"Bucket": "lake", "Key": "new"}
+    tagged = {"StringEquals": {"s3:RequestObjectTag/class": "a b"},
+              "ForAllValues:StringEquals": {"s3:RequestObjectTagKeys": ["class", "team"]}}
+    s3 = client(larder, give(larder, "ana", [
+        allow("s3:GetObject"), allow("s3:PutObject*", Condition=tagged),
+        deny("s3:PutObject", Condition={"StringLike": {"s3:x-amz-copy-source": "lake/team/*"}}),
+        allow("s3:ListBucket", Condition={"NumericLessThanEquals": {"s3:max-keys": 10}}),
+    ]))
+    copy = {"CopySource": "lake/pub/a", "TaggingDirective": "REPLACE"}
+    for call, more in [(s3.put_object, {}), (s3.create_multipart_upload, {}), (s3.copy_object, copy)]:
+        tags = ["", "class=c", "class=a%20b&class=c", "class=a%20b&other=1", "team=1&class=a%20b"]
+        assert [code(call, **new, **more, Tagging=it) for it in tags] == [DENIED] * 4 + ["ok"]
+    for change in [{"TaggingDirective": "COPY"}, {"CopySource": "/lake/team/bob/a"}]:
+        assert code(s3.copy_object, **new, **(copy | change), Tagging="class=a%20b") == DENIED
+    for value, expected in [("c", DENIED), ("a b", "ok")]:
+        assert code(s3.put_object_tagging, **new, Tagging={"TagSet": [{"Key": "class", "Value": value}]}) == expected
+    assert larder.s3.get_object_tagging(**new)["TagSet"] == [{"Key": "class", "Value": "a b"}]
+    sizes = [{}, {"MaxKeys": 11}, {"MaxKeys": 10}]
+    assert [code(s3.list_objects_v2, Bucket="lake", **it) for it in sizes] == [DENIED, DENIED, "ok"]
+
+
+def test_a_condition_that_larder_cannot_know_grants_nothing_and_is_named(make):
+    larder, unknown = make(), {"StringNotEquals": {"s3:ExistingObjectTag/class": "secret"}}
+    s3 = client(larder, give(larder, "ana", [
+        allow("s3:GetObject", "lake/pub/*", Condition=unknown), allow("s3:GetObject", "lake/team/*"),
+        deny("s3:GetObject", "lake/team/bob/*", Condition={"StringEquals": {"aws:ResourceAccount": "1"}}),
+    ]))
+    assert [get(s3, it) for it in ["pub/a", "team/bob/a", "team/ana/a"]] == [DENIED, DENIED, b"x"]
+    warnings = larder.cli("keys", "set", "ana", "--policy", larder.directory / "policy.json").stderr
+    assert "ana/1 tests s3:ExistingObjectTag/class" in warnings and "ana/3 tests aws:ResourceAccount" in warnings
 
 
 def test_negations_and_the_transport_at_s3_and_on_the_mount(make, tmp_path):

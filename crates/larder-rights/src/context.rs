@@ -50,7 +50,38 @@ pub enum Transport {
 #[derive(Debug, Clone, Default)]
 pub struct RequestHeaders {
     values: Option<Arc<[Interpretation]>>,
+    tags: RequestTags,
     continues_upload: bool,
+    is_hypothetical: bool,
+}
+
+/// A condition key whose value a front end derives from the request. Unlike a header of
+/// [`RequestHeaders::collect`], it never carries over to the later steps of a multipart upload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestKey {
+    /// `s3:if-match`: the ETag that a write or a removal depends on.
+    IfMatch,
+    /// `s3:if-none-match`: `*` if a write replaces nothing.
+    IfNoneMatch,
+    /// `s3:ObjectCreationOperation`: `false` before the last step of a multipart upload. It is
+    /// true for a write that does not set it.
+    ObjectCreation,
+    /// `s3:x-amz-copy-source`, decoded, as `MOUNT/KEY`.
+    CopySource,
+    /// `s3:max-keys` of a listing.
+    MaxKeys,
+}
+
+/// The tags that a request gives to an object.
+#[derive(Debug, Clone, Default)]
+pub enum RequestTags {
+    /// The request sets no tags.
+    #[default]
+    Absent,
+    /// The names and values.
+    Known(Arc<[(String, String)]>),
+    /// Stores could disagree on which tags the request sets.
+    Ambiguous,
 }
 
 /// A header name and one value that a store might act on. `None` means that the store might ignore
@@ -62,6 +93,26 @@ impl Transport {
     #[must_use]
     pub fn for_listener(has_tls: bool) -> Self {
         if has_tls { Self::Tls } else { Self::Plain }
+    }
+}
+
+impl RequestKey {
+    const ALL: [Self; 5] =
+        [Self::IfMatch, Self::IfNoneMatch, Self::ObjectCreation, Self::CopySource, Self::MaxKeys];
+
+    /// Parses a name in lower case, without `s3:`.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::IfMatch => "if-match",
+            Self::IfNoneMatch => "if-none-match",
+            Self::ObjectCreation => "objectcreationoperation",
+            Self::CopySource => "x-amz-copy-source",
+            Self::MaxKeys => "max-keys",
+        }
     }
 }
 
@@ -86,7 +137,34 @@ impl RequestHeaders {
             }
             values.extend(interpretations(name, value));
         }
-        Self { values: (!values.is_empty()).then(|| values.into()), continues_upload: false }
+        Self { values: (!values.is_empty()).then(|| values.into()), ..Self::default() }
+    }
+
+    /// Stands for whichever headers a policy asks for, to find out what a caller could do.
+    pub(crate) fn hypothetical() -> Self {
+        Self { is_hypothetical: true, ..Self::default() }
+    }
+
+    /// Adds one interpretation of a key. `None` means that a store might ignore what was sent.
+    #[must_use]
+    pub fn with(self, key: RequestKey, value: Option<&str>) -> Self {
+        let known = self.values.as_deref().unwrap_or_default().iter().cloned();
+        let values = known.chain([(key.name(), value.map(str::to_owned))]).collect();
+        Self { values: Some(values), ..self }
+    }
+
+    /// Sets the tags of the request.
+    #[must_use]
+    pub fn with_tags(self, tags: RequestTags) -> Self {
+        Self { tags, ..self }
+    }
+
+    pub(crate) fn tags(&self) -> &RequestTags {
+        &self.tags
+    }
+
+    pub(crate) fn is_hypothetical(&self) -> bool {
+        self.is_hypothetical
     }
 
     /// Marks the request as a later step of a multipart upload: a part upload or the completion.

@@ -23,7 +23,7 @@ mod secret;
 pub mod session;
 pub mod sigv4;
 
-pub use context::{RequestContext, RequestHeaders, Transport};
+pub use context::{RequestContext, RequestHeaders, RequestKey, RequestTags, Transport};
 pub use identity::{AccessControl, DefaultKeys, Identity, NamedKey};
 pub use issuer::{DocumentFetcher, Issuer, IssuerSettings};
 pub use key_store::ReplicatedKeyStore;

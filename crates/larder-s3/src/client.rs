@@ -3,11 +3,11 @@
 
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
 use larder_client::{
     Caller, FrontEndKind, Principal,
     access::{AccessLogEntry, LoggedRequest},
-    rights::{RequestHeaders, Transport},
+    rights::Transport,
 };
 
 use larder_core::Credentials;
@@ -18,6 +18,7 @@ use crate::{
     error::ErrorReply,
     keys::TOKEN,
     operation::Operation,
+    policy_context::condition_headers,
     query::Query,
     state::{S3Call, S3State},
 };
@@ -115,29 +116,6 @@ pub(crate) fn authenticated_caller<T>(
         .or(call.query.get("X-Amz-Security-Token"))
         .or(call.form_token.get().map(String::as_str));
     Ok(caller(state.keys.principal(&credentials, token, state.filesystem.clock().now())?))
-}
-
-/// Returns the headers of a write that policy conditions can test.
-fn condition_headers(call: &S3Call, headers: &HeaderMap) -> RequestHeaders {
-    let Some(operation) = call.operation.filter(|it| it.is_write()) else {
-        return RequestHeaders::default();
-    };
-    let collected = RequestHeaders::collect(
-        headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())),
-        call.query.iter().map(|(name, value)| (name.as_str(), value.as_str())),
-    );
-    // A request continues an upload only if it has a valid upload id and, for a part, a part
-    // number. Without them, some stores treat a part upload as a PutObject.
-    let has_id = call.query.get("uploadId").is_some_and(|it| !it.trim().is_empty());
-    let number = call.query.get_non_empty("partNumber");
-    let has_number = number.is_some_and(|it| it.bytes().all(|c| c.is_ascii_digit()));
-    match operation {
-        Operation::UploadPart | Operation::UploadPartCopy if has_id && has_number => {
-            collected.continuing_upload()
-        }
-        Operation::CompleteMultipartUpload if has_id => collected.continuing_upload(),
-        _ => collected,
-    }
 }
 
 /// Returns the credentials that signed the request.

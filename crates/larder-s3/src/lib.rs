@@ -72,6 +72,7 @@ mod keys;
 mod list;
 mod object;
 mod operation;
+mod policy_context;
 mod query;
 mod range;
 mod reads;

@@ -11,6 +11,7 @@ use crate::{
     list,
     object::{get, head},
     operation::Operation,
+    policy_context::condition_headers,
     state::{CheckedRequest, Reply, S3Call, S3State},
     write,
 };
@@ -28,6 +29,7 @@ impl S3State {
         signed: Signed,
         caller: Caller,
     ) -> Result<Reply, ErrorReply> {
+        let caller = Caller { headers: condition_headers(call, headers), ..caller };
         let caller = authorization::admit(self, caller, call, headers).await?;
         let checked = &CheckedRequest { call, headers, signed, caller };
         match operation {

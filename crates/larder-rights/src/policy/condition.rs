@@ -3,7 +3,7 @@
 //! evaluation against a request.
 //!
 //! If a request has several possible interpretations, an Allow must match all of them, while a Deny
-//! needs to match only one.
+//! needs to match only one. A key whose value Larder can't know has every interpretation.
 //!
 //! Source: AWS IAM User Guide, "Condition operators" and "AWS global condition context keys";
 //! Service Authorization Reference, "Condition keys for Amazon S3".
@@ -15,10 +15,27 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use larder_core::UnixMillis;
 
 use super::{AccessRequest, Pattern, PolicyEnvironment, Scope};
-use crate::{Transport, action, context::HEADERS};
+use crate::{RequestHeaders, RequestKey, RequestTags, Transport, action, context::HEADERS};
 
 /// The TLS versions that Larder's listeners support.
 const TLS_VERSIONS: [f64; 2] = [1.2, 1.3];
+
+/// The keys, in lower case, that describe AWS accounts or the stored tags of a resource. Larder has
+/// no accounts, and decides before it asks the store. A name with a final slash takes a tag's name.
+const UNKNOWN_KEYS: [&str; 12] = [
+    "aws:principalaccount",
+    "aws:principalarn",
+    "aws:principalorgid",
+    "aws:principalorgpaths",
+    "aws:principaltag/",
+    "aws:resourceaccount",
+    "aws:resourceorgid",
+    "aws:resourceorgpaths",
+    "aws:resourcetag/",
+    "s3:buckettag/",
+    "s3:existingobjecttag/",
+    "s3:resourceaccount",
+];
 
 /// One operator applied to one key.
 #[derive(Debug)]
@@ -28,6 +45,8 @@ pub(super) struct PolicyCondition {
     is_negated: bool,
     /// The result for a request without the key, if `IfExists` or a set operator determines it.
     if_absent: Option<bool>,
+    /// Whether a set operator requires all values of the key to match, or any. `None` without one.
+    needs_all: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -40,6 +59,12 @@ enum ConditionKey {
     CurrentTime,
     TokenIssueTime,
     Header(&'static str),
+    Request(RequestKey),
+    /// The value of the request's tag with this name, in lower case.
+    Tag(String),
+    TagKeys,
+    /// One of [`UNKNOWN_KEYS`], as the policy spells it.
+    Unknown(String),
     /// A key that has the same value, or is absent, for all requests under this policy.
     Constant(Option<String>),
 }
@@ -89,26 +114,33 @@ impl PolicyCondition {
         values: &[&str],
         user: &str,
     ) -> Result<Self, String> {
-        // All supported keys are single-valued, so a set operator only affects the result for an
-        // absent key.
-        let (name, if_absent) = match operator.split_once(':') {
+        let (name, needs_all) = match operator.split_once(':') {
             Some(("ForAllValues", name)) => (name, Some(true)),
             Some(("ForAnyValue", name)) => (name, Some(false)),
             _ => (operator, None),
         };
         let (name, if_absent) =
-            name.strip_suffix("IfExists").map_or((name, if_absent), |name| (name, Some(true)));
+            name.strip_suffix("IfExists").map_or((name, needs_all), |name| (name, Some(true)));
         let known = Operator::parse(name);
         let (operator, is_negated) = known
             .filter(|(it, _)| *it != Operator::Null || if_absent.is_none())
             .ok_or("unknown condition operator; use one such as StringLike, Bool or Null")?;
         let key = ConditionKey::parse(key, user).ok_or(
             "Larder can't enforce this condition key; use s3:prefix, s3:delimiter, aws:SourceIp, \
-             aws:SecureTransport, aws:CurrentTime, aws:username, or a key for the encryption, ACL \
-             or storage class header",
+             aws:SecureTransport, aws:CurrentTime, aws:username, s3:if-none-match, or a key for \
+             the request's tags, encryption, ACL or storage class",
         )?;
         key.check_operator(operator)?;
-        let condition = Self { key, test: operator.test(values, user)?, is_negated, if_absent };
+        let test = match key {
+            // The values may have variables that are just as unknown.
+            ConditionKey::Unknown(_) => ConditionTest::Null(Vec::new()),
+            ConditionKey::Request(RequestKey::CopySource) => {
+                let sources: Vec<_> = values.iter().map(|it| it.trim_start_matches('/')).collect();
+                operator.test(&sources, user)?
+            }
+            _ => operator.test(values, user)?,
+        };
+        let condition = Self { key, test, is_negated, if_absent, needs_all };
         let [older, newer] =
             TLS_VERSIONS.map(|it| condition.test.passes(ConditionValue::Number(it)));
         if matches!(condition.key, ConditionKey::TlsVersion) && older != newer {
@@ -130,9 +162,14 @@ impl PolicyCondition {
         let PolicyEnvironment { context, now, token_issued, .. } = environment;
         let is_secure = context.transport != Transport::Plain;
         let value = match (&self.key, request.scope) {
-            (ConditionKey::Header(name), _) => {
-                return self.holds_for_header(name, request, environment, allows);
-            }
+            (ConditionKey::Unknown(_), _) => return !allows,
+            (
+                ConditionKey::Header(_)
+                | ConditionKey::Request(_)
+                | ConditionKey::Tag(_)
+                | ConditionKey::TagKeys,
+                _,
+            ) => return self.holds_for_headers(request, &context.headers, allows),
             (ConditionKey::Prefix, Scope::Listing(text, _))
             | (ConditionKey::Delimiter, Scope::Listing(_, text)) => {
                 // Omitting a listing parameter is equivalent to sending an empty one, so a Deny of
@@ -161,24 +198,41 @@ impl PolicyCondition {
         self.holds_for(value, allows)
     }
 
-    fn holds_for_header(
+    fn holds_for_headers(
         &self,
-        name: &str,
         request: &AccessRequest<'_>,
-        environment: PolicyEnvironment<'_>,
+        headers: &RequestHeaders,
         allows: bool,
     ) -> bool {
-        let headers = &environment.context.headers;
-        // Test headers only for writes: the headers of a copy do not apply to the read of its
-        // source.
-        let is_write = request.action.starts_with("s3:Put") || request.action == "s3:CreateBucket";
-        let mut interpretations = headers.values(name).filter(|_| is_write).peekable();
+        let is_creation = matches!(self.key, ConditionKey::Request(RequestKey::ObjectCreation));
+        if !self.key.applies_to(request) {
+            return self.holds_for(None, allows);
+        } else if headers.is_hypothetical() {
+            return allows;
+        }
+        let values: Vec<Option<&str>> = match (&self.key, headers.tags()) {
+            (ConditionKey::Header(name), _) => headers.values(name).collect(),
+            (ConditionKey::Request(key), _) => headers.values(key.name()).collect(),
+            (_, RequestTags::Absent) => Vec::new(),
+            (_, RequestTags::Ambiguous) => return !allows,
+            (ConditionKey::Tag(wanted), RequestTags::Known(tags)) => {
+                let found = tags.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+                found.map(|(_, value)| Some(value.as_str())).collect()
+            }
+            (_, RequestTags::Known(tags)) => tags.iter().map(|it| Some(it.0.as_str())).collect(),
+        };
         let holds = |text: Option<&str>| self.holds_for(text.map(ConditionValue::Text), allows);
-        match interpretations.peek() {
-            None if headers.continues_upload() && request.action == action::PUT => allows,
-            None => holds(None),
-            Some(_) if allows => interpretations.all(holds),
-            Some(_) => interpretations.any(holds),
+        if values.is_empty() {
+            let was_authorized = headers.continues_upload()
+                && request.action == action::PUT
+                && !matches!(self.key, ConditionKey::Request(_));
+            return if was_authorized { allows } else { holds(is_creation.then_some("true")) };
+        }
+        // Only the tags' names are a set. Several values of any other key are interpretations.
+        let needs_all = self.needs_all.filter(|_| matches!(self.key, ConditionKey::TagKeys));
+        match needs_all.unwrap_or(allows) {
+            true => values.into_iter().all(holds),
+            false => values.into_iter().any(holds),
         }
     }
 
@@ -203,6 +257,10 @@ impl PolicyCondition {
         matches!(self.key, ConditionKey::CurrentTime)
     }
 
+    pub(super) fn unknown_key(&self) -> Option<&str> {
+        if let ConditionKey::Unknown(name) = &self.key { Some(name) } else { None }
+    }
+
     /// Returns the condition's patterns if it tests `s3:prefix` and its negation equals
     /// `is_negated`.
     pub(super) fn prefixes(&self, is_negated: bool) -> &[Pattern] {
@@ -218,8 +276,13 @@ impl PolicyCondition {
 }
 
 impl ConditionKey {
-    fn parse(name: &str, user: &str) -> Option<Self> {
-        Some(match name.to_ascii_lowercase().as_str() {
+    fn parse(spelled: &str, user: &str) -> Option<Self> {
+        let lowercase = spelled.to_ascii_lowercase();
+        let family = lowercase.split_inclusive('/').next().unwrap_or_default();
+        Some(match lowercase.as_str() {
+            _ if UNKNOWN_KEYS.contains(&family) => Self::Unknown(spelled.to_owned()),
+            name if family == "s3:requestobjecttag/" => Self::Tag(name[family.len()..].to_owned()),
+            "s3:requestobjecttagkeys" => Self::TagKeys,
             "s3:prefix" => Self::Prefix,
             "s3:delimiter" => Self::Delimiter,
             "s3:tlsversion" => Self::TlsVersion,
@@ -238,9 +301,24 @@ impl ConditionKey {
             name if name.starts_with("kms:") => Self::Constant(None),
             name => {
                 let name = name.strip_prefix("s3:")?;
-                Self::Header(HEADERS.into_iter().find(|it| *it == name)?)
+                let header = HEADERS.into_iter().find(|it| *it == name).map(Self::Header);
+                header.or(RequestKey::parse(name).map(Self::Request))?
             }
         })
+    }
+
+    /// Returns whether a key from the request's headers exists for this action. Those of a copy do
+    /// not apply to the read of its source.
+    fn applies_to(&self, request: &AccessRequest<'_>) -> bool {
+        let is_write = request.action.starts_with("s3:Put") || request.action == "s3:CreateBucket";
+        match self {
+            Self::Request(RequestKey::MaxKeys) => matches!(request.scope, Scope::Listing(..)),
+            Self::Request(RequestKey::IfMatch) => {
+                is_write || request.action.starts_with(action::DELETE)
+            }
+            Self::Request(RequestKey::ObjectCreation) => request.action == action::PUT,
+            _ => is_write,
+        }
     }
 
     /// Rejects an operator that could never match this key, because a Deny that uses it would
@@ -253,12 +331,20 @@ impl ConditionKey {
                 (matches!(operator, StringEquals | StringLike), "StringEquals or StringLike")
             }
             Self::SourceIp => (operator == IpAddress, "IpAddress or NotIpAddress"),
-            Self::SecureTransport => (is_text || operator == Bool, "Bool"),
+            Self::SecureTransport | Self::Request(RequestKey::ObjectCreation) => {
+                (is_text || operator == Bool, "Bool")
+            }
             Self::TlsVersion => (matches!(operator, Numeric(_)), "NumericLessThan or the like"),
+            Self::Request(RequestKey::MaxKeys) => {
+                (is_text || matches!(operator, Numeric(_)), "NumericLessThan or the like")
+            }
             Self::CurrentTime | Self::TokenIssueTime => {
                 (matches!(operator, Date(_) | Numeric(_)), "DateLessThan or the like")
             }
-            Self::Header(_) => (is_text, "StringEquals, StringLike or Null"),
+            Self::Header(_) | Self::Request(_) | Self::Tag(_) | Self::TagKeys => {
+                (is_text, "StringEquals, StringLike or Null")
+            }
+            Self::Unknown(_) => (true, ""),
             Self::Constant(value) => {
                 (is_text || operator == Bool || value.is_none(), "StringEquals or Bool")
             }
@@ -350,6 +436,9 @@ impl ConditionTest {
             }
             (Self::Number(orderings, all), ConditionValue::Number(number)) => {
                 all.iter().filter_map(|it| number.partial_cmp(it)).any(|it| orderings.contains(&it))
+            }
+            (Self::Number(..), ConditionValue::Text(text)) => {
+                number(text).is_some_and(|it| self.passes(ConditionValue::Number(it)))
             }
             _ => false,
         }

@@ -145,6 +145,15 @@ impl Policy {
         )
     }
 
+    /// Returns the statements that test a key whose value Larder can't know, each with that key.
+    /// Such a condition never holds in an Allow, and always holds in a Deny.
+    pub fn unknown_conditions(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.statements.iter().flat_map(|statement| {
+            let keys = statement.conditions.iter().filter_map(PolicyCondition::unknown_key);
+            keys.map(|key| (&*statement.name, key))
+        })
+    }
+
     /// A policy that denies everything, with `reason` as the name of its statement.
     pub(crate) fn deny_all(reason: &str) -> Self {
         let all = PatternSet { patterns: Vec::new(), is_negated: true };

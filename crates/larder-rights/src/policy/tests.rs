@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    RequestHeaders, Transport,
+    RequestHeaders, RequestKey, RequestTags, Transport,
     action::{ASSUME, DELETE, GET, LIST, PUT},
 };
 
@@ -141,6 +141,47 @@ fn upload_part_is_evaluated_only_on_its_own_headers() {
 }
 
 #[test]
+fn unknown_key_fails_allow_and_matches_deny() {
+    for key in ["aws:ResourceAccount", "s3:ExistingObjectTag/class", "aws:PrincipalTag/team"] {
+        for operator in ["StringEquals", "StringNotEquals", "StringLikeIfExists", "Null"] {
+            let condition = json!({ operator: { key: "${aws:PrincipalAccount}" } });
+            let found = holds(&condition, (GET, Scope::File("a")), &RequestContext::default());
+            assert_eq!(found, [false, true], "{condition}");
+        }
+    }
+}
+
+#[test]
+fn precondition_is_not_inherited_by_the_completion_of_an_upload() {
+    let required = json!({ "Null": { "s3:if-none-match": false } });
+    let found = |headers| {
+        let context = RequestContext { headers, ..RequestContext::default() };
+        holds(&required, (PUT, Scope::File("a")), &context)
+    };
+    let completion = RequestHeaders::default().continuing_upload();
+    assert_eq!(found(completion.clone()), [false, false]);
+    assert_eq!(found(completion.with(RequestKey::IfNoneMatch, Some("*"))), [true, true]);
+}
+
+#[test]
+fn tag_names_are_a_set() {
+    let tags = RequestTags::Known(["a", "b"].map(|it| (it.to_owned(), "1".to_owned())).into());
+    for (operator, tags, expected) in [
+        ("ForAllValues:StringEquals", tags.clone(), [false, false]),
+        ("ForAnyValue:StringEquals", tags.clone(), [true, true]),
+        ("ForAnyValue:StringNotEquals", tags.clone(), [true, true]),
+        ("StringEquals", tags, [false, true]),
+        ("ForAllValues:StringEquals", RequestTags::Absent, [true, true]),
+        ("ForAllValues:StringEquals", RequestTags::Ambiguous, [false, true]),
+    ] {
+        let headers = RequestHeaders::default().with_tags(tags);
+        let context = RequestContext { headers, ..RequestContext::default() };
+        let condition = json!({ operator: { "s3:RequestObjectTagKeys": "a" } });
+        assert_eq!(holds(&condition, (PUT, Scope::File("a")), &context), expected, "{condition}");
+    }
+}
+
+#[test]
 fn listing_without_a_prefix_needs_an_explicit_allow() {
     for (operator, value, expected) in [
         ("StringLike", "*", [false, true]),
@@ -184,7 +225,7 @@ fn unenforceable_policy_is_rejected_with_its_location() {
     let field = |name: &str, value: &str| (json!({ name: value }), format!("Statement.{name}: "));
     for (change, location) in [
         condition("StringEquals", "aws:SourceVpce", "vpce-1"),
-        condition("StringEqualsIfExists", "s3:ExistingObjectTag/team", "red"),
+        condition("StringEquals", "s3:ExistingObjectTags/team", "red"),
         condition("BoolIfExists", "aws:MultiFactorAuthPresent", "false"),
         condition("StringEqual", "s3:prefix", "a"),
         condition("NullIfExists", "s3:prefix", "true"),

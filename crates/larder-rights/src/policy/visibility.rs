@@ -20,8 +20,8 @@ impl Policy {
         directory: &str,
         environment: PolicyEnvironment<'_>,
     ) -> bool {
-        // A write permission counts even if it requires specific headers.
-        let headers = RequestHeaders::default().continuing_upload();
+        // A permission counts even if it requires specific headers.
+        let headers = RequestHeaders::hypothetical();
         let context = &RequestContext { headers, ..environment.context.clone() };
         let environment = PolicyEnvironment { context, ..environment };
         [action::GET, action::PUT, action::DELETE, action::LIST].into_iter().any(|action| {

@@ -3,7 +3,7 @@
 //!
 //! - If the mount's store is S3-compatible, `forward` passes the request on, so the store itself
 //!   evaluates each precondition, limit and checksum. `mapping` translates the client's bucket and
-//!   key names, and `reply` and `view` filter the response.
+//!   key names, and `reply`, `view` and `upload_origin` filter the response.
 //! - For other stores, `direct` handles the request. `multipart` emulates multipart uploads, with
 //!   `completion`, `integrity` and `upload_listing`.
 //! - `copy` copies between stores.
@@ -34,8 +34,8 @@ pub(crate) use upload::map_body_error;
 use std::sync::Arc;
 
 use http::{StatusCode, header};
-use larder_client::{Grant, MountRecord};
-use s3s::{Body, S3Request};
+use larder_client::{Grant, MountRecord, rights::RequestTags};
+use s3s::{Body, S3Request, dto::Tagging};
 
 use crate::{
     allow_list, authorization, client,
@@ -63,7 +63,10 @@ pub(crate) async fn handle(
     operation: Operation,
     mut request: S3Request<Body>,
 ) -> Result<Reply, ErrorReply> {
-    let caller = client::authenticated_caller(state, call, &request)?;
+    let mut caller = client::authenticated_caller(state, call, &request)?;
+    if operation == Operation::PutObjectTagging && state.filesystem.identity(&caller).is_some() {
+        caller.headers = caller.headers.with_tags(Box::pin(tags_in_body(&mut request)).await?);
+    }
     let caller = &authorization::admit(state, caller, call, &request.headers).await?;
     // The caller may use the bucket but not create it, so report success without forwarding.
     if operation == Operation::CreateBucket && caller.is_lookup_only() {
@@ -104,6 +107,20 @@ pub(crate) async fn handle(
         .await;
     }
     forward::handle(state, CheckedHead { caller, call, operation }, record, request).await
+}
+
+/// Returns the tags that PutObjectTagging sets, and leaves the body in place.
+async fn tags_in_body(request: &mut S3Request<Body>) -> Result<RequestTags, ErrorReply> {
+    let document = upload::read_document(std::mem::take(&mut request.input)).await?;
+    request.input = document.clone().into();
+    // Parsers differ in how they join text around comments, CDATA and processing instructions.
+    let is_plain = !document.windows(2).skip(1).any(|it| matches!(it, b"<!" | b"<?"));
+    let Some(tagging) = forward::parse::<Tagging>(&document).ok().filter(|_| is_plain) else {
+        return Ok(RequestTags::Ambiguous);
+    };
+    let tags = tagging.tag_set.into_iter();
+    let tags = tags.map(|it| (it.key.unwrap_or_default(), it.value.unwrap_or_default()));
+    Ok(RequestTags::Known(tags.collect()))
 }
 
 /// Restricts changes to bucket settings, which can make the entire bucket public or expire all of

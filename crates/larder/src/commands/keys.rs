@@ -80,6 +80,7 @@ pub(super) async fn run(
              = \"store\"; attach one with `larder keys set {name} --policy FILE`"
         ));
     }
+    changes.iter().for_each(warn_of_unknown_conditions);
     if !overtaken.is_empty() {
         let names = overtaken.join(", ");
         let message = format!(
@@ -94,6 +95,16 @@ pub(super) async fn run(
     let message =
         "the change was applied, and unreachable nodes will receive it when they are back";
     Err(CliError::new(Exit::Failed, format!("{message}; {}", unconfirmed(&unconfirmed_nodes))))
+}
+
+fn warn_of_unknown_conditions(KeyChange { name, policy, .. }: &KeyChange) {
+    let policy = policy.as_deref().and_then(|text| Policy::parse(text, name, name).ok());
+    for (statement, key) in policy.iter().flat_map(Policy::unknown_conditions) {
+        output::message(&display::sanitize(&format!(
+            "larder: warning: statement {statement} tests {key}, which Larder can't know, so the \
+             condition never holds in an Allow and always holds in a Deny; use resources instead"
+        )));
+    }
 }
 
 fn change(name: String, verb: KeyOperation) -> KeyChange {
