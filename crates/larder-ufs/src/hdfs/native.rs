@@ -10,7 +10,7 @@ use hdfs_native::{
     Client, ClientBuilder, HdfsError, WriteOptions, acl::AclEntryScope, client::FileStatus,
     file::FileReader,
 };
-use larder_core::{ByteRange, Error, ErrorKind, Result, Version};
+use larder_core::{ByteRange, Error, ErrorKind, Result, Version, fence};
 use quick_cache::sync::Cache;
 use tokio::{sync::OnceCell, time::timeout};
 
@@ -66,6 +66,11 @@ impl NativeHdfs {
                 })
             })
             .await
+    }
+
+    async fn client_for_change(&self) -> Result<&Client> {
+        let client = self.client().await?;
+        fence::check().map(|()| client)
     }
 
     fn with_credentials(&self, builder: ClientBuilder, file: &Path) -> Result<ClientBuilder> {
@@ -222,10 +227,14 @@ impl HdfsClient for NativeHdfs {
         length: u64,
     ) -> Result<()> {
         let options = WriteOptions::default().permission(self.permissions(path, mode).await?);
-        let mut writer =
-            with_timeout(path, self.client().await?.create(&format!("/{path}"), options)).await?;
+        let mut writer = with_timeout(
+            path,
+            self.client_for_change().await?.create(&format!("/{path}"), options),
+        )
+        .await?;
         let mut body = source.stream(length);
         while let Some(bytes) = body.try_next().await? {
+            fence::check()?;
             with_timeout(path, writer.write_bytes(bytes)).await?;
         }
         with_timeout(path, writer.close()).await
@@ -233,19 +242,28 @@ impl HdfsClient for NativeHdfs {
 
     async fn make_directory(&self, path: &str, mode: CreateMode) -> Result<()> {
         let permissions = self.permissions(path, mode).await?;
-        with_timeout(path, self.client().await?.mkdirs(&format!("/{path}"), permissions, true))
-            .await
+        with_timeout(
+            path,
+            self.client_for_change().await?.mkdirs(&format!("/{path}"), permissions, true),
+        )
+        .await
     }
 
     async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
         with_timeout(
             to,
-            self.client().await?.rename(&format!("/{from}"), &format!("/{to}"), replaces),
+            self.client_for_change().await?.rename(
+                &format!("/{from}"),
+                &format!("/{to}"),
+                replaces,
+            ),
         )
         .await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
-        with_timeout(path, self.client().await?.delete(&format!("/{path}"), false)).await.map(drop)
+        with_timeout(path, self.client_for_change().await?.delete(&format!("/{path}"), false))
+            .await
+            .map(drop)
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version,
+    Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version, fence,
 };
 
 use super::{
@@ -203,7 +203,7 @@ impl Adapter for Hdfs {
         );
         let written = self.write_as(&draft, name, file, mode).await;
         if written.is_err()
-            && let Err(error) = self.data_client.delete(&draft).await
+            && let Err(error) = fence::exempt(self.data_client.delete(&draft)).await
         {
             tracing::warn!(draft, %error, "failed to delete a partially written file in HDFS");
         }

@@ -5,7 +5,13 @@
 //! progress) and, in [`super::receive`], for body data. Requests are not retried and redirects are
 //! not followed.
 
-use std::{error::Error as StdError, fmt, path::PathBuf, time::Duration};
+use std::{
+    error::Error as StdError,
+    fmt,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::TryFutureExt;
@@ -23,7 +29,7 @@ use hyper_util::{
     },
     rt::{TokioExecutor, TokioTimer},
 };
-use larder_core::{Clock, Error, Result};
+use larder_core::{Clock, Error, Fence, Result, WeakFence, fence};
 
 use super::{
     expect::{ContinueGate, EXPECT_THRESHOLD, ExpectSupport, continue_timeout},
@@ -31,6 +37,7 @@ use super::{
     proxy::{Proxies, ProxyConnector},
     tls,
 };
+use crate::fenced_connection::Fenced;
 
 /// Maximum number of idle connections per host.
 const IDLE_CONNECTIONS_MAX: usize = 128;
@@ -45,7 +52,7 @@ const AGENT: &str = concat!("larder/", env!("CARGO_PKG_VERSION"));
 pub(crate) const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// hyper's pooled client over plain and TLS connections.
-type Pool = HyperClient<HttpsConnector<ProxyConnector>, OutgoingBody>;
+type Pool = HyperClient<HttpsConnector<Fenced<ProxyConnector>>, OutgoingBody>;
 
 /// The connection settings of a mount.
 #[derive(Debug, Default)]
@@ -62,6 +69,8 @@ pub(crate) struct HttpClientSettings {
 #[derive(Clone)]
 pub(crate) struct StoreHttpClient {
     pool: Pool,
+    /// The connections for the changes of each job that is running.
+    fenced_pools: Arc<Mutex<Vec<(WeakFence, Pool)>>>,
     tls: rustls::ClientConfig,
     connect_timeout: Duration,
     read_timeout: Duration,
@@ -80,15 +89,24 @@ impl StoreHttpClient {
         let tls = tls::client_config(settings.ca_file.as_deref())?;
         let connect_timeout = or(settings.connect_timeout_ms, DEFAULT_CONNECT_TIMEOUT);
         let read_timeout = or(settings.read_timeout_ms, DEFAULT_READ_TIMEOUT);
-        let pool = pool(tls.clone(), connect_timeout, proxies.clone());
-        let expect_support = ExpectSupport::default();
-        Ok(Self { pool, tls, connect_timeout, read_timeout, proxies, expect_support, clock })
+        let pool = pool(tls.clone(), connect_timeout, proxies.clone(), None);
+        let (expect_support, fenced_pools) = Default::default();
+        Ok(Self {
+            pool,
+            fenced_pools,
+            tls,
+            connect_timeout,
+            read_timeout,
+            proxies,
+            expect_support,
+            clock,
+        })
     }
 
     /// Returns a client with the same settings but different proxies and its own connection pool.
     pub(crate) fn with_proxies(&self, proxies: Proxies) -> Self {
-        let pool = pool(self.tls.clone(), self.connect_timeout, proxies.clone());
-        Self { pool, proxies, ..self.clone() }
+        let pool = pool(self.tls.clone(), self.connect_timeout, proxies.clone(), None);
+        Self { pool, fenced_pools: Arc::default(), proxies, ..self.clone() }
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -125,7 +143,11 @@ impl StoreHttpClient {
         let gate = self.expect_continue(&mut request);
         let connection =
             (request.method() == Method::PUT).then(|| capture_connection(&mut request));
-        let mut reply = self.pool.request(request).inspect_ok(move |reply| {
+        let reply = match Fence::current().filter(|_| !request.method().is_safe()) {
+            Some(fence) => self.fenced_pool(&fence).request(request),
+            None => self.pool.request(request),
+        };
+        let mut reply = reply.inspect_ok(move |reply| {
             // Do not reuse the connection after a 4xx response, because MinIO silently closes it
             // after rejecting an upload.
             if let Some(connection) = connection.filter(|_| reply.status().is_client_error()) {
@@ -160,6 +182,19 @@ impl StoreHttpClient {
                 }
             }
         }
+    }
+
+    /// Returns the connections that write only while `fence` is valid.
+    fn fenced_pool(&self, fence: &Fence) -> Pool {
+        let mut pools = self.fenced_pools.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, pool)) = pools.iter().find(|(known, _)| known.is(fence)) {
+            return pool.clone();
+        }
+        pools.retain(|(known, _)| known.upgrade().is_some());
+        let (tls, proxies) = (self.tls.clone(), self.proxies.clone());
+        let pool = pool(tls, self.connect_timeout, proxies, Some(fence.downgrade()));
+        pools.push((fence.downgrade(), pool.clone()));
+        pool
     }
 
     /// Adds `Expect: 100-continue` to a large request, and returns the gate that holds back its
@@ -241,6 +276,9 @@ impl StoreHttpClient {
     }
 
     fn transport_error(&self, uri: &Uri, error: HyperError) -> Error {
+        if let Err(refused) = fence::check() {
+            return refused;
+        }
         let server = address(uri);
         // If the upload source failed, report its error instead of blaming the store.
         let mut cause: Option<&(dyn StdError + 'static)> = Some(&error);
@@ -280,17 +318,23 @@ fn address(uri: &Uri) -> String {
     format!("{}://{authority}", uri.scheme_str().unwrap_or_default())
 }
 
-fn pool(config: rustls::ClientConfig, connect_timeout: Duration, proxies: Proxies) -> Pool {
+fn pool(
+    config: rustls::ClientConfig,
+    connect_timeout: Duration,
+    proxies: Proxies,
+    fence: Option<WeakFence>,
+) -> Pool {
     let mut plain = HttpConnector::new();
     plain.enforce_http(false);
     plain.set_nodelay(true);
     plain.set_connect_timeout(Some(connect_timeout));
     plain.set_keepalive(Some(Duration::from_secs(60)));
+    plain.set_tcp_user_timeout(fence.as_ref().map(|_| fence::DELIVERY_TIMEOUT));
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(config)
         .https_or_http()
         .enable_http1()
-        .wrap_connector(ProxyConnector::new(plain, proxies));
+        .wrap_connector(Fenced { inner: ProxyConnector::new(plain, proxies), fence });
     HyperClient::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_CONNECTION_AGE_MAX)

@@ -23,7 +23,7 @@ use super::{
     destination::{WriteDestination, split},
     directories::DIRECTORY,
     resolve::OpenRoot,
-    root::{Fingerprint, LocalRoot, errno_to_error, is_valid_key},
+    root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
     write::{sync_directory, times},
 };
 
@@ -58,6 +58,7 @@ fn change(
     call: &EntryOperation,
 ) -> Result<Vec<SymlinkEntry>, Errno> {
     let WriteDestination { directory, name, .. } = destination;
+    check_fence()?;
     match call {
         EntryOperation::CreateLink(target) => symlinkat(target, directory, name)?,
         EntryOperation::SetLinkTime(time) if destination.is_link() => {
@@ -72,6 +73,7 @@ fn change(
         }
         EntryOperation::Rename { from, replaces } => {
             let (parent, from) = open_parent(root_dir, from)?;
+            check_fence()?;
             match replaces {
                 true => renameat(&parent, from, directory, name)?,
                 false => renameat_with(&parent, from, directory, name, RenameFlags::NOREPLACE)?,

@@ -187,6 +187,9 @@ pub(super) fn errno_to_error(errno: Errno, what: &str) -> Error {
         Errno::MFILE | Errno::NFILE | Errno::NOMEM => {
             Error::unavailable(format!("out of file descriptors or memory while accessing {what}"))
         }
+        Errno::CANCELED => {
+            Error::internal(format!("the job's lease has ended; {what} is unchanged"))
+        }
         Errno::TOOBIG => Error::invalid(format!("the metadata of {what} is too long; shorten it")),
         Errno::NOSYS => Error::unsupported(
             "local mounts require the openat2 system call; use Linux 5.6 or later",
@@ -194,6 +197,11 @@ pub(super) fn errno_to_error(errno: Errno, what: &str) -> Error {
         _ => Error::unavailable(format!("file system error while accessing {what}")),
     };
     error.with_source(std::io::Error::from(errno))
+}
+
+/// Call this right before a system call that changes a name; see [`larder_core::fence`].
+pub(super) fn check_fence() -> std::result::Result<(), Errno> {
+    larder_core::fence::check().map_err(|_| Errno::CANCELED)
 }
 
 #[cfg(test)]

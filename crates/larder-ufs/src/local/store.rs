@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use larder_core::{
-    Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result,
+    Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result, fence,
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -87,7 +87,8 @@ impl LocalStore {
         work: impl FnOnce(&LocalRoot) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let root = Arc::clone(&self.root);
-        with_timeout(&self.clock, join_blocking(spawn_blocking(move || work(&root)))).await
+        let work = fence::inherit_blocking(move || work(&root));
+        with_timeout(&self.clock, join_blocking(spawn_blocking(work))).await
     }
 }
 

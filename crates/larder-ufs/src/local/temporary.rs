@@ -34,6 +34,7 @@ use super::{
     directories::{DIRECTORY, prune},
     fingerprint::has_full_stat,
     resolve::OpenRoot,
+    root::check_fence,
 };
 
 /// The name prefix of temporary files.
@@ -97,6 +98,7 @@ impl TemporaryFile {
                 linked => return linked,
             },
         };
+        check_fence()?;
         match precondition {
             WritePrecondition::None | WritePrecondition::IfVersion(_) => {
                 renameat(&destination.directory, name, &destination.directory, &destination.name)?
@@ -109,6 +111,7 @@ impl TemporaryFile {
 
     fn link(&self, destination: &WriteDestination, name: impl Arg) -> Result<()> {
         let file = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        check_fence()?;
         linkat(CWD, file, &destination.directory, name, AtFlags::SYMLINK_FOLLOW)
     }
 

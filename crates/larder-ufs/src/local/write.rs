@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
-use larder_core::{Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version};
+use larder_core::{Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version, fence};
 use rustix::{
     fs::{
         AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat,
@@ -38,7 +38,7 @@ use super::{
     inherit::ReplacedFile,
     own::InodeId,
     resolve::OpenRoot,
-    root::{Fingerprint, LocalRoot, errno_to_error, is_valid_key},
+    root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
     store::{CALL_TIMEOUT, LocalStore},
     temporary::{TemporaryFile, remove_abandoned_in},
     xattr,
@@ -76,7 +76,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
     let (sender, receiver) = mpsc::channel::<Bytes>(QUEUE);
     let (root, key) = (Arc::clone(&store.root), key.clone());
     let (precondition, attributes) = (OwnedPrecondition::of(precondition), attributes.clone());
-    let mut writer = tokio::task::spawn_blocking(move || {
+    let mut writer = tokio::task::spawn_blocking(fence::inherit_blocking(move || {
         let precondition = precondition.get();
         if key.as_str().ends_with('/') && length == 0 {
             drain(receiver, &mut std::io::sink(), length)?;
@@ -90,7 +90,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
             precondition,
         };
         target.replace(posix, |file| drain(receiver, file, length))
-    });
+    }));
     let feed = async {
         let mut remaining = length;
         while let Some(chunk) = body.next().await {
@@ -132,6 +132,7 @@ fn drain(mut receiver: mpsc::Receiver<Bytes>, file: &mut impl Write, length: u64
             return if remaining == 0 { Ok(()) } else { Err(wrong_length()) };
         }
         remaining = remaining.checked_sub(chunk.len() as u64).ok_or_else(wrong_length)?;
+        fence::check()?;
         file.write_all(&chunk).map_err(|error| write_error(&error))?;
     }
     Err(Error::unavailable("the upload was cancelled; nothing was written"))
@@ -184,19 +185,18 @@ fn remove(root_dir: &OpenRoot<'_>, path: &str, what: KeyKind) -> std::result::Re
         Ok(_) => KeyKind::Marker,
         Err(_) => KeyKind::File,
     };
+    let unlink = |flags| check_fence().and_then(|()| unlinkat(&parent, name, flags));
     match (ReplacedFile::open_at(&parent, name)?.as_ref().map(ReplacedFile::kind), what) {
         (Some(FileType::Directory), KeyKind::Marker) => {
-            let removed = unlinkat(&parent, name, AtFlags::REMOVEDIR);
+            let removed = unlink(AtFlags::REMOVEDIR);
             if removed != Err(Errno::NOTEMPTY) {
                 return removed;
             }
             remove_abandoned_in(root_dir.resolve(path, DIRECTORY)?, root_dir.root.clock.now());
-            unlinkat(&parent, name, AtFlags::REMOVEDIR)
+            unlink(AtFlags::REMOVEDIR)
         }
-        (Some(FileType::RegularFile), KeyKind::File) => unlinkat(&parent, name, AtFlags::empty()),
-        (Some(FileType::Symlink), what) if target_kind() == what => {
-            unlinkat(&parent, name, AtFlags::empty())
-        }
+        (Some(FileType::RegularFile), KeyKind::File) => unlink(AtFlags::empty()),
+        (Some(FileType::Symlink), what) if target_kind() == what => unlink(AtFlags::empty()),
         _ => Err(Errno::NOENT),
     }
 }
@@ -220,7 +220,8 @@ pub(super) fn copy(
         let Some(posix) = posix else { return Ok(source.status()) };
         let permissions =
             posix.permissions.filter(|requested| u32::from(*requested) != stat.st_mode & 0o777);
-        let stat = set_time(&source.file, posix.modified)
+        let stat = check_fence()
+            .and_then(|()| set_time(&source.file, posix.modified))
             .and_then(|()| xattr::replace(&source.file, attributes))
             .and_then(|()| set_permissions(&source.file, permissions))
             .and_then(|()| fstat(&source.file));
@@ -265,6 +266,7 @@ fn make_directory(
         return Err(Error::invalid(format!("{uri} is not a valid directory name")));
     }
     let root_dir = root.open()?;
+    fence::check()?;
     let new = match precondition {
         WritePrecondition::None | WritePrecondition::IfVersion(_) => Ok(()),
         WritePrecondition::IfAbsent => create_new(&root_dir, path),
@@ -318,6 +320,7 @@ impl WriteTarget<'_> {
         fill: impl FnOnce(&mut std::fs::File) -> Result<()>,
     ) -> Result<FileStatus> {
         let root_dir = self.root.open()?;
+        fence::check()?;
         self.root.temporary_files.remove_abandoned(&root_dir, self.root.clock.now());
         let written = self.begin(posix).and_then(|(mut destination, replaced, mut new)| {
             let done = fill(&mut new.file)

@@ -9,7 +9,7 @@ use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
-use larder_core::{Error, Result, RetryPolicy};
+use larder_core::{Error, Result, RetryPolicy, fence};
 use larder_xml::Element;
 
 use crate::{
@@ -269,7 +269,7 @@ impl UploadAbort {
                 );
             })
         };
-        let aborted = ABORT_RETRIES.retry(self.client.http.clock(), abort).await;
+        let aborted = fence::exempt(ABORT_RETRIES.retry(self.client.http.clock(), abort)).await;
         if aborted.is_err() {
             tracing::warn!(object = self.name, "failed to abort multipart upload");
         } else if let Some(entry) = &self.journal_entry {
