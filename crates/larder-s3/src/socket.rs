@@ -4,7 +4,7 @@
 //! A client that stops reading its reply for too long is disconnected, which frees its buffered
 //! object data and its connection slot.
 //!
-//! Before the socket is closed, incoming data is drained briefly (a lingering close). Otherwise the
+//! Before the socket is closed, incoming data is drained (a lingering close). Otherwise the
 //! kernel would reset a connection whose client is still sending, and the client would lose the
 //! error reply.
 
@@ -26,8 +26,10 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-/// How long a closing connection is drained.
+/// A closing connection is drained until nothing has arrived for this long.
 const LINGER: Duration = Duration::from_secs(2);
+/// The most such periods. Many clients read no reply before they have sent their whole upload.
+const LINGERS_MAX: u32 = 30;
 /// Size of the buffer used for draining.
 const SCRATCH: usize = 8 * 1024;
 
@@ -41,8 +43,16 @@ pub(crate) struct ClientSocket {
     write_stall: Duration,
     /// Fires when a write has been blocked for too long; `None` while writes make progress.
     stalled: Option<BoxFuture<'static, ()>>,
-    /// Fires when a closing connection has been drained for long enough.
-    lingering: Option<BoxFuture<'static, ()>>,
+    lingering: Option<Lingering>,
+}
+
+/// The state of a lingering close.
+struct Lingering {
+    /// Fires at the end of the current period.
+    period: BoxFuture<'static, ()>,
+    periods: u32,
+    /// Whether data has arrived in the current period.
+    has_received: bool,
 }
 
 impl ClientSocket {
@@ -165,18 +175,23 @@ impl AsyncWrite for ClientSocket {
         if self.lingering.is_none() {
             let closed = self.stream().poll_shutdown(cx).map_ok(|()| 0);
             ready!(self.check_stall(cx, closed))?;
-            self.lingering = Some(sleep(&self.clock, LINGER));
         }
+        let Self { stream, clock, lingering, .. } = &mut *self;
+        let begin =
+            |periods| Lingering { period: sleep(clock, LINGER), periods, has_received: false };
+        let lingering = lingering.get_or_insert_with(|| begin(1));
         let mut scratch = [0; SCRATCH];
         loop {
-            if let Some(wait) = &mut self.lingering
-                && wait.as_mut().poll(cx).is_ready()
-            {
-                return Poll::Ready(Ok(()));
+            if lingering.period.as_mut().poll(cx).is_ready() {
+                if !lingering.has_received || lingering.periods == LINGERS_MAX {
+                    return Poll::Ready(Ok(()));
+                }
+                *lingering = begin(lingering.periods + 1);
+                continue;
             }
             let mut buffer = ReadBuf::new(&mut scratch);
-            match ready!(self.stream().poll_read(cx, &mut buffer)) {
-                Ok(()) if !buffer.filled().is_empty() => {}
+            match ready!(Pin::new(&mut *stream).poll_read(cx, &mut buffer)) {
+                Ok(()) if !buffer.filled().is_empty() => lingering.has_received = true,
                 Ok(()) | Err(_) => return Poll::Ready(Ok(())),
             }
         }

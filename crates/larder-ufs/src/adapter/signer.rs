@@ -5,15 +5,16 @@
 use std::{
     error::Error as StdError,
     fmt,
+    path::PathBuf,
     sync::{
-        Mutex, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use http::{Request, Response, Uri, header::CONTENT_LENGTH, request::Parts};
+use http::{Request, Response, StatusCode, Uri, header::CONTENT_LENGTH, request::Parts};
 use hyper::body::Body;
 use larder_core::{Error, Result};
 use reqsign_core::{
@@ -25,7 +26,11 @@ use reqsign_file_read_tokio::TokioFileRead;
 use super::rest::{Reply, RestClient};
 use crate::{
     environment::Environment,
-    http::{OutgoingBody, Proxies, StoreHttpClient, headers},
+    http::{
+        OutgoingBody, Proxies, StoreHttpClient,
+        authenticate::{Authenticator, FileStamps, Rejection, send_authenticated},
+        headers,
+    },
 };
 
 const REPLY_MAX: usize = 1 << 20;
@@ -51,12 +56,21 @@ impl StdError for CredentialsPending {}
 
 type SignerFactory<K> = Box<dyn Fn() -> Signer<K> + Send + Sync>;
 
+/// A signer, which caches its credentials, and the state of their files before it read them.
+pub(crate) struct LoadedSigner<K: SigningCredential> {
+    signer: Signer<K>,
+    files: FileStamps,
+}
+
 pub(crate) struct ReloadingSigner<K: SigningCredential> {
     rest: RestClient,
     /// Creates the signer; `None` for anonymous access.
     make_signer: Option<SignerFactory<K>>,
-    /// The current signer, and the earliest time at which it may be replaced.
-    signer: Mutex<(Option<Signer<K>>, Duration)>,
+    /// The files that may hold the credentials.
+    files: Vec<PathBuf>,
+    signer: Mutex<Option<Arc<LoadedSigner<K>>>>,
+    /// The earliest time at which a rejection may cause a reload.
+    next_reload: Mutex<Duration>,
     has_signed: AtomicBool,
     /// When the metadata service first failed to respond.
     unresponsive_since: OnceLock<Duration>,
@@ -67,7 +81,7 @@ pub(crate) struct ReloadingSigner<K: SigningCredential> {
 impl<K: SigningCredential> ReloadingSigner<K> {
     pub(crate) fn new(
         rest: &RestClient,
-        environment: &Environment,
+        (environment, files): (&Environment, Vec<PathBuf>),
         make_signer: Option<impl Fn(Context) -> Signer<K> + Send + Sync + 'static>,
         hint: &'static str,
     ) -> Self {
@@ -89,27 +103,13 @@ impl<K: SigningCredential> ReloadingSigner<K> {
         Self {
             rest: rest.clone(),
             make_signer,
+            files,
             signer: Mutex::default(),
+            next_reload: Mutex::default(),
             has_signed: AtomicBool::new(false),
             unresponsive_since: OnceLock::new(),
             hint,
         }
-    }
-
-    pub(crate) async fn sign(&self, mut head: Parts) -> Result<Parts> {
-        let Some(make_signer) = &self.make_signer else { return Ok(head) };
-        let signer = self
-            .signer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
-            .get_or_insert_with(make_signer)
-            .clone();
-        let Err(error) = Box::pin(signer.sign(&mut head, None)).await else {
-            self.has_signed.store(true, Ordering::Relaxed);
-            return Ok(head);
-        };
-        Err(self.failure(&error))
     }
 
     fn failure(&self, error: &reqsign_core::Error) -> Error {
@@ -129,32 +129,68 @@ impl<K: SigningCredential> ReloadingSigner<K> {
         Error::denied(format!("no usable credentials ({cause}); {}", self.hint))
     }
 
-    /// Signs and sends a request. After a 401 or 403, reloads the credentials and retries if the
-    /// request has no body.
+    /// Returns a signed request head, for a request that the store makes on Larder's behalf.
+    pub(crate) async fn sign(&self, mut head: Parts) -> Result<Parts> {
+        Authenticator::sign(self, &mut head).await.map(|_| head)
+    }
+
+    /// Signs and sends a request, and returns the response regardless of its status.
     pub(crate) async fn send(&self, mut head: Parts, body: OutgoingBody) -> Result<Reply> {
         let length = body.size_hint().lower();
         head.headers.extend((length > 0).then(|| (CONTENT_LENGTH, length.into())));
-        let reply = self.rest.send(self.sign(head.clone()).await?, body).await?;
-        if !matches!(reply.status().as_u16(), 401 | 403) || !self.renew() {
-            return Ok(reply);
-        }
-        match (length, reply.status().as_u16()) {
-            (0, _) => self.rest.send(self.sign(head).await?, OutgoingBody::empty()).await,
-            (_, 401) => Err(Error::unavailable("the store's token has expired; try again")),
-            _ => Ok(reply),
-        }
+        let send = |signed: Request<OutgoingBody>, _| {
+            let (head, body) = signed.into_parts();
+            self.rest.send(head, body)
+        };
+        let request = Request::from_parts(head, body);
+        Box::pin(send_authenticated((self, self.rest.0.clock()), request, send)).await
+    }
+}
+
+impl<K: SigningCredential> Authenticator for ReloadingSigner<K> {
+    type Identity = Arc<LoadedSigner<K>>;
+
+    async fn sign(&self, head: &mut Parts) -> Result<Option<Self::Identity>> {
+        let Some(make_signer) = &self.make_signer else { return Ok(None) };
+        let current = lock(&self.signer).clone();
+        let loaded = match current {
+            Some(loaded) => loaded,
+            None => {
+                let files = FileStamps::read(&self.files).await;
+                let load = || Arc::new(LoadedSigner { signer: make_signer(), files });
+                Arc::clone(lock(&self.signer).get_or_insert_with(load))
+            }
+        };
+        Box::pin(loaded.signer.sign(head, None)).await.map_err(|error| self.failure(&error))?;
+        self.has_signed.store(true, Ordering::Relaxed);
+        Ok(Some(loaded))
     }
 
-    fn renew(&self) -> bool {
-        let (mut signer, now) = (
-            self.signer.lock().unwrap_or_else(PoisonError::into_inner),
-            self.rest.0.clock().elapsed(),
-        );
-        if now >= signer.1 {
-            *signer = (None, now + RELOAD_INTERVAL);
-        }
-        self.make_signer.is_some()
+    async fn reload_if_rotated(&self) {
+        let files = FileStamps::read(&self.files).await;
+        lock(&self.signer).take_if(|loaded| loaded.files != files);
     }
+
+    async fn renew(&self, rejection: Rejection<Self::Identity>) -> bool {
+        let Rejection { status, identity, has_body } = rejection;
+        if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            return false;
+        }
+        let is_rotated = FileStamps::read(&self.files).await != identity.files;
+        let (mut next_reload, now) = (lock(&self.next_reload), self.rest.0.clock().elapsed());
+        if (is_rotated || now >= *next_reload)
+            && lock(&self.signer).take_if(|loaded| Arc::ptr_eq(loaded, &identity)).is_some()
+        {
+            *next_reload = now + RELOAD_INTERVAL;
+        }
+        // Every reload yields another token, so it does not show that the old one was at fault. A
+        // 403 is usually final, and not worth a second upload.
+        is_rotated || status == StatusCode::UNAUTHORIZED || !has_body
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Interprets the result from the instance metadata service, which is the last credential source.

@@ -126,7 +126,7 @@ impl Account {
 
     pub(super) fn into_signer(self, rest: &RestClient) -> ReloadingSigner<Credential> {
         let Self { name, file, environment, is_anonymous, .. } = self;
-        let signer_env = environment.clone();
+        let (signer_env, files) = (environment.clone(), Vec::from_iter(file.clone()));
         let make = move |context| {
             let connection_string = connection(file.as_ref(), &signer_env).unwrap_or_default();
             let from_env = |is_configured| {
@@ -154,6 +154,6 @@ impl Account {
         };
         let hint = "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or the service principal \
                  variables, or run `az login`";
-        ReloadingSigner::new(rest, &environment, (!is_anonymous).then_some(make), hint)
+        ReloadingSigner::new(rest, (&environment, files), (!is_anonymous).then_some(make), hint)
     }
 }

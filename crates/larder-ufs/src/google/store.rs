@@ -149,10 +149,15 @@ impl Google {
                  application-default login`, or set anonymous = true"
             }
         };
+        let files = Vec::from_iter(tokens.configured_file.clone().or(tokens.default_file.clone()));
         let make =
             move |context| Signer::new(context, tokens.clone(), RequestSigner::new("storage"));
-        let signer =
-            ReloadingSigner::new(&rest, environment, (!config.anonymous).then_some(make), hint);
+        let signer = ReloadingSigner::new(
+            &rest,
+            (environment, files),
+            (!config.anonymous).then_some(make),
+            hint,
+        );
         let payer = environment.first(&[PAYER, "GOOGLE_CLOUD_PROJECT"]);
         let payer = payer.filter(|_| config.requester_pays).map(str::to_owned);
         Self { rest, signer, endpoint, bucket, payer }

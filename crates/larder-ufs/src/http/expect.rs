@@ -13,11 +13,11 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
-use larder_core::Clock;
+use larder_core::{Clock, Error, Result};
 
 /// Bodies up to this size are sent without `Expect`.
 pub(super) const EXPECT_THRESHOLD: u64 = 1 << 20;
@@ -27,7 +27,7 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 const DISABLE_DURATION: Duration = Duration::from_secs(600);
 /// Delay before closing the connection of a rejected upload, which leaves time to read the error
 /// response.
-const CLOSE_DELAY: Duration = Duration::from_secs(10);
+pub(super) const CLOSE_DELAY: Duration = Duration::from_secs(10);
 
 /// Returns how long to wait for `100 Continue`, given the store's `read_timeout`.
 pub(super) fn continue_timeout(read_timeout: Duration) -> Duration {
@@ -57,7 +57,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Holds back a request body until the store sends `100 Continue` or a final response.
+/// Holds back a request body until the store sends `100 Continue`, and after its final response.
 #[derive(Clone, Default)]
 pub(super) struct ContinueGate(Arc<Mutex<GateState>>);
 
@@ -77,52 +77,66 @@ enum GateDecision {
     Refused(Pin<Box<dyn Future<Output = ()> + Send>>),
 }
 
-/// Whether a held-back body may be sent.
-pub(super) enum GateOutcome {
-    Open,
-    /// The body will never be sent. The inner poll is ready once the connection may be closed.
-    Closed(Poll<()>),
-}
-
 impl ContinueGate {
     /// Allows the request body to be sent. Returns whether the body was still being held back.
     pub(super) fn open(&self) -> bool {
-        self.decide(GateDecision::Send)
-    }
-
-    /// Cancels a body that is still waiting, because the store has already responded.
-    pub(super) fn close(&self, clock: &Clock) {
-        let clock = clock.clone();
-        self.decide(GateDecision::Refused(Box::pin(async move { clock.sleep(CLOSE_DELAY).await })));
-    }
-
-    fn decide(&self, decision: GateDecision) -> bool {
         let mut state = self.lock();
         let is_pending = matches!(state.decision, GateDecision::Pending);
         if is_pending {
-            state.decision = decision;
-            if let Some(waker) = state.waker.take() {
-                waker.wake();
-            }
+            state.decide(GateDecision::Send);
         }
         is_pending
     }
 
-    pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<GateOutcome> {
+    /// Cancels a body that is still waiting, because the store has already responded.
+    pub(super) fn close(&self, clock: &Clock) {
         let mut state = self.lock();
+        if matches!(state.decision, GateDecision::Pending) {
+            state.refuse(clock);
+        }
+    }
+
+    /// Like [`ContinueGate::close`], but also cancels the rest of a body that is being sent.
+    pub(super) fn interrupt(&self, clock: &Clock) {
+        self.lock().refuse(clock);
+    }
+
+    /// Returns whether the body has been cancelled.
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.lock().decision, GateDecision::Refused(_))
+    }
+
+    /// Is ready while the body may be sent. For a cancelled body, fails once its connection may be
+    /// closed.
+    pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        let mut state = self.lock();
+        state.waker = Some(context.waker().clone());
         match &mut state.decision {
-            GateDecision::Send => Poll::Ready(GateOutcome::Open),
+            GateDecision::Pending => Poll::Pending,
+            GateDecision::Send => Poll::Ready(Ok(())),
             GateDecision::Refused(end) => {
-                Poll::Ready(GateOutcome::Closed(end.as_mut().poll(context)))
-            }
-            GateDecision::Pending => {
-                state.waker = Some(context.waker().clone());
-                Poll::Pending
+                ready!(end.as_mut().poll(context));
+                let message = "the store responded before the request body was sent";
+                Poll::Ready(Err(Error::unavailable(message)))
             }
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, GateState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl GateState {
+    fn refuse(&mut self, clock: &Clock) {
+        let clock = clock.clone();
+        self.decide(GateDecision::Refused(Box::pin(async move { clock.sleep(CLOSE_DELAY).await })));
+    }
+
+    fn decide(&mut self, decision: GateDecision) {
+        self.decision = decision;
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
     }
 }

@@ -3,17 +3,21 @@
 //! module, e.g. [`crate::s3`].
 //!
 //! - `client`: a client with a mount's settings, which sends a request and returns the response
-//! - `proxy`: direct and proxied connections; `tls`: trusted certificate authorities
+//! - `authenticate`: signs a request, and repeats it with renewed credentials; `replay`: its body
+//! - `proxy`: opens direct and proxied connections; `connection`: an open one; `tls`: trusted
+//!   certificate authorities
 //! - `outgoing`: request bodies; `source`: upload streams of known length; `expect`: `Expect:
 //!   100-continue` for large bodies
 //! - `headers`: parses response headers; `errors`: maps status codes to errors
 //! - `range_read`: validates a response against the requested range; `receive`: streams its body;
 //!   `stall`: detects stalled bodies
 //!
-//! Every wait has a timeout. This module never retries or follows redirects.
+//! Every wait has a timeout. This module follows no redirects, and retries nothing else.
 //! [`crate::layer::retry`] uses the error kind to decide what to retry.
 
+pub(crate) mod authenticate;
 mod client;
+mod connection;
 pub(crate) mod errors;
 mod expect;
 pub(crate) mod headers;
@@ -21,6 +25,7 @@ mod outgoing;
 mod proxy;
 mod range_read;
 mod receive;
+mod replay;
 mod source;
 mod stall;
 mod tls;

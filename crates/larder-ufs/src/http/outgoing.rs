@@ -16,7 +16,7 @@ use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
 use hyper::body::{Body, Frame, SizeHint};
 use larder_core::{Error, Result};
 
-use super::expect::{ContinueGate, GateOutcome};
+use super::expect::ContinueGate;
 
 /// An HTTP request body with progress tracking.
 pub(crate) struct OutgoingBody {
@@ -69,18 +69,13 @@ impl Body for OutgoingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>>>> {
-        if let Some(gate) = &self.gate {
-            match futures::ready!(gate.poll(context)) {
-                GateOutcome::Open => self.gate = None,
-                GateOutcome::Closed(end) => {
-                    // Release the body's resources now, before waiting for the connection to close.
-                    self.body = Empty::new().map_err(|never| match never {}).boxed_unsync();
-                    futures::ready!(end);
-                    let error =
-                        Error::unavailable("the store responded before the request body was sent");
-                    return Poll::Ready(Some(Err(error)));
-                }
+        if let Some(gate) = self.gate.clone() {
+            if gate.is_closed() {
+                // Release the body's resources now, before waiting for the connection to close.
+                self.body = Empty::new().map_err(|never| match never {}).boxed_unsync();
             }
+            futures::ready!(gate.poll(context))?;
+            self.gate = None;
         }
         let frame = futures::ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame {

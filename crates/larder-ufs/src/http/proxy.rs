@@ -6,24 +6,19 @@
 
 use std::{
     error::Error as StdError,
-    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
 
 use http::{HeaderValue, Uri, uri::Scheme};
-use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::{
-    client::{
-        legacy::connect::{Connected, Connection, HttpConnector, proxy::Tunnel},
-        proxy::matcher::{Intercept, Matcher},
-    },
-    rt::TokioIo,
+use hyper_util::client::{
+    legacy::connect::{HttpConnector, proxy::Tunnel},
+    proxy::matcher::{Intercept, Matcher},
 };
-use tokio::net::TcpStream;
 use tower::Service;
 
+use super::connection::StoreConnection;
 use crate::environment::Environment;
 
 /// The HTTP proxies configured in the environment.
@@ -100,76 +95,18 @@ impl Service<Uri> for ProxyConnector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let Some(proxy) = self.proxies.proxy_for(&uri) else {
             let direct = self.direct.call(uri);
-            return Box::pin(async {
-                Ok(StoreConnection { stream: direct.await?, is_proxied: false })
-            });
+            return Box::pin(async { Ok(StoreConnection::to_store(direct.await?)) });
         };
         if uri.scheme() == Some(&Scheme::HTTP) {
             let connecting = self.direct.call(proxy.uri().clone());
-            return Box::pin(async {
-                Ok(StoreConnection { stream: connecting.await?, is_proxied: true })
-            });
+            return Box::pin(async { Ok(StoreConnection::to_proxy(connecting.await?)) });
         }
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.direct.clone());
         if let Some(password) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(password.clone());
         }
         let through = tunnel.call(uri);
-        Box::pin(async { Ok(StoreConnection { stream: through.await?, is_proxied: false }) })
-    }
-}
-
-/// An open connection to a store or a proxy.
-#[derive(Debug)]
-pub(crate) struct StoreConnection {
-    stream: TokioIo<TcpStream>,
-    /// Whether the peer is a proxy, which requires absolute request URIs.
-    is_proxied: bool,
-}
-
-impl Connection for StoreConnection {
-    fn connected(&self) -> Connected {
-        self.stream.connected().proxy(self.is_proxied)
-    }
-}
-
-impl Read for StoreConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: ReadBufCursor<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl Write for StoreConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+        Box::pin(async { Ok(StoreConnection::to_store(through.await?)) })
     }
 }
 

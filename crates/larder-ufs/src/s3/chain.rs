@@ -12,6 +12,7 @@
 
 use std::{
     fmt,
+    path::PathBuf,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -28,7 +29,7 @@ use reqsign_file_read_tokio::TokioFileRead;
 
 use crate::{
     environment::Environment,
-    http::{StoreHttpClient as HttpClient, headers::sanitize},
+    http::{StoreHttpClient as HttpClient, authenticate::FileStamps, headers::sanitize},
     profile::{self, Profile, ProfileFiles, ProfileKeys},
     settings::S3Config,
 };
@@ -54,6 +55,8 @@ pub(super) struct CredentialChain {
     /// Index of the provider that last returned credentials, or `sources.len()` if none has.
     last_provider: AtomicUsize,
     runs_program: bool,
+    /// The profile files, which another program may rewrite.
+    files: Vec<PathBuf>,
     context: Context,
 }
 
@@ -121,6 +124,7 @@ impl CredentialChain {
             last_provider: AtomicUsize::new(sources.0.len()),
             sources: sources.0,
             runs_program,
+            files: files.credentials.into_iter().chain(files.config).collect(),
             context: context(environment, http),
         }
     }
@@ -134,6 +138,11 @@ impl CredentialChain {
     /// read or a request.
     pub(super) fn runs_program(&self) -> bool {
         self.runs_program
+    }
+
+    /// Returns the current state of the profile files.
+    pub(super) async fn file_stamps(&self) -> FileStamps {
+        FileStamps::read(&self.files).await
     }
 
     /// Returns the credentials of the first configured provider, or `None` if there is none.

@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds, signs and sends requests to one bucket. The only retry at this level repeats an
-//! idempotent call after the store rejected credentials that have since been refreshed.
+//! Builds, signs and sends requests to one bucket.
 
 use std::{
     fmt,
-    future::Future,
     sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering},
     time::Duration,
 };
@@ -14,17 +12,21 @@ use http::{
     header::{ACCEPT_ENCODING, CONTENT_LENGTH, SERVER},
 };
 use hyper::body::Incoming;
-use larder_core::{Clock, Credentials, Error, ErrorKind, Result, UnixMillis};
+use larder_core::{Clock, Credentials, Error, Result, UnixMillis};
 
 use crate::{
     capabilities::{MissingCapability, StoreCapabilities},
     environment::Environment,
-    http::{HttpClientSettings, OutgoingBody, Proxies, StoreHttpClient as HttpClient},
+    http::{
+        HttpClientSettings, OutgoingBody, Proxies, StoreHttpClient as HttpClient,
+        authenticate::{Attempt, send_authenticated},
+    },
+    layer::meter::Meter,
     settings::S3Config,
 };
 
 use super::{
-    credentials::{S3Signer, sign_as},
+    credentials::{AwsAuthenticator, S3Signer},
     endpoint::BucketEndpoint,
     error_response::S3ErrorResponse,
     validation::{self, KeySyntax},
@@ -70,6 +72,17 @@ impl<'a> S3Call<'a> {
     pub(super) fn query(self, query: &'a [(&'a str, &'a str)]) -> Self {
         Self { query, ..self }
     }
+
+    /// Returns the operation under which the metrics count this request.
+    fn operation(&self) -> &'static str {
+        match self.method {
+            Method::GET if self.name.is_none() => "list",
+            Method::GET => "read",
+            Method::HEAD => "stat",
+            Method::DELETE => "delete",
+            _ => "write",
+        }
+    }
 }
 
 /// S3 server implementations that need workarounds for defects that cannot be detected from their
@@ -97,6 +110,8 @@ pub(super) struct BucketClient {
     pub(super) http: HttpClient,
     capabilities: StoreCapabilities,
     signer: S3Signer,
+    /// Counts the requests that are repeated with new credentials.
+    meter: Option<Meter>,
     requester_pays: bool,
     write_headers: WriteHeaders,
     /// The value of the `larder-via` header.
@@ -133,6 +148,7 @@ impl BucketClient {
             http,
             capabilities,
             signer,
+            meter: None,
             requester_pays,
             write_headers,
             via,
@@ -142,11 +158,16 @@ impl BucketClient {
         })
     }
 
+    pub(super) fn with_meter(self, meter: Meter) -> Self {
+        Self { meter: Some(meter), ..self }
+    }
+
     /// Signs and sends a request, and returns the response once its headers arrive, regardless of
     /// status.
     pub(super) async fn send(&self, mut call: S3Call<'_>) -> Result<Response<Incoming>> {
         validation::check_call(&call, self.key_syntax())?;
         self.write_headers.add_to(&mut call);
+        let operation = call.operation();
         let S3Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
         let by_host = self.endpoint.virtual_hosted.as_deref();
         let by_host =
@@ -164,18 +185,25 @@ impl BucketClient {
             let (name, payer) = ("x-amz-request-payer", HeaderValue::from_static("requester"));
             parts.headers.insert(name, payer);
         }
-        match signer {
-            Some(credentials) => {
-                Box::pin(sign_as(credentials, &mut parts, &self.endpoint.region)).await?
+        let send = |mut signed: Request<OutgoingBody>, attempt| async move {
+            // Add the `larder-via` header after signing, because proxies may modify it.
+            let headers = signed.headers_mut();
+            headers.extend(self.via.clone().map(|via| (HeaderName::from_static(VIA), via)));
+            if accepts_gzip {
+                headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
             }
-            None => self.signer.sign(&mut parts, &self.endpoint.region).await?,
-        }
-        // Add the `larder-via` header after signing, because proxies may modify it.
-        parts.headers.extend(self.via.clone().map(|via| (HeaderName::from_static(VIA), via)));
-        if accepts_gzip {
-            parts.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
-        }
-        let reply = self.http.send(Request::from_parts(parts, body), wait).await?;
+            let reply = self.http.send(signed, wait);
+            match self.meter.as_ref().filter(|_| attempt == Attempt::Repeated) {
+                Some(meter) => Box::pin(meter.count(operation, reply)).await,
+                None => reply.await,
+            }
+        };
+        let region = &self.endpoint.region;
+        let credentials =
+            AwsAuthenticator { signer: &self.signer, service: "s3", region, client_keys: signer };
+        let request = Request::from_parts(parts, body);
+        let reply =
+            Box::pin(send_authenticated((&credentials, self.http.clock()), request, send)).await?;
         // Update the detected server kind only for a recognized `Server` header, so that a proxy's
         // error page does not reset it.
         if let server @ (ServerKind::Minio | ServerKind::SeaweedFs) =
@@ -231,35 +259,6 @@ impl BucketClient {
 
     fn now(&self) -> u64 {
         self.http.clock().elapsed().as_millis() as u64 + 1
-    }
-
-    /// Runs an idempotent call, and repeats it once if the store rejected credentials that have
-    /// since been refreshed. `count_retry` records the second request in the metrics.
-    pub(super) async fn with_credential_retry<T, F, G>(
-        &self,
-        call: impl Fn() -> F,
-        count_retry: impl FnOnce(F) -> G,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<T>>,
-        G: Future<Output = Result<T>>,
-    {
-        let used = self.signer.current();
-        let error = match call().await {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        // `Invalid` may also mean bad credentials: HEAD errors have no error code, so an expired
-        // token looks like any other bad request.
-        let suspect = matches!(error.kind(), ErrorKind::Denied | ErrorKind::Invalid);
-        match used {
-            Some(used) if suspect && self.signer.try_refresh(&used).await => {
-                // Boxed, so that this rare retry does not double the size of every request's
-                // future.
-                Box::pin(count_retry(call())).await
-            }
-            _ => Err(error),
-        }
     }
 }
 

@@ -21,14 +21,20 @@ use std::{
     time::Duration,
 };
 
-use http::{HeaderMap, HeaderValue, request::Parts};
+use http::{HeaderMap, HeaderValue, StatusCode, request::Parts};
 use larder_core::{Clock, Credentials, Error, Result};
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
 
 use crate::{
-    environment::Environment, http::StoreHttpClient as HttpClient, profile, settings::S3Config,
+    environment::Environment,
+    http::{
+        StoreHttpClient as HttpClient,
+        authenticate::{Authenticator, FileStamps, Rejection},
+    },
+    profile,
+    settings::S3Config,
 };
 
 use super::chain::CredentialChain;
@@ -49,6 +55,16 @@ pub(super) const EXPIRY_MARGIN: Duration = Duration::from_secs(15);
 
 /// Signs requests, unless the mount is anonymous.
 pub(super) struct S3Signer(Option<Arc<CredentialLoader>>);
+
+/// Signs the requests to one service in one region with Signature Version 4. The payload is not
+/// signed, because bodies are streamed.
+pub(super) struct AwsAuthenticator<'a> {
+    pub(super) signer: &'a S3Signer,
+    pub(super) service: &'static str,
+    pub(super) region: &'a str,
+    /// An S3 client's credentials, to sign with instead of the mount's.
+    pub(super) client_keys: Option<&'a Credentials>,
+}
 
 /// Loads and caches the credentials of one mount.
 struct CredentialLoader {
@@ -71,6 +87,8 @@ struct CredentialCache {
     failure: Option<Error>,
     /// Monotonic time of the last reload caused by a rejected credential.
     revalidated_at: Option<Duration>,
+    /// The state of the profile files before the last load.
+    files: FileStamps,
 }
 
 /// The state of the cached credential.
@@ -101,49 +119,68 @@ impl S3Signer {
             loading: Arc::default(),
         })))
     }
+}
 
-    /// Adds the Signature Version 4 headers. The payload is not signed, because bodies are
-    /// streamed.
-    pub(super) async fn sign(&self, parts: &mut Parts, region: &str) -> Result<()> {
-        self.sign_for("s3", parts, region).await
+impl AwsAuthenticator<'_> {
+    fn loader(&self) -> Option<&Arc<CredentialLoader>> {
+        self.signer.0.as_ref().filter(|_| self.client_keys.is_none())
     }
+}
 
-    /// Like [`S3Signer::sign`], for any AWS service.
-    pub(super) async fn sign_for(
-        &self,
-        service: &str,
-        parts: &mut Parts,
-        region: &str,
-    ) -> Result<()> {
-        let Some(loader) = &self.0 else { return Ok(()) };
+impl Authenticator for AwsAuthenticator<'_> {
+    type Identity = Arc<Credential>;
+
+    async fn sign(&self, head: &mut Parts) -> Result<Option<Self::Identity>> {
+        let scope = (self.service, self.region);
+        if let Some(keys) = self.client_keys {
+            return Box::pin(sign_as(keys, head, scope)).await.map(|()| None);
+        }
+        let Some(loader) = self.loader() else { return Ok(None) };
         let credential = loader.credential().await?;
-        sign(loader.chain.context(), &credential, parts, (service, region)).await
+        sign(loader.chain.context(), &credential, head, scope).await?;
+        Ok(Some(credential))
     }
 
-    /// The credential in use, if one has been loaded.
-    pub(super) fn current(&self) -> Option<Arc<Credential>> {
-        self.0.as_ref()?.cache().credential.clone()
-    }
-
-    /// Returns whether a credential other than `rejected` is available, either from a concurrent
-    /// load or by reloading now. The current credential is kept if the chain returns none.
-    pub(super) async fn try_refresh(&self, rejected: &Credential) -> bool {
-        let Some(loader) = &self.0 else { return false };
-        if let Some(is_replaced) = loader.is_replaced(rejected) {
-            return is_replaced;
+    async fn reload_if_rotated(&self) {
+        let Some(loader) = self.loader() else { return };
+        let files = loader.chain.file_stamps().await;
+        if loader.cache().files == files {
+            return;
         }
         let loading = Arc::clone(&loader.loading).lock_owned().await;
-        if let Some(is_replaced) = loader.is_replaced(rejected) {
-            return is_replaced;
+        if loader.cache().files != files {
+            let _ = loader.spawn_load(loading, false).await;
         }
-        let _ = loader.spawn_load(loading, true).await;
-        loader.is_replaced(rejected).unwrap_or(false)
+    }
+
+    async fn renew(&self, rejection: Rejection<Self::Identity>) -> bool {
+        // An expired token is a 400, and the response to a HEAD has no code that tells it from any
+        // other bad request.
+        let suspect = [StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
+        let loader = self.loader().filter(|_| suspect.contains(&rejection.status));
+        let Some(loader) = loader else { return false };
+        self.reload_if_rotated().await;
+        loader.try_refresh(&rejection.identity).await
     }
 }
 
 impl CredentialLoader {
     fn cache(&self) -> MutexGuard<'_, CredentialCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether a credential other than `rejected` is available, either from a concurrent
+    /// load or by reloading now. The current credential is kept if the chain returns none.
+    async fn try_refresh(self: &Arc<Self>, rejected: &Credential) -> bool {
+        if let Some(is_replaced) = self.is_replaced(rejected) {
+            return is_replaced;
+        }
+        let loading = Arc::clone(&self.loading).lock_owned().await;
+        if let Some(is_replaced) = self.is_replaced(rejected) {
+            return is_replaced;
+        }
+        let _ = self.spawn_load(loading, true).await;
+        self.is_replaced(rejected).unwrap_or(false)
     }
 
     /// Returns whether a rejected credential has been replaced, or `None` if a reload is needed to
@@ -210,10 +247,11 @@ impl CredentialLoader {
     ) -> JoinHandle<()> {
         let loader = Arc::clone(self);
         tokio::spawn(async move {
+            let files = loader.chain.file_stamps().await;
             let loaded = loader.load().await;
             let now = Some(loader.clock.elapsed());
             let mut cache = loader.cache();
-            cache.loaded_at = now;
+            (cache.loaded_at, cache.files) = (now, files);
             if after_rejection {
                 cache.revalidated_at = now;
             }
@@ -301,13 +339,13 @@ impl fmt::Debug for S3Signer {
 }
 
 /// Signs a request with an S3 client's credentials.
-pub(super) async fn sign_as(keys: &Credentials, parts: &mut Parts, region: &str) -> Result<()> {
+async fn sign_as(keys: &Credentials, parts: &mut Parts, scope: (&str, &str)) -> Result<()> {
     let credential = Credential {
         access_key_id: keys.access_key_id.to_string(),
         secret_access_key: keys.secret_access_key.to_string(),
         ..Credential::default()
     };
-    sign(&Context::new(), &credential, parts, ("s3", region)).await
+    sign(&Context::new(), &credential, parts, scope).await
 }
 
 async fn sign(

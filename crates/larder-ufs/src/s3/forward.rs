@@ -5,10 +5,14 @@
 //! to an `Err`.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_LENGTH};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use larder_core::{Clock, Error, Result, Version};
+use larder_xml::XmlWriter;
 
 use crate::{
     ByteStream,
@@ -60,6 +64,28 @@ pub struct PassthroughResponse {
 }
 
 impl PassthroughResponse {
+    /// Builds an S3 error response.
+    pub(super) fn error(status: StatusCode, code: &str, message: &str) -> Self {
+        let mut document = XmlWriter::fragment("Error");
+        document.text("Code", code);
+        document.text("Message", message);
+        let document = document.finish("Error");
+        let headers = HeaderMap::from_iter([
+            (CONTENT_TYPE, HeaderValue::from_static("application/xml")),
+            (CONTENT_LENGTH, document.len().into()),
+        ]);
+        Self { status, headers, body: stream::iter([Ok(document.into())]).boxed() }
+    }
+
+    /// Stands in for a refusal whose error document was lost when the store closed the connection.
+    fn refusal_without_document(status: StatusCode) -> Self {
+        let code = match status {
+            StatusCode::FORBIDDEN => "AccessDenied".to_owned(),
+            _ => status.canonical_reason().unwrap_or("Unknown").replace(' ', ""),
+        };
+        Self::error(status, &code, "The store refused the request, and its reason was cut off.")
+    }
+
     /// Returns whether the store is throttling requests.
     pub(crate) fn is_throttled(&self) -> bool {
         matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS)
@@ -132,16 +158,19 @@ impl S3Store {
             }
         }
         let (head, body) = self.client.send(call).await?.into_parts();
-        let is_refused =
-            head.status.is_client_error() || head.status == StatusCode::NOT_IMPLEMENTED;
-        if (is_framed && is_refused) || head.status == StatusCode::TOO_MANY_REQUESTS {
+        let is_refused = head.status.is_client_error() || head.status.is_server_error();
+        if (has_body && is_refused) || head.status == StatusCode::TOO_MANY_REQUESTS {
             let http = &self.client.http;
-            let document = http.collect(body, DOCUMENT_MAX, http.read_timeout()).await?;
+            let Ok(document) = http.collect(body, DOCUMENT_MAX, http.read_timeout()).await else {
+                return Ok(PassthroughResponse::refusal_without_document(head.status));
+            };
             if let Some(error) = object_rate_limit(head.status, &document, "the object") {
                 return Err(error);
             }
             let response = S3ErrorResponse::new(head.status, &head.headers, &document);
-            if is_framed && response.is_about_trailers() {
+            let is_lasting =
+                head.status.is_client_error() || head.status == StatusCode::NOT_IMPLEMENTED;
+            if is_framed && is_lasting && response.is_about_trailers() {
                 self.capabilities.mark_missing(MissingCapability::Trailers);
                 return Err(Error::unavailable(
                     "the store does not support trailing checksums; retry the upload, which will \

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, StatusCode,
-    header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
+    HeaderMap, HeaderName, Method, StatusCode,
+    header::{IF_MATCH, IF_NONE_MATCH},
 };
 use larder_core::{Credentials, Error, ErrorKind, Result, Version};
-use larder_xml::{Element, XmlWriter};
+use larder_xml::Element;
 
 use crate::{
     KeyLock,
@@ -287,13 +287,5 @@ fn error_reply(status: StatusCode, code: &str) -> PassthroughResponse {
         StatusCode::NOT_FOUND => "The specified key does not exist.",
         _ => "At least one of the pre-conditions you specified did not hold",
     };
-    let mut document = XmlWriter::fragment("Error");
-    document.text("Code", code);
-    document.text("Message", message);
-    let document = document.finish("Error");
-    let headers = HeaderMap::from_iter([
-        (CONTENT_TYPE, HeaderValue::from_static("application/xml")),
-        (CONTENT_LENGTH, document.len().into()),
-    ]);
-    PassthroughResponse { status, headers, body: stream::iter([Ok(document.into())]).boxed() }
+    PassthroughResponse::error(status, code, message)
 }

@@ -11,10 +11,13 @@ use reqsign_core::hash::hex_sha256;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::credentials::S3Signer;
+use super::credentials::{AwsAuthenticator, S3Signer};
 use crate::{
     environment::Environment,
-    http::{HttpClientSettings, Proxies, StoreHttpClient},
+    http::{
+        HttpClientSettings, OutgoingBody, Proxies, StoreHttpClient,
+        authenticate::send_authenticated,
+    },
     settings::S3Config,
 };
 
@@ -129,20 +132,19 @@ impl SqsQueue {
             .header(CONTENT_TYPE, "application/x-amz-json-1.0")
             .header("x-amz-target", format!("AmazonSQS.{action}"))
             .header("x-amz-content-sha256", hex_sha256(&body))
-            .body(body);
+            .body(OutgoingBody::empty());
         let request =
             request.map_err(|error| Error::invalid("invalid queue URL").with_source(error))?;
-        let ((mut head, body), used) = (request.into_parts(), self.signer.current());
-        self.signer.sign_for("sqs", &mut head, &self.region).await?;
+        let (signer, region) = (&self.signer, &self.region);
+        let credentials = AwsAuthenticator { signer, service: "sqs", region, client_keys: None };
         let wait = Duration::from_secs(LONG_POLL_S) + RESPONSE_WAIT;
-        let reply = self.http.exchange(Request::from_parts(head, body), REPLY_MAX, wait).await?;
+        let send = |signed: Request<OutgoingBody>, _| {
+            self.http.exchange(signed.map(|_| body.clone()), REPLY_MAX, wait)
+        };
+        let reply = send_authenticated((&credentials, self.http.clock()), request, send).await?;
         let (status, json) = (reply.status(), serde_json::from_slice::<Value>(reply.body()));
         if status.is_success() {
             return json.map_err(|_| Error::unavailable("the response is not that of SQS"));
-        }
-        if let Some(used) = used.filter(|_| status.is_client_error()) {
-            // The credentials may have been rotated. The next request uses the new ones.
-            self.signer.try_refresh(&used).await;
         }
         Err(response_error(action, status, &json.unwrap_or_default()))
     }

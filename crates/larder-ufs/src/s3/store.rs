@@ -72,12 +72,9 @@ impl S3Store {
         let endpoint = BucketEndpoint::new(root, settings)?;
         let S3StoreContext { clock, meter, skipped, memory, capabilities } = context;
         let capabilities = capabilities.for_store(endpoint.authority());
-        let client = Arc::new(BucketClient::new(
-            (endpoint, capabilities.clone()),
-            settings,
-            environment,
-            clock,
-        )?);
+        let client =
+            BucketClient::new((endpoint, capabilities.clone()), settings, environment, clock)?;
+        let client = Arc::new(client.with_meter(meter.clone()));
         let gzip_hints = GzipHints::default();
         let is_executable = settings.executable;
         Ok(Self {
@@ -131,19 +128,11 @@ impl S3Store {
 #[deny(clippy::missing_trait_methods)]
 impl UnderStorage for S3Store {
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
-        let count_retry = |call| self.meter.count("stat", call);
-        self.client
-            .with_credential_retry(|| self.head(key), count_retry)
-            .await
-            .map(|status| self.with_execute_bits(status))
+        self.head(key).await.map(|status| self.with_execute_bits(status))
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
-        let count_retry = |call| self.meter.count("read", call);
-        let read = Box::pin(
-            self.client.with_credential_retry(|| self.get(key, span, condition), count_retry),
-        )
-        .await?;
+        let read = Box::pin(self.get(key, span, condition)).await?;
         Ok(match read {
             ReadOutcome::Content(content) => {
                 let status = self.with_execute_bits(content.status);
@@ -157,16 +146,12 @@ impl UnderStorage for S3Store {
     }
 
     async fn part(&self, key: &Key, number: u32) -> Result<Option<(FileStatus, PartInfo)>> {
-        let count_retry = |call| self.meter.count("stat", call);
-        let part =
-            self.client.with_credential_retry(|| self.head_part(key, number), count_retry).await?;
+        let part = self.head_part(key, number).await?;
         Ok(part.map(|(status, part)| (self.with_execute_bits(status), part)))
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let count_retry = |call| self.meter.count("list", call);
-        let mut page =
-            self.client.with_credential_retry(|| self.list_page(request), count_retry).await?;
+        let mut page = self.list_page(request).await?;
         if self.is_executable {
             page.entries.iter_mut().for_each(|entry| entry.status.execute_bits = 0o7);
         }
@@ -179,10 +164,7 @@ impl UnderStorage for S3Store {
 
     async fn delete(&self, key: &Key) -> Result<()> {
         Box::pin(self.remove_empty_directories(key)).await?;
-        let count_retry = |call| self.meter.count("delete", call);
-        self.client
-            .with_credential_retry(|| self.remove(key, http::HeaderMap::new()), count_retry)
-            .await
+        self.remove(key, http::HeaderMap::new()).await
     }
 
     async fn copy(

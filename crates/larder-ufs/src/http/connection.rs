@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A connection on which a response can still be read after a write has failed.
+//!
+//! A store that refuses an upload may respond at once and close the connection. Writing the rest of
+//! the body then fails, and hyper would report that instead of the response that has arrived. So
+//! the error is held back while hyper reads. If there is no response, the read fails at once.
+
+use std::{
+    fmt, io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use futures::future::BoxFuture;
+use hyper::rt::{Read, ReadBufCursor, Write};
+use hyper_util::{
+    client::legacy::connect::{Connected, Connection},
+    rt::TokioIo,
+};
+use larder_core::Clock;
+use tokio::net::TcpStream;
+
+use super::expect::CLOSE_DELAY;
+
+/// An open connection to a store or a proxy.
+pub(crate) struct StoreConnection {
+    stream: TokioIo<TcpStream>,
+    /// Whether the peer is a proxy, which requires absolute request URIs.
+    is_proxied: bool,
+    /// Yields the error of a failed write, once there has been time to read the response.
+    write_error: Option<BoxFuture<'static, io::Error>>,
+}
+
+impl StoreConnection {
+    /// Wraps a connection, or a tunnel, that leads to the store.
+    pub(super) fn to_store(stream: TokioIo<TcpStream>) -> Self {
+        Self { stream, is_proxied: false, write_error: None }
+    }
+
+    /// Wraps a connection to a proxy that forwards plain HTTP requests.
+    pub(super) fn to_proxy(stream: TokioIo<TcpStream>) -> Self {
+        Self { stream, is_proxied: true, write_error: None }
+    }
+
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl Fn(Pin<&mut TokioIo<TcpStream>>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            if let Some(delayed) = &mut self.write_error {
+                let error = ready!(delayed.as_mut().poll(context));
+                self.write_error = None;
+                return Poll::Ready(Err(error));
+            }
+            let error = match ready!(write(Pin::new(&mut self.stream), context)) {
+                Err(error) if is_closed_by_peer(&error) => error,
+                written => return Poll::Ready(written),
+            };
+            self.write_error = Some(Box::pin(async {
+                Clock::system().sleep(CLOSE_DELAY).await;
+                error
+            }));
+        }
+    }
+}
+
+fn is_closed_by_peer(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
+}
+
+impl Connection for StoreConnection {
+    fn connected(&self) -> Connected {
+        self.stream.connected().proxy(self.is_proxied)
+    }
+}
+
+impl Read for StoreConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl Write for StoreConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_send(context, |stream, context| stream.poll_write(context, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_send(context, |stream, context| stream.poll_write_vectored(context, bytes))
+    }
+}
+
+impl fmt::Debug for StoreConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StoreConnection").field(&self.stream).finish()
+    }
+}
