@@ -113,7 +113,7 @@ def test_two_machines_never_share_a_staging_name(site):
         file.write("mine")
         file.flush()
         os.rename(one / "1.json#1", one / "1.json")
-        assert site.stored() == {}, "the placeholder is not renamed"
+        assert site.stored() == {"1.json": b"mine"}, "the data is renamed, not the placeholder"
     assert site.stored() == {"1.json": b"mine"}
 
 

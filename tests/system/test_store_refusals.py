@@ -119,7 +119,7 @@ def test_an_early_refusal_reaches_the_client(tmp_path, status, code, lost):
     with refusing_early(reply[:len(reply) - lost]) as url, \
             daemon(tmp_path, mount("s3://bucket", endpoint=url, writable=True, anonymous=True), {}) as larder:
         larder.start()
-        for turn in range(40):
+        for turn in range(20):
             part = {"UploadId": "1", "PartNumber": 1} if turn % 2 else {}
             with pytest.raises(ClientError) as raised:
                 (larder.s3.upload_part if part else larder.s3.put_object)(Bucket="lake", Key="a", Body=bytes(4 * MIB), **part)

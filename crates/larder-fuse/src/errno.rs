@@ -11,7 +11,7 @@ use std::{error::Error as StdError, fmt, io};
 
 use fuser::Errno;
 use larder_core::{Error, ErrorKind};
-use larder_staging::ChangeCancelled;
+use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
 
 /// An errno and its symbolic name, which is used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,30 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         return (ErrnoCode { errno: Errno::ENOSPC, name: "ENOSPC" }, ErrorLogging::Log);
     }
     kind_to_errno(error.kind())
+}
+
+/// Records that a write, resize or allocation of `draft` has failed with `code`.
+pub(crate) fn record_refusal(draft: &Draft, code: ErrnoCode) {
+    draft.record_refusal(match code.errno {
+        // The program was killed, the draft has lost its name, or the program has only learned that
+        // it must write zeros itself.
+        Errno::EINTR | Errno::EEXIST | Errno::EOPNOTSUPP => return,
+        Errno::ENOSPC => WriteRefusal::NoSpace,
+        Errno::EFBIG => WriteRefusal::TooLarge,
+        Errno::EACCES => WriteRefusal::Denied,
+        _ => WriteRefusal::Failed,
+    });
+}
+
+/// Converts the error of an upload for `fsync`. Programs take `EINVAL` and `EOPNOTSUPP` from it to
+/// mean that the file needs no syncing, and go on.
+pub(crate) fn sync_error(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Invalid | ErrorKind::Unsupported => {
+            Error::unavailable("the store rejected the upload").with_source(error)
+        }
+        _ => error,
+    }
 }
 
 /// Returns whether the error means that a disk is full or a quota is exceeded.

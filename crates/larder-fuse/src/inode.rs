@@ -135,7 +135,7 @@ impl Inode {
 
 /// Returns the error for an inode whose draft was abandoned. It makes the kernel repeat the lookup.
 pub(crate) fn abandoned() -> Error {
-    Error::stale("the file was kept aside because its writer was killed")
+    Error::stale("the file was kept aside instead of being uploaded")
 }
 
 /// Number of shards. Large enough that pruning one shard is too quick to need its own thread.

@@ -26,7 +26,7 @@ use crate::{
     attribute::DRAFT_TTL,
     authorization::EntryAction,
     changes::{AttributeChanges, IfExists},
-    errno::{ErrnoCode, errno_error},
+    errno::{ErrnoCode, errno_error, record_refusal, sync_error},
     executor::{FuseCall, FuseOperation, METADATA_TIMEOUT},
     inode::Inode,
     kernel::FuseServer,
@@ -118,15 +118,22 @@ impl FuseServer {
         let Ok(handle) = self.tree.draft_handles.get(fh.0) else {
             return reply.error(self.read_only());
         };
+        let length = u32::try_from(data.len()).expect("request size fits in u32");
+        let draft = Arc::clone(&handle.draft);
+        let reply = move |result: Result<(), ErrnoCode>| match result {
+            Ok(()) => reply.written(length),
+            Err(code) => {
+                record_refusal(&draft, code);
+                reply.error(code.errno);
+            }
+        };
         if let Err(error) = handle.draft.authorize_writer(&handle.grant) {
-            let denied = self.executor.finish::<()>(WRITE, Err(error));
-            return reply.error(denied.err().map_or(fuser::Errno::EACCES, |code| code.errno));
+            return reply(self.executor.finish(WRITE, Err(error)));
         }
         match is_writeback {
             true => handle.record_writeback(&self.tree.journal),
             false => handle.record_write(&self.tree.journal, program),
         }
-        let length = u32::try_from(data.len()).expect("request size fits in u32");
         let permit = self.tree.disk_permits.try_acquire();
         let written = match &permit {
             // A resent request takes the slow path, where it is supervised.
@@ -136,10 +143,6 @@ impl FuseServer {
             _ => Ok(None),
         };
         drop(permit);
-        let reply = move |result: Result<(), ErrnoCode>| match result {
-            Ok(()) => reply.written(length),
-            Err(code) => reply.error(code.errno),
-        };
         match written.transpose() {
             Some(written) => reply(self.executor.finish(WRITE, written)),
             None => {
@@ -168,7 +171,8 @@ impl FuseServer {
     pub(crate) fn sync_draft(&self, program: CallingProcess, fh: FileHandle, reply: ReplyEmpty) {
         let Ok(handle) = self.tree.draft_handles.get(fh.0) else { return reply.ok() };
         let (tree, grant) = (Arc::clone(&self.tree), ready(Ok(handle.grant.clone())));
-        let work = async move { tree.save(&handle.draft, SaveTrigger::Program).await };
+        let work =
+            async move { tree.save(&handle.draft, SaveTrigger::Program).await.map_err(sync_error) };
         self.executor.run_mutation(FSYNC.by(program), grant, work, reply_empty(reply));
     }
 
@@ -313,7 +317,8 @@ impl FuseServer {
         let only_if = (!flags.is_empty()).then_some(Precondition::Absent);
         let tree = Arc::clone(&self.tree);
         let grant = Arc::clone(&tree).authorize_rename(old.clone(), new.clone());
-        let work = async move { tree.rename_once(name(&old), name(&new), only_if).await };
+        let work =
+            async move { tree.rename_once(name(&old), name(&new), only_if, program.task()).await };
         self.executor.run_mutation(RENAME.by(program), grant, work, reply_empty(reply));
     }
 
@@ -360,11 +365,15 @@ impl FuseServer {
         let tree = Arc::clone(&self.tree);
         let grant =
             ready(handle.draft.authorize_writer(&handle.grant).map(|()| handle.grant.clone()));
+        let draft = Arc::clone(&handle.draft);
+        let reply = move |result: Result<(), ErrnoCode>| {
+            reply_empty(reply)(result.inspect_err(|code| record_refusal(&draft, *code)));
+        };
         let work = async move {
             let range = range.start..checked_end(range.start, range.end - range.start)?;
             tree.allocate(&handle.draft, range, flags).await
         };
-        self.executor.run_mutation(ALLOCATE.by(program), grant, work, reply_empty(reply));
+        self.executor.run_mutation(ALLOCATE.by(program), grant, work, reply);
     }
 
     /// Replies to statfs(2). A store's capacity is unknown, so a read-only file system reports

@@ -22,6 +22,7 @@ use crate::{
     drafts::Drafts,
     journal_field,
     mount_journal::{JournalField, Record, RecordKind},
+    refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
 };
@@ -51,12 +52,36 @@ struct DraftSnapshot {
     is_reserved: bool,
     is_stored_uncertain: bool,
     is_being_created: bool,
+    failures: Failures,
+}
+
+/// The last field of a [`DraftSnapshot`]. It is omitted unless something has failed, so that the
+/// records of releases without it have the same encoding.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Failures {
+    refusal: Option<WriteRefusal>,
+    is_late: bool,
+}
+
+impl JournalField for Failures {
+    fn encode(&self, out: &mut Vec<u8>) {
+        if *self != Self::default() {
+            (self.refusal, self.is_late).encode(out);
+        }
+    }
+
+    fn decode(input: &mut &[u8]) -> Option<Self> {
+        if input.is_empty() {
+            return Some(Self::default());
+        }
+        JournalField::decode(input).map(|(refusal, is_late)| Self { refusal, is_late })
+    }
 }
 
 journal_field!(struct DraftSnapshot {
     number, claim, path, staged, stat, attributes, stored, replaces, attempt, bytes, metadata,
     recorded, rewrite, user, since, is_linked, is_retired, is_reserved, is_stored_uncertain,
-    is_being_created, location,
+    is_being_created, location, failures,
 });
 journal_field!(struct StatFields { length, permissions, modified });
 journal_field!(struct ChangeCounter { made, saved });
@@ -144,6 +169,7 @@ impl Drafts {
         (state.bytes, state.metadata, state.rewrite) = (it.bytes, it.metadata, it.rewrite);
         (state.is_linked, state.is_retired) = (it.is_linked, it.is_retired);
         (state.is_reserved, state.is_being_created) = (it.is_reserved, it.is_being_created);
+        (state.refusal, state.is_late) = (it.failures.refusal, it.failures.is_late);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
@@ -185,7 +211,7 @@ impl Draft {
     /// so, that object is the version that the next save replaces.
     pub(crate) async fn resolve_inherited_attempt(&self) {
         let Some(attempt) = self.lock().inherited_attempt else { return };
-        let Ok(found) = self.find_upload(attempt).await else { return };
+        let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
         let mut state = self.lock();
         if state.inherited_attempt.take().is_some() && found.is_some() {
             state.stored = found;
@@ -219,6 +245,7 @@ impl Draft {
             is_reserved: state.is_reserved,
             is_stored_uncertain: state.is_stored_uncertain,
             is_being_created: state.is_being_created,
+            failures: Failures { refusal: state.refusal, is_late: state.is_late },
         }
     }
 }

@@ -86,6 +86,11 @@ impl Claim {
         if *self.lock() == ClaimState::Lost { Err(name_conflict(path)) } else { Ok(()) }
     }
 
+    /// Returns whether the program has created the file with `O_EXCL`, and not saved it since.
+    pub fn is_exclusive(&self) -> bool {
+        matches!(*self.lock(), ClaimState::Exclusive | ClaimState::RandomName)
+    }
+
     /// Returns whether the claim was lost before anything was written, so that no data is lost.
     pub fn is_lost_empty(&self) -> bool {
         *self.lock() == ClaimState::LostEmpty
@@ -102,7 +107,9 @@ impl Draft {
         let sent = match sent {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && self.may_be_stored() => {
                 // The response to an earlier upload may have been lost.
-                self.find_upload(self.stat()).await.and_then(|found| found.ok_or(error))
+                self.find_upload(&self.path(), self.stat())
+                    .await
+                    .and_then(|found| found.ok_or(error))
             }
             sent => sent,
         };

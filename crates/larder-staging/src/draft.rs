@@ -25,6 +25,7 @@ use crate::{
     claim::Claim,
     mount_journal::Slot,
     progress::UploadProgress,
+    refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
     streaming::Streaming,
@@ -143,6 +144,10 @@ pub(crate) struct DraftState {
     pub(crate) streaming: Streaming,
     pub(crate) progress: UploadProgress,
     pub(crate) rewrite: RewriteMarks,
+    /// Why a change was refused; see [`crate::incomplete`].
+    pub(crate) refusal: Option<WriteRefusal>,
+    /// Whether an upload may replace only the version it is based on; see [`crate::late`].
+    pub(crate) is_late: bool,
     /// The uid of the last user who modified the draft; see [`crate::writer`].
     pub(crate) user: Option<u32>,
     pub(crate) opens: u32,
@@ -230,6 +235,8 @@ impl Draft {
             streaming: Streaming::default(),
             progress: UploadProgress::since(staging.now()),
             rewrite: RewriteMarks::default(),
+            refusal: None,
+            is_late: false,
             user: None,
             opens: 0,
             writers: 0,
@@ -370,6 +377,9 @@ impl Draft {
         state.opens = state.opens.saturating_sub(1);
         state.writers = state.writers.saturating_sub(u32::from(access == OpenMode::Write));
         state.is_being_created &= access == OpenMode::Read;
+        if state.writers == 0 && !state.is_incomplete() {
+            state.refusal = None;
+        }
         state.opens == 0
     }
 
@@ -458,13 +468,6 @@ impl DraftState {
 
     pub(crate) fn is_saved(&self) -> bool {
         !self.is_linked || (self.bytes.are_saved() && self.metadata.are_saved())
-    }
-
-    /// Returns whether a save caused by `trigger` changes the file's on-disk record from partial to
-    /// complete.
-    pub(crate) fn is_completed_by(&self, trigger: SaveTrigger) -> bool {
-        let is_part = self.recorded.is_some_and(|extent| extent != Completeness::Whole);
-        is_part && !self.bytes.are_saved() && (trigger == SaveTrigger::Program || self.opens == 0)
     }
 
     /// Returns the attributes to store, including permissions and modification time.

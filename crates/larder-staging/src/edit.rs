@@ -7,7 +7,10 @@
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
 use larder_core::{Error, Result};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    io::Errno,
+};
 
 use crate::{
     draft::{DataSource, Draft, DraftState, SaveTrigger},
@@ -47,6 +50,7 @@ impl Draft {
             self.record_change(&mut state);
             state.metadata.made += 1;
             state.stat.modified = now;
+            state.start_over_if_empty();
             return Ok(Some(()));
         }
         self.resize(&mut state, length, now)
@@ -60,6 +64,7 @@ impl Draft {
         state.bytes.made += 1;
         state.record_truncation(length);
         (state.stat.length, state.stat.modified) = (length, now);
+        state.start_over_if_empty();
         Ok(Some(()))
     }
 
@@ -95,9 +100,16 @@ impl Draft {
         let mut state = self.lock();
         let length = range.end - range.start;
         let Some(staged) = self.prepare_write(&mut state, range.clone())? else { return Ok(None) };
-        fallocate(&staged.file, flags, range.start, length)
-            .map_err(|errno| staged.failed(errno.into()))?;
+        let allocated = fallocate(&staged.file, flags, range.start, length);
+        if allocated == Err(Errno::OPNOTSUPP) {
+            return Err(Error::unsupported("the staging disk does not support this allocation"));
+        }
         state.bytes.made += 1;
+        if let Err(errno) = allocated {
+            // Free what a partial allocation has added beyond the end of the file.
+            let _ = staged.set_length(state.stat.length);
+            return Err(staged.failed(errno.into()));
+        }
         let metadata = staged.file.metadata().map_err(|error| staged.failed(error))?;
         (state.stat.length, state.stat.modified) = (metadata.len(), now);
         Ok(Some(()))
@@ -171,15 +183,31 @@ impl Draft {
     }
 
     pub(crate) fn record(&self, state: &DraftState, completeness: Completeness) -> DraftRecord {
-        let stored = state.stored.as_ref().map(|status| &status.version);
         DraftRecord {
             path: state.path.clone(),
             location: self.location.clone(),
-            replaces: stored.or(state.replaces.as_ref()).cloned(),
+            replaces: state.base().cloned(),
             attributes: state.upload_attributes(),
             system: self.staging.boot_id().to_owned(),
             extent: completeness,
             user: state.user,
+        }
+    }
+}
+
+impl DraftState {
+    /// Returns whether a save caused by `trigger` changes the file's on-disk record from partial to
+    /// complete.
+    pub(crate) fn is_completed_by(&self, trigger: SaveTrigger) -> bool {
+        let is_part = self.recorded.is_some_and(|extent| extent != Completeness::Whole);
+        let is_finished = trigger == SaveTrigger::Program || self.opens == 0;
+        is_part && is_finished && !self.bytes.are_saved() && !self.is_incomplete()
+    }
+
+    /// Forgets the failures of earlier content after a truncation to zero.
+    fn start_over_if_empty(&mut self) {
+        if self.stat.length == 0 {
+            (self.refusal, self.is_late) = (None, false);
         }
     }
 }

@@ -15,8 +15,10 @@
 //! its data and locks, and all other clients see the stored version.
 //!
 //! `staging` manages the directory on local disk. `draft` represents one file, and `drafts` indexes
-//! the drafts by path. `claim` creates a draft exclusively, `edit` modifies it and `save` uploads
-//! it. `directory_rename` renames directories, and `journal` makes those renames crash-safe. `kept`
+//! the drafts by path. `claim` creates a draft exclusively, `edit` modifies it and `save` stores it
+//! with an `upload`. `download` stages a stored version. A draft that has refused a write is
+//! `incomplete`, and one whose save has failed is `late`; neither replaces a newer or whole file.
+//! `directory_rename` renames directories, and `journal` makes those renames crash-safe. `kept`
 //! holds files that must not be uploaded, such as a `rewrite` whose writer was killed.
 //! `own_upload` recognizes an upload whose response never arrived. `streaming` sends the parts of
 //! a large draft while it is written, and `body` reads a staged file for an upload.
@@ -38,21 +40,26 @@ mod body;
 mod cancellation;
 mod claim;
 mod directory_rename;
+mod download;
 mod draft;
 mod drafts;
 mod edit;
+mod incomplete;
 mod journal;
 mod kept;
 mod key_directories;
+mod late;
 pub mod mount_journal;
 mod own_upload;
 mod progress;
 mod purge;
 mod recover;
+mod refusal;
 mod rewrite;
 mod save;
 mod staging;
 mod streaming;
+mod upload;
 mod upload_completion;
 mod upload_lease;
 mod upload_protocol;
@@ -73,7 +80,9 @@ pub use key_directories::{
     key_directory_name, key_staging, keys_with_leftovers, staging_directories,
 };
 pub use recover::Recovery;
+pub use refusal::WriteRefusal;
 pub use staging::{StagedFile, Staging};
+pub use upload::Uploaded;
 pub use upload_completion::{CompletionLease, LeaseOutcome};
 pub use upload_lease::CompletedUpload;
 pub use upload_protocol::{ListedUpload, UPLOADS_PAGE_MAX, UploadPeers, UploadQuery};

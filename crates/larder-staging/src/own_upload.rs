@@ -11,7 +11,7 @@ use std::{
 };
 
 use larder_client::{Caller, FileHandle, message::StatRequest};
-use larder_core::{ErrorKind, FileStatus, PosixMetadata, Result, StoreKind};
+use larder_core::{ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -51,9 +51,13 @@ impl TimeMatch {
 }
 
 impl Draft {
-    /// Returns the stored file's metadata if it is the upload that this draft began as `sent`.
-    pub(crate) async fn find_upload(&self, sent: StatFields) -> Result<Option<FileStatus>> {
-        let (filesystem, path) = (&self.staging.filesystem, self.path());
+    /// Returns the metadata of the file at `path` if it is this draft's upload of `sent`.
+    pub(crate) async fn find_upload(
+        &self,
+        path: &Path,
+        sent: StatFields,
+    ) -> Result<Option<FileStatus>> {
+        let filesystem = &self.staging.filesystem;
         let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
         let status = match filesystem.stat(&Caller::larder(), request).await {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -69,7 +73,7 @@ impl Draft {
         let is_unchanged = (now.length, now.modified) == (sent.length, sent.modified);
         let is_own = match self.source() {
             DataSource::Staged(staged) if is_contested && is_unchanged && sent.length > 0 => {
-                let handle = filesystem.reopen(&Caller::larder(), &path, status.clone())?;
+                let handle = filesystem.reopen(&Caller::larder(), path, status.clone())?;
                 self.staging.starts_with(&staged, handle).await?
             }
             _ => time == TimeMatch::Same,

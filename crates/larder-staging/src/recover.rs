@@ -41,7 +41,7 @@ pub struct Recovery {
 struct RecoveredFile {
     draft: Arc<Draft>,
     staged: Arc<StagedFile>,
-    /// Whether the draft was restored from the mount journal, and so knows its claim.
+    /// Whether the draft was restored from the mount journal, so that the kernel knows it.
     is_adopted: bool,
 }
 
@@ -84,6 +84,7 @@ impl Drafts {
             let DataSource::Staged(staged) = draft.source() else { continue };
             adopted.insert(staged.path.clone());
             if draft.is_closed_unsaved() && !draft.has_only_metadata_changes() {
+                draft.lock().is_late = true;
                 draft.begin_background_save();
                 closed.push(RecoveredFile { draft: Arc::clone(draft), staged, is_adopted: true });
             }
@@ -143,9 +144,6 @@ impl Drafts {
         match self.staging.version(path).await {
             Ok(version) if version == record.replaces => {
                 tracing::info!(%path, "uploading a file written by a previous process");
-                if record.replaces.is_none() && !is_adopted {
-                    draft.claim.set(ClaimState::Exclusive);
-                }
                 draft.end_background_save();
                 return RecoveryAction::Upload;
             }
@@ -196,6 +194,7 @@ impl Draft {
         draft.location = record.location.clone().or(draft.location.take());
         let mut state = draft.lock();
         (state.bytes.made, state.is_stored_uncertain, state.user) = (1, true, record.user);
+        state.is_late = true;
         state.progress.since = bytes.modified().map_err(|error| staged.failed(error))?;
         (state.recorded, state.replaces) = (Some(record.extent), record.replaces.clone());
         drop(state);

@@ -66,19 +66,20 @@ impl Draft {
         self.lock().is_interrupted()
     }
 
-    /// Keeps an interrupted draft aside and unlinks it from its path. Returns whether it did.
-    /// Programs that still have it open continue with the kept file.
+    /// Keeps an interrupted or incomplete draft aside and unlinks it from its path. Returns whether
+    /// it did. Programs that still have it open continue with the kept file.
     pub fn abandon(&self) -> bool {
         let mut state = self.lock();
         let DataSource::Staged(staged) = &state.source else { return false };
-        if !state.is_interrupted() {
-            return false;
-        }
+        let reason = match state.is_interrupted() {
+            true => "the program that was rewriting it was killed",
+            false if state.is_linked && state.is_incomplete() => "a write to it failed",
+            false => return false,
+        };
         // A failed move is logged. The draft must not be uploaded either way.
-        staged.keep_aside(&state.path, "the program that was rewriting it was killed");
-        (state.is_linked, state.recorded) = (false, None);
-        state.streaming.disable();
-        state.rewrite.abandoned = Some(state.bytes.made);
+        staged.keep_aside(&state.path, reason);
+        let made = state.bytes.made;
+        state.mark_abandoned(made);
         true
     }
 
@@ -95,7 +96,7 @@ impl Draft {
         true
     }
 
-    /// Returns whether the draft was discarded, or kept aside because its writer was killed.
+    /// Returns whether the draft was discarded or kept aside.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.lock().is_abandoned()
@@ -111,6 +112,13 @@ impl DraftState {
         }
     }
 
+    /// Unlinks a draft that was kept aside. Saves fail if it has had more than `made` changes.
+    pub(crate) fn mark_abandoned(&mut self, made: u64) {
+        (self.is_linked, self.recorded) = (false, None);
+        self.streaming.disable();
+        self.rewrite.abandoned = Some(made);
+    }
+
     pub(crate) fn is_abandoned(&self) -> bool {
         self.rewrite.abandoned.is_some()
     }
@@ -119,8 +127,7 @@ impl DraftState {
     pub(crate) fn check_not_abandoned(&self) -> Result<()> {
         if self.rewrite.abandoned.is_some_and(|made| made < self.bytes.made) {
             return Err(Error::unavailable(format!(
-                "{} was not uploaded because a program was killed while rewriting it; `larder \
-                 status` shows where it is kept",
+                "{} was kept aside instead of being uploaded; `larder status` shows why and where",
                 self.path
             )));
         }

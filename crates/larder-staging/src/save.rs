@@ -1,35 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Transfers drafts between the store and local disk: staging, uploading and retries.
+//! Saves a draft: for a program that waits, for a rename, and in the background after a failure.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 
-use larder_client::{
-    Caller, Filesystem,
-    write::{CopyRequest, WriteRequest},
-};
+use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
-    TransferProgress,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
 
 use crate::{
-    cancellation::Cancellation,
-    draft::{ChangeCounter, DataSource, Draft, SaveTrigger, StoredFile},
+    claim::ClaimState,
+    draft::{DataSource, Draft, DraftState, SaveTrigger, StoredFile},
     progress::UploadProgress,
-    staging::{CHUNK, StagedFile, Staging, join_error},
-    streaming::{Completion, PartSender},
+    staging::{Completeness, join_error},
+    upload::{Destination, Purpose, RELOCATED, Uploaded, is_permanent},
+    writer::user_of,
 };
-
-/// Retries of an upload that a program waits for. They give the store about six seconds to recover.
-const UPLOAD_RETRIES: RetryPolicy =
-    RetryPolicy::exponential(Duration::from_millis(100), Duration::from_secs(4))
-        .with_retries_max(6)
-        .with_retry_after_max(Duration::from_secs(4));
 
 /// The backoff between background uploads of a closed file.
 const BACKGROUND_BACKOFF: RetryPolicy =
@@ -40,94 +28,7 @@ const BACKGROUND_DENIALS_MAX: u32 = 1_440;
 /// How often a permanently rejected file is checked for local changes. This sends no request.
 const CHANGE_POLL: Duration = Duration::from_secs(1);
 
-/// Why a draft is not uploaded after its mount has been pointed elsewhere.
-const RELOCATED: &str = "its mount points to another store than the one it was written for";
-
-/// The request that saves a draft's unsaved changes.
-enum SaveRequest {
-    /// Uploads the data. Includes the upload's sequence number.
-    Bytes(u64, WriteRequest),
-    /// Completes an upload in parts. Includes its sequence number and the file's length.
-    Parts(u64, u64, PartSender),
-    Metadata(CopyRequest),
-}
-
-/// How a save sends a large file to an S3 store.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum UploadMethod {
-    /// In parts from the staging disk, some of which may have been sent already.
-    Parts,
-    /// As one sequential body, like any other file.
-    Body,
-}
-
-/// The change counters at the start of an upload.
-struct ChangeSnapshot {
-    bytes: ChangeCounter,
-    metadata: ChangeCounter,
-    at: SystemTime,
-}
-
 impl Draft {
-    /// Waits until a write or resize that returned `None` can be retried, first downloading the
-    /// stored version to the staging disk if necessary. With `length`, the file is also resized, so
-    /// that data beyond that length is not downloaded.
-    ///
-    /// # Errors
-    /// If reading from the store or writing to the staging disk fails.
-    pub async fn ready(
-        self: &Arc<Self>,
-        length: Option<u64>,
-        cancellation: &Cancellation,
-    ) -> Result<()> {
-        let advanced = self.upload_advanced.notified();
-        if matches!(self.source(), DataSource::Stored(_)) {
-            return self.stage(length, cancellation).await;
-        }
-        if !self.lock().sending.is_empty() {
-            advanced.await;
-        }
-        Ok(())
-    }
-
-    /// Downloads the stored version to the staging disk if the draft is open. Call this before that
-    /// version is removed from the store.
-    ///
-    /// # Errors
-    /// See [`Draft::ready`].
-    pub async fn preserve(self: &Arc<Self>) -> Result<()> {
-        match self.source() {
-            DataSource::Stored(_) if self.is_open() => {
-                self.stage(None, &Cancellation::default()).await
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Copies the store's version to local disk.
-    async fn stage(
-        self: &Arc<Self>,
-        length: Option<u64>,
-        cancellation: &Cancellation,
-    ) -> Result<()> {
-        let _lock = self.operation_lock.lock().await;
-        let DataSource::Stored(file) = self.source() else { return Ok(()) };
-        let kept = file.handle.status().length.min(length.unwrap_or(u64::MAX));
-        let permit = Arc::clone(&file.read_permits).acquire_owned().await;
-        let _permit = permit.expect("the semaphore is never closed");
-        let (draft, cancellation) = (Arc::clone(self), cancellation.clone());
-        let copied = spawn_blocking(move || {
-            let filesystem = &draft.staging.filesystem;
-            let staged = Arc::new(draft.staging.create()?);
-            let copied = copy(filesystem, &file, &staged, kept, &cancellation);
-            let now = filesystem.clock().now().to_system_time();
-            let moved = copied
-                .and_then(|()| cancellation.run(|| draft.switch_to_staged(&staged, length, now)));
-            moved.inspect_err(|_| staged.remove())
-        });
-        waiting(Wait::Store, copied).await.unwrap_or_else(|error| Err(join_error(error)))
-    }
-
     /// Uploads the draft's unsaved changes, if any. A removed file is not uploaded.
     ///
     /// # Errors
@@ -142,47 +43,60 @@ impl Draft {
         self.resolve_inherited_attempt().await;
         self.claim.check_savable(&self.path())?;
         if trigger == SaveTrigger::Program {
-            self.lock().check_not_abandoned()?;
+            let state = self.lock();
+            state.check_complete().and(state.check_not_abandoned())?;
         }
-        let (clock, mut backoff) = (self.staging.filesystem.clock(), UPLOAD_RETRIES.backoff());
-        let mut method = UploadMethod::Parts;
-        while let Some((unsaved, snapshot)) = self.prepare_save(trigger, method) {
-            let is_in_parts = matches!(unsaved, SaveRequest::Parts(..));
-            let sent = self.send(unsaved).await;
-            self.lock().progress.upload_length = None;
-            let error = match self.resolve_claim(sent).await {
-                Ok(status) => {
-                    self.mark_saved(status, snapshot);
-                    return self.reopen(caller).await;
-                }
-                Err(error) => error,
-            };
-            if error.is_transient() || error.kind() == ErrorKind::Internal {
-                self.lock().is_stored_uncertain = true;
-            }
-            if is_in_parts && error.kind() != ErrorKind::AlreadyExists {
-                // These errors can follow a completion. A refusal means that nothing was stored.
-                if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound)
-                    && !self.is_relocated(&self.path())
-                {
-                    self.lock().is_stored_uncertain = true;
-                }
-                method = UploadMethod::Body;
-                self.mark_complete(trigger).await;
-                continue;
-            }
-            let Some(delay) = backoff.next_delay(&error, clock.elapsed()) else {
-                match is_permanent(&error) {
-                    true => self.record_permanent_failure(&error),
-                    false => self.record_failure(&error, Duration::ZERO),
-                }
-                return Err(error);
-            };
-            self.record_failure(&error, delay);
-            waiting(Wait::Backoff, clock.sleep(delay)).await;
-            self.mark_complete(trigger).await;
-        }
+        let Some(uploaded) = self.upload(Purpose::Save(trigger)).await? else { return Ok(()) };
+        self.mark_saved(&mut self.lock(), uploaded);
+        self.reopen(caller).await
+    }
+
+    /// Uploads the draft's unsaved data to `path`, for a rename. The draft stays as it is until
+    /// [`Draft::finish_rename`]. The caller holds the operation lock.
+    ///
+    /// # Errors
+    /// See [`Draft::save`]. `AlreadyExists` if `only_if` does not hold.
+    pub async fn upload_as(
+        self: &Arc<Self>,
+        renamer: &Grant,
+        path: Path,
+        only_if: Option<Precondition>,
+    ) -> Result<Option<Uploaded>> {
+        let to = Destination { path, only_if, writer: self.staging.grant_of(user_of(renamer)) };
+        self.upload(Purpose::Rename(&to)).await
+    }
+
+    /// Moves the draft to `path`, where [`Draft::upload_as`] has stored it.
+    pub fn finish_rename(&self, renamer: &Grant, path: Path, uploaded: Uploaded) {
+        let mut state = self.lock();
+        (state.path, state.user, state.is_stored_uncertain) = (path, user_of(renamer), false);
+        state.restart_streaming();
+        self.claim.set(ClaimState::Overwrite);
+        self.mark_saved(&mut state, uploaded);
+    }
+
+    /// Uploads the draft's data to its own path only to learn whether the store accepts it. The
+    /// draft stays unsaved. The caller holds the operation lock, and removes the object.
+    ///
+    /// # Errors
+    /// See [`Draft::save`].
+    pub async fn upload_on_trial(self: &Arc<Self>) -> Result<()> {
+        self.upload_as(&self.writer(), self.path(), self.claim.precondition()).await?;
+        self.lock().is_stored_uncertain = true;
         Ok(())
+    }
+
+    /// Returns whether the draft has data that the store lacks.
+    pub fn has_unsaved_data(&self) -> bool {
+        let state = self.lock();
+        state.is_linked && !state.bytes.are_saved()
+    }
+
+    /// Returns whether the draft has been closed or synced, but the store still lacks its data.
+    pub fn is_pending(&self) -> bool {
+        let state = self.lock();
+        let is_finished = state.writers == 0 || state.recorded == Some(Completeness::Whole);
+        is_finished && state.is_linked && !state.bytes.are_saved()
     }
 
     /// Returns whether the only unsaved changes are permissions or the modification time.
@@ -265,7 +179,7 @@ impl Draft {
 
     /// Marks the file as complete in its on-disk record, if `trigger` shows that the program has
     /// finished writing.
-    async fn mark_complete(self: &Arc<Self>, trigger: SaveTrigger) {
+    pub(crate) async fn mark_complete(self: &Arc<Self>, trigger: SaveTrigger) {
         if !self.lock().is_completed_by(trigger) {
             return;
         }
@@ -280,105 +194,12 @@ impl Draft {
         }
     }
 
-    /// Builds the request for the unsaved changes, with a snapshot of the changes that it covers.
-    fn prepare_save(
-        self: &Arc<Self>,
-        trigger: SaveTrigger,
-        method: UploadMethod,
-    ) -> Option<(SaveRequest, ChangeSnapshot)> {
-        let mut state = self.lock();
-        if state.is_saved() || (trigger == SaveTrigger::Background && state.opens > 0) {
-            return None;
-        }
-        let sender = match method {
-            UploadMethod::Parts if !state.bytes.are_saved() => self.take_part_sender(&mut state),
-            _ => {
-                state.streaming = Default::default();
-                None
-            }
-        };
-        let (attributes, path, at) =
-            (state.upload_attributes(), state.path.clone(), self.staging.now());
-        let unsaved = match &state.source {
-            DataSource::Staged(staged) if !state.bytes.are_saved() => {
-                let (length, staged) = (state.stat.length, Arc::clone(staged));
-                state.uploads += 1;
-                state.sending = 0..length;
-                let (number, draft) = (state.uploads, Arc::clone(self));
-                match sender {
-                    Some(sender) => SaveRequest::Parts(number, length, sender),
-                    None => {
-                        let body = staged.body(0..length, move |position| {
-                            draft.advance_upload(number, position);
-                            Ok(())
-                        });
-                        let only_if = self.claim.precondition();
-                        let request = WriteRequest {
-                            path,
-                            length,
-                            body,
-                            attributes,
-                            only_if,
-                            is_bulk: false,
-                        };
-                        SaveRequest::Bytes(number, request)
-                    }
-                }
-            }
-            _ => SaveRequest::Metadata(CopyRequest {
-                to: path.key.clone(),
-                from: path,
-                attributes: Some(attributes),
-                only_if: None,
-                source: state.stored.clone(),
-            }),
-        };
-        state.attempt = Some(state.stat);
-        state.progress.upload_length =
-            Some(if state.bytes.are_saved() { 0 } else { state.stat.length });
-        Some((unsaved, ChangeSnapshot { bytes: state.bytes, metadata: state.metadata, at }))
-    }
-
-    /// Returns whether the mount of `path`, the draft's path, refers to another store location.
-    pub(crate) fn is_relocated(&self, path: &Path) -> bool {
-        let current = self.staging.location_of(path);
-        self.location.as_ref().zip(current).is_some_and(|(own, current)| *own != current)
-    }
-
-    async fn send(self: &Arc<Self>, unsaved: SaveRequest) -> Result<FileStatus> {
-        if self.is_relocated(&self.path()) {
-            self.lock().sending = 0..0;
-            self.upload_advanced.notify_waiters();
-            let path = self.path();
-            return Err(Error::stale(format!("{path} is not uploaded: {RELOCATED}")).permanent());
-        }
-        let (filesystem, writer) = (&self.staging.filesystem, &self.writer());
-        match unsaved {
-            SaveRequest::Bytes(number, request) => {
-                let transfer = TransferProgress::default();
-                self.lock().progress.transfer = transfer.clone();
-                let written = transfer.scope(filesystem.write(writer, request)).await;
-                self.advance_upload(number, u64::MAX);
-                written
-            }
-            SaveRequest::Parts(number, length, sender) => {
-                let (draft, only_if) = (Arc::clone(self), self.claim.precondition());
-                let advance = Box::new(move |position| draft.advance_upload(number, position));
-                let completion = Completion { writer: writer.clone(), length, only_if, advance };
-                let written = waiting(Wait::Store, sender.complete(completion)).await;
-                self.advance_upload(number, u64::MAX);
-                written
-            }
-            SaveRequest::Metadata(request) => filesystem.copy(writer, request).await,
-        }
-    }
-
-    /// Records that the store has all changes in `snapshot`.
-    fn mark_saved(&self, status: FileStatus, snapshot: ChangeSnapshot) {
-        let mut state = self.lock();
+    /// Records that the store has all changes that `uploaded` covers.
+    fn mark_saved(&self, state: &mut DraftState, uploaded: Uploaded) {
+        let Uploaded { status, covers: snapshot } = uploaded;
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
         (state.stored, state.progress) = (Some(status), UploadProgress::since(snapshot.at));
-        (state.attempt, state.inherited_attempt) = (None, None);
+        (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
         let is_saved = state.is_saved();
         match &state.source {
             DataSource::Staged(staged) if state.recorded.is_some() && is_saved => {
@@ -386,7 +207,7 @@ impl Draft {
             }
             // The file was modified during the upload.
             _ if !is_saved => {
-                if let Err(error) = self.update_record(&mut state) {
+                if let Err(error) = self.update_record(state) {
                     tracing::warn!(
                         %error,
                         "failed to update the record of a written file; it may not be recovered \
@@ -419,74 +240,4 @@ impl Draft {
         self.lock().source = DataSource::Stored(Arc::new(stored));
         Ok(())
     }
-
-    /// Records that upload number `upload` has read everything before `position`.
-    fn advance_upload(&self, upload: u64, position: u64) {
-        let mut state = self.lock();
-        if state.uploads != upload {
-            return;
-        }
-        state.sending.start = position.min(state.sending.end);
-        if state.sending.is_empty() {
-            state.sending = 0..0;
-        }
-        drop(state);
-        self.upload_advanced.notify_waiters();
-    }
-}
-
-impl Staging {
-    /// Copies a version to a file on the staging disk, which is removed when dropped. Blocks.
-    ///
-    /// # Errors
-    /// If reading from the store or writing to the staging disk fails.
-    pub fn copy_of(&self, file: &StoredFile) -> Result<Arc<StagedFile>> {
-        let mut staged = self.create()?;
-        staged.is_temporary = true;
-        staged.put_label(file.handle.path())?;
-        let staged = Arc::new(staged);
-        copy(
-            &self.filesystem,
-            file,
-            &staged,
-            file.handle.status().length,
-            &Cancellation::default(),
-        )?;
-        self.copies.add(file.handle.path(), &staged);
-        Ok(staged)
-    }
-}
-
-/// Returns whether retrying the same upload would fail in the same way.
-fn is_permanent(error: &Error) -> bool {
-    error.is_marked_permanent()
-        || matches!(
-            error.kind(),
-            ErrorKind::Invalid
-                | ErrorKind::Unsupported
-                | ErrorKind::NotADirectory
-                | ErrorKind::IsADirectory
-        )
-}
-
-/// Copies the first `length` bytes of `file` to `staged`, unless cancelled.
-fn copy(
-    filesystem: &Filesystem,
-    file: &StoredFile,
-    staged: &StagedFile,
-    length: u64,
-    cancellation: &Cancellation,
-) -> Result<()> {
-    let mut buffer = vec![0; CHUNK.min(usize::try_from(length).unwrap_or(CHUNK))];
-    let mut position = 0;
-    while position < length {
-        let size = usize::try_from(length - position).unwrap_or(CHUNK).min(CHUNK);
-        let count = filesystem.read_at(&file.handle, position, &mut buffer[..size])?;
-        if count == 0 {
-            return Err(Error::internal("a stored version is shorter than its reported length"));
-        }
-        cancellation.run(|| staged.write(&buffer[..count], position))?;
-        position += count as u64;
-    }
-    Ok(())
 }

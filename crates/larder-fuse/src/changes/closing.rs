@@ -11,6 +11,8 @@
 //! | another killed process, such as a data loader's worker | none |
 //! | any process, while a potential writer still has the file open | none |
 //! | any other process | an interrupted rewrite is abandoned, any other is uploaded |
+//!
+//! A draft that has refused a write is abandoned too, and its close fails.
 
 use std::{sync::Arc, time::Duration};
 
@@ -45,26 +47,34 @@ impl Tree {
         if self.is_still_open(handle, program).await {
             return Ok(());
         }
-        if !draft.is_interrupted() {
+        let checked = draft.check_complete();
+        if checked.is_ok() && !draft.is_interrupted() {
             return self.save(draft, SaveTrigger::Program).await;
         }
-        // Abandon the interrupted rewrite only if this is its last writer. Otherwise that is
-        // decided when the last writer is released.
+        // Abandon the draft only if this is its last writer. Otherwise that is decided when the
+        // last writer is released.
         if draft.unsaved_with_single_writer().is_some() {
             self.abandon(draft);
         }
-        Ok(())
+        checked
     }
 
-    /// Abandons an interrupted rewrite: moves its data to the `kept` directory, and makes the name
-    /// resolve to the stored object again.
+    /// Abandons an interrupted rewrite or an incomplete file: moves its data to the `kept`
+    /// directory, and makes the name resolve to the stored object again.
     pub(crate) fn abandon(&self, draft: &Arc<Draft>) {
-        if let Some(drafts) = &self.drafts
-            && draft.abandon()
-        {
-            drafts.remove(draft);
-            self.notifier.expire_attributes(draft.number);
+        if draft.abandon() {
+            self.forget_if_abandoned(draft);
         }
+    }
+
+    /// Removes an abandoned draft from the namespace, and returns whether it is one.
+    pub(super) fn forget_if_abandoned(&self, draft: &Arc<Draft>) -> bool {
+        let Some(drafts) = self.drafts.as_ref().filter(|_| draft.is_abandoned()) else {
+            return false;
+        };
+        drafts.remove(draft);
+        self.notifier.expire_attributes(draft.number);
+        true
     }
 
     /// Treats a newly created file as an interrupted rewrite if the store has an object with that

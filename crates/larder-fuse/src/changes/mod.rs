@@ -3,7 +3,8 @@
 //!
 //! `names` resolves and creates names on writable mounts. `writing` opens, writes and closes
 //! drafts, and `closing` decides whether a close uploads. `setattr` changes length, permissions and
-//! times. `remove`, `rename` and `move_directory` remove and rename files and directories.
+//! times. `remove`, `rename` and `move_directory` remove and rename files and directories, and
+//! `publish` uploads a draft as part of its rename.
 //! `readers` protects programs that read a version while it is replaced, `write_probe` checks write
 //! permission at the store, and `prefetch` prefetches metadata during directory scans.
 //! `links` creates symbolic and hard links, and `object_links` emulates hard links with copies.
@@ -17,6 +18,7 @@ mod names;
 mod object_links;
 mod placeholders;
 mod prefetch;
+mod publish;
 mod readers;
 mod remove;
 mod rename;

@@ -6,7 +6,7 @@ use std::{collections::HashMap, sync::Arc};
 use futures::{StreamExt, stream};
 use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, Key, Path, Result};
-use larder_staging::{CopiedFile, DirectoryRename, name_conflict};
+use larder_staging::{CopiedFile, DirectoryRename, SaveTrigger, name_conflict};
 
 use super::remove::first_two;
 use crate::{inode::Inode, program::current_grant, tree::Tree};
@@ -33,6 +33,13 @@ impl Tree {
         }
         for emptied in self.emptied.below(from) {
             self.persist_directory(&emptied).await?;
+        }
+        // The rename publishes the files, so it reports an upload that has failed.
+        for (_, draft) in drafts.below(from) {
+            if draft.is_overdue() {
+                Box::pin(self.save_to_own_name(&draft, SaveTrigger::Program)).await?;
+                self.retire(&draft);
+            }
         }
         // Save pending metadata first. Saving it later would make the originals look newer than
         // their copies, and the originals would then not be removed.

@@ -54,6 +54,7 @@ impl Tree {
             }
         };
         let _lock = draft.operation_lock.lock().await;
+        draft.check_complete()?;
         if self.open_links.get(draft.id).len() >= OPEN_LINKS_MAX {
             return Err(errno_error(Errno::EMLINK, "EMLINK", "too many links to an open file"));
         }
@@ -112,6 +113,7 @@ impl Tree {
         }
         let _names = self.open_links.lock_for_write().await;
         let _lock = draft.operation_lock.lock().await;
+        draft.check_complete()?;
         let mut result = Ok(());
         for link in self.open_links.get(draft.id) {
             if link.stat != draft.stat() {

@@ -18,6 +18,7 @@ use super::names::EntryLocation;
 use crate::{
     errno::errno_error,
     inode::Inode,
+    process::ProcessTask,
     program::{current_grant, current_request},
     tree::{EntryName, Tree},
 };
@@ -30,6 +31,7 @@ impl Tree {
         old: EntryName<'_>,
         new: EntryName<'_>,
         only_if: Option<Precondition>,
+        renamer: ProcessTask,
     ) -> Result<()> {
         let (from, to) = (self.locate(old)?, self.locate(new)?);
         if from.file.mount != to.file.mount {
@@ -71,7 +73,7 @@ impl Tree {
             Inode::Draft(draft) => {
                 self.remove_destination_symlink(&to, only_if.as_ref()).await?;
                 draft.preserve().await?;
-                let renamed = self.rename_draft(draft, &from, &to, only_if).await;
+                let renamed = self.rename_draft(draft, (&from, &to), only_if, Some(renamer)).await;
                 if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
                     // The kernel will retry the rename. Save the batched metadata now, so that the
                     // retry does not find this draft again.
@@ -137,7 +139,7 @@ impl Tree {
         // draft instead.
         if let Some(draft) = from.drafts.get(&from.file) {
             draft.preserve().await?;
-            return self.rename_draft(&draft, from, to, None).await;
+            return self.rename_draft(&draft, (from, to), None, None).await;
         }
         // If the source was overwritten during the copy, fail with `Stale` so that the kernel
         // retries the rename with the current version.
@@ -199,15 +201,18 @@ impl Tree {
         Ok(true)
     }
 
-    /// Renames a draft. If it has never been uploaded, only its path changes.
+    /// Renames a draft. If it is neither published nor in the store, only its path changes.
     async fn rename_draft(
         &self,
         draft: &Arc<Draft>,
-        from: &EntryLocation<'_>,
-        to: &EntryLocation<'_>,
+        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
         only_if: Option<Precondition>,
+        renamer: Option<ProcessTask>,
     ) -> Result<()> {
         let _lock = draft.operation_lock.lock().await;
+        if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
+            return Ok(());
+        }
         let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
         let mut request = self.copy_request(from, to, draft.copy_source()).await;
         if draft.is_active() && !draft.has_only_metadata_changes() {
@@ -259,7 +264,7 @@ impl Tree {
     }
 
     /// Returns the version at `path` that a renamed draft will replace when it is saved, if known.
-    async fn replaced_version(&self, path: &Path) -> Option<Version> {
+    pub(super) async fn replaced_version(&self, path: &Path) -> Option<Version> {
         let found = self
             .namespace
             .filesystem()
@@ -316,7 +321,7 @@ impl Tree {
     /// Runs `change`, which replaces the file at `location`, then detaches any draft there.
     /// Programs that have the replaced file open can keep using it. If `change` fails, the draft at
     /// `location` keeps its unsaved data.
-    async fn replacing<T>(
+    pub(super) async fn replacing<T>(
         &self,
         location: &EntryLocation<'_>,
         change: impl Future<Output = Result<T>>,

@@ -13,6 +13,7 @@ use larder_staging::{DirectoryRename, Recovery};
 use super::names::EntryLocation;
 use crate::{
     inode::Inode,
+    process::ProcessTask,
     program::{current_grant, current_request},
     tree::{EntryName, Tree},
 };
@@ -66,6 +67,7 @@ impl Tree {
         old: EntryName<'_>,
         new: EntryName<'_>,
         mut only_if: Option<Precondition>,
+        renamer: ProcessTask,
     ) -> Result<()> {
         let (from, to) = (self.locate(old)?, self.locate(new)?);
         let _links = self.open_links.lock_for_rename(&from.file).await;
@@ -86,7 +88,7 @@ impl Tree {
             self.open_links.rename(&from.file, &to.file);
             return Ok(());
         }
-        Box::pin(self.rename(old, new, only_if)).await
+        Box::pin(self.rename(old, new, only_if, renamer)).await
     }
 
     /// Finishes the rename of a file. Returns `false` if it must start again instead.

@@ -26,6 +26,7 @@ use rustix::fs::FallocateFlags;
 use super::write_probe::parent_directory;
 use crate::{
     attribute::UsePosixMetadata,
+    errno::{record_refusal, to_errno},
     inode::Inode,
     open_file::DraftHandle,
     program::{CallingProcess, current_cancellation, current_grant},
@@ -169,7 +170,8 @@ impl Tree {
 
     /// Truncates a draft, or extends it with zeros.
     pub(crate) async fn set_length(&self, draft: &Arc<Draft>, length: u64) -> Result<()> {
-        self.change(draft, Some(length), move |draft, now| draft.set_length(length, now)).await
+        let set = self.change(draft, Some(length), move |draft, now| draft.set_length(length, now));
+        set.await.inspect_err(|error| record_refusal(draft, to_errno(error).0))
     }
 
     /// Applies fallocate(2) to a draft.
@@ -222,12 +224,16 @@ impl Tree {
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
         let modified = draft.stat().modified;
         let saved = draft.save(&current_grant(), trigger).await;
+        if saved.is_err() && self.forget_if_abandoned(draft) {
+            return if trigger == SaveTrigger::Background { Ok(()) } else { saved };
+        }
         // A file that was uploaded while it was written has taken the time of its object.
         if draft.stat().modified != modified {
             self.notifier.expire_attributes(draft.number);
         }
         if saved.is_ok() && draft.stored() != before {
             self.inodes.update_times(draft.number, |times| times.saved = Some(self.now()));
+            self.write_permissions.allow(&parent_directory(&path));
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
             self.record_copy(draft.number, &of, &copy);
@@ -271,8 +277,8 @@ impl Tree {
         if handle.was_killed_while_mapped() {
             handle.draft.interrupt();
         }
-        // Abandon an interrupted rewrite before closing it, because a closed draft can be uploaded
-        // at any time.
+        // Abandon a partial file before closing it, because a closed draft can be uploaded at any
+        // time.
         if handle.access == OpenMode::Write && handle.draft.unsaved_with_single_writer().is_some() {
             self.abandon(&handle.draft);
         }

@@ -46,6 +46,11 @@ impl WritePermissionCache {
         lock(&self.denied).get(directory).is_some_and(|until| *until > now)
     }
 
+    /// Forgets a denial, because the store has accepted a write in `directory`.
+    pub(crate) fn allow(&self, directory: &Path) {
+        lock(&self.denied).remove(directory);
+    }
+
     pub(crate) fn deny(&self, directory: &Path, now: Duration) {
         let mut denied = lock(&self.denied);
         if denied.len() >= DENIED_MAX {

@@ -18,7 +18,10 @@ use super::{
     parts::PartTable,
     sender::{PartSender, SharedParts, UploadSpec},
 };
-use crate::draft::{DataSource, Draft, DraftState};
+use crate::{
+    draft::{DataSource, Draft, DraftState},
+    upload::Destination,
+};
 
 /// Shorter files are not uploaded in parts.
 const LENGTH_MIN: u64 = 2 * PART_SIZE;
@@ -70,7 +73,11 @@ impl Draft {
 
     /// Returns the upload in parts that a save completes: the one in progress if it is usable, or
     /// else a new one. Returns `None` if the file is small or its store is not an S3 store.
-    pub(crate) fn take_part_sender(&self, state: &mut DraftState) -> Option<PartSender> {
+    pub(crate) fn take_part_sender(
+        &self,
+        state: &mut DraftState,
+        to: &Destination,
+    ) -> Option<PartSender> {
         let (upload, length) = (std::mem::take(&mut state.streaming).upload, state.stat.length);
         if length < LENGTH_MIN {
             return None;
@@ -79,14 +86,16 @@ impl Draft {
             && !sender.has_failed()
             && !is_too_old(time, state.stat.modified, (length / PART_SIZE) as u32)
             && length <= Layout::Growing.capacity()
-            && sender.spec.path == state.path
+            && sender.spec.path == to.path
             && sender.spec.attributes == attributes_at(state, time)
         {
             state.stat.modified = time;
             return Some(sender);
         }
         let parts = SharedParts::new(PartTable::new(Layout::for_length(length)));
-        Some(PartSender::spawn(&self.staging, self.upload_spec(state, state.stat.modified)?, parts))
+        let spec = self.upload_spec(state, state.stat.modified)?;
+        let spec = UploadSpec { path: to.path.clone(), writer: to.writer.clone(), ..spec };
+        Some(PartSender::spawn(&self.staging, spec, parts))
     }
 
     /// Describes an upload with the modification time `time`, if the draft can be sent in parts.

@@ -77,7 +77,8 @@ impl OpenUpload for WorkerUpload {
             let _permit = mount.storage.acquire_write_permit().await;
             let _lock = checker.lock_and_check(mount, path, check.as_ref(), urgency).await?;
             let started = writer.clock.now();
-            let precondition = store_precondition(only_if.as_ref(), urgency);
+            // The caller has the file on disk, so like a job it can send it again.
+            let precondition = store_precondition(only_if.as_ref(), Urgency::Bulk);
             let written = mount.record_result(upload.complete(length, precondition).await);
             if let Ok(status) = &written {
                 writer.write_cache.commit_ranges(mount, id, status).await;

@@ -1,0 +1,122 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Copies stored versions to the staging disk, for a draft's first write and for readers.
+
+use std::sync::Arc;
+
+use larder_client::Filesystem;
+use larder_core::{
+    Error, Result,
+    request::{Wait, waiting},
+};
+use tokio::task::spawn_blocking;
+
+use crate::{
+    cancellation::Cancellation,
+    draft::{DataSource, Draft, StoredFile},
+    staging::{CHUNK, StagedFile, Staging, join_error},
+};
+
+impl Draft {
+    /// Waits until a write or resize that returned `None` can be retried, first downloading the
+    /// stored version to the staging disk if necessary. With `length`, the file is also resized, so
+    /// that data beyond that length is not downloaded.
+    ///
+    /// # Errors
+    /// If reading from the store or writing to the staging disk fails.
+    pub async fn ready(
+        self: &Arc<Self>,
+        length: Option<u64>,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let advanced = self.upload_advanced.notified();
+        if matches!(self.source(), DataSource::Stored(_)) {
+            return self.stage(length, cancellation).await;
+        }
+        if !self.lock().sending.is_empty() {
+            advanced.await;
+        }
+        Ok(())
+    }
+
+    /// Downloads the stored version to the staging disk if the draft is open. Call this before that
+    /// version is removed from the store.
+    ///
+    /// # Errors
+    /// See [`Draft::ready`].
+    pub async fn preserve(self: &Arc<Self>) -> Result<()> {
+        match self.source() {
+            DataSource::Stored(_) if self.is_open() => {
+                self.stage(None, &Cancellation::default()).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Copies the store's version to local disk.
+    async fn stage(
+        self: &Arc<Self>,
+        length: Option<u64>,
+        cancellation: &Cancellation,
+    ) -> Result<()> {
+        let _lock = self.operation_lock.lock().await;
+        let DataSource::Stored(file) = self.source() else { return Ok(()) };
+        let kept = file.handle.status().length.min(length.unwrap_or(u64::MAX));
+        let permit = Arc::clone(&file.read_permits).acquire_owned().await;
+        let _permit = permit.expect("the semaphore is never closed");
+        let (draft, cancellation) = (Arc::clone(self), cancellation.clone());
+        let copied = spawn_blocking(move || {
+            let filesystem = &draft.staging.filesystem;
+            let staged = Arc::new(draft.staging.create()?);
+            let copied = copy(filesystem, &file, &staged, kept, &cancellation);
+            let now = filesystem.clock().now().to_system_time();
+            let moved = copied
+                .and_then(|()| cancellation.run(|| draft.switch_to_staged(&staged, length, now)));
+            moved.inspect_err(|_| staged.remove())
+        });
+        waiting(Wait::Store, copied).await.unwrap_or_else(|error| Err(join_error(error)))
+    }
+}
+
+impl Staging {
+    /// Copies a version to a file on the staging disk, which is removed when dropped. Blocks.
+    ///
+    /// # Errors
+    /// If reading from the store or writing to the staging disk fails.
+    pub fn copy_of(&self, file: &StoredFile) -> Result<Arc<StagedFile>> {
+        let mut staged = self.create()?;
+        staged.is_temporary = true;
+        staged.put_label(file.handle.path())?;
+        let staged = Arc::new(staged);
+        copy(
+            &self.filesystem,
+            file,
+            &staged,
+            file.handle.status().length,
+            &Cancellation::default(),
+        )?;
+        self.copies.add(file.handle.path(), &staged);
+        Ok(staged)
+    }
+}
+
+/// Copies the first `length` bytes of `file` to `staged`, unless cancelled.
+fn copy(
+    filesystem: &Filesystem,
+    file: &StoredFile,
+    staged: &StagedFile,
+    length: u64,
+    cancellation: &Cancellation,
+) -> Result<()> {
+    let mut buffer = vec![0; CHUNK.min(usize::try_from(length).unwrap_or(CHUNK))];
+    let mut position = 0;
+    while position < length {
+        let size = usize::try_from(length - position).unwrap_or(CHUNK).min(CHUNK);
+        let count = filesystem.read_at(&file.handle, position, &mut buffer[..size])?;
+        if count == 0 {
+            return Err(Error::internal("a stored version is shorter than its reported length"));
+        }
+        cancellation.run(|| staged.write(&buffer[..count], position))?;
+        position += count as u64;
+    }
+    Ok(())
+}

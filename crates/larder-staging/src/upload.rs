@@ -1,0 +1,321 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One upload of a draft's unsaved changes: its request, its precondition and its retries.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use larder_client::{
+    Grant,
+    write::{CopyRequest, Precondition, WriteRequest},
+};
+use larder_core::{
+    Error, ErrorKind, FileStatus, Path, Result, RetryPolicy, TransferProgress,
+    request::{Wait, waiting},
+};
+
+use crate::{
+    draft::{ChangeCounter, DataSource, Draft, DraftState, SaveTrigger},
+    late::may_be_conflict,
+    streaming::{Completion, PartSender},
+};
+
+/// Retries of an upload that a program waits for. They give the store about six seconds to recover.
+const UPLOAD_RETRIES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_millis(100), Duration::from_secs(4))
+        .with_retries_max(6)
+        .with_retry_after_max(Duration::from_secs(4));
+
+/// Why a draft is not uploaded after its mount has been pointed elsewhere.
+pub(crate) const RELOCATED: &str =
+    "its mount points to another store than the one it was written for";
+
+/// An upload that the store has accepted.
+#[derive(Debug)]
+pub struct Uploaded {
+    pub(crate) status: FileStatus,
+    pub(crate) covers: ChangeSnapshot,
+}
+
+/// The change counters at the start of an upload.
+#[derive(Debug)]
+pub(crate) struct ChangeSnapshot {
+    pub(crate) bytes: ChangeCounter,
+    pub(crate) metadata: ChangeCounter,
+    pub(crate) at: SystemTime,
+}
+
+/// Why a draft is uploaded, and thus where to.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    /// A save to its own path.
+    Save(SaveTrigger),
+    /// A rename. The draft keeps its path and its claim until the upload has succeeded.
+    Rename(&'a Destination),
+}
+
+/// The file that an upload writes.
+#[derive(Debug, Clone)]
+pub(crate) struct Destination {
+    pub(crate) path: Path,
+    pub(crate) only_if: Option<Precondition>,
+    pub(crate) writer: Grant,
+}
+
+/// One attempt to send a draft's unsaved changes.
+struct Attempt {
+    request: SaveRequest,
+    to: Destination,
+    covers: ChangeSnapshot,
+    is_late: bool,
+}
+
+/// The request that saves a draft's unsaved changes.
+enum SaveRequest {
+    /// Uploads the data. Includes the upload's sequence number.
+    Bytes(u64, WriteRequest),
+    /// Completes an upload in parts. Includes its sequence number and the file's length.
+    Parts(u64, u64, PartSender),
+    Metadata(CopyRequest),
+}
+
+/// How a save sends a large file to an S3 store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UploadMethod {
+    /// In parts from the staging disk, some of which may have been sent already.
+    Parts,
+    /// As one sequential body, like any other file.
+    Body,
+}
+
+impl Draft {
+    /// Sends the unsaved changes, if any, and retries transient errors a few times. The caller
+    /// holds the operation lock.
+    pub(crate) async fn upload(self: &Arc<Self>, purpose: Purpose<'_>) -> Result<Option<Uploaded>> {
+        let (clock, mut backoff) = (self.staging.filesystem.clock(), UPLOAD_RETRIES.backoff());
+        let mut method = UploadMethod::Parts;
+        loop {
+            let tried = method;
+            let error = match Box::pin(self.try_upload(purpose, &mut method)).await {
+                Ok(uploaded) => return Ok(uploaded),
+                Err(error) => error,
+            };
+            let delay = match method == tried {
+                true => backoff.next_delay(&error, clock.elapsed()),
+                false => Some(Duration::ZERO),
+            };
+            if matches!(purpose, Purpose::Save(_)) {
+                // Without a writer, no program waits for the outcome of the retries.
+                let mut state = self.lock();
+                state.is_late |=
+                    !state.bytes.are_saved() && (delay.is_none() || state.writers == 0);
+            }
+            let Some(delay) = delay else {
+                match is_permanent(&error) {
+                    true => self.record_permanent_failure(&error),
+                    false => self.record_failure(&error, Duration::ZERO),
+                }
+                return Err(error);
+            };
+            if method == tried {
+                self.record_failure(&error, delay);
+                waiting(Wait::Backoff, clock.sleep(delay)).await;
+            }
+            if let Purpose::Save(trigger) = purpose {
+                self.mark_complete(trigger).await;
+            }
+        }
+    }
+
+    /// Makes one attempt. If an upload in parts fails, changes `method` for the next one.
+    async fn try_upload(
+        self: &Arc<Self>,
+        purpose: Purpose<'_>,
+        method: &mut UploadMethod,
+    ) -> Result<Option<Uploaded>> {
+        if matches!(purpose, Purpose::Save(_)) && self.lock().is_due(purpose) {
+            self.check_not_superseded().await?;
+        }
+        let Some(Attempt { request, to, covers, is_late }) = self.prepare(purpose, *method)? else {
+            return Ok(None);
+        };
+        let is_in_parts = matches!(request, SaveRequest::Parts(..));
+        let sent = self.send(request, &to).await;
+        self.lock().progress.upload_length = None;
+        let sent = match (sent, purpose) {
+            (Err(error), Purpose::Rename(_)) if error.kind() == ErrorKind::AlreadyExists => {
+                // The response to an earlier attempt may have been lost.
+                self.find_upload(&to.path, self.stat()).await.and_then(|found| found.ok_or(error))
+            }
+            (sent, Purpose::Save(_)) if !is_late => self.resolve_claim(sent).await,
+            (sent, _) => sent,
+        };
+        let error = match sent {
+            Ok(status) => return Ok(Some(Uploaded { status, covers })),
+            Err(error) => error,
+        };
+        let is_relocated = self.is_relocated(&to.path);
+        // `Stale` and `NotFound` can follow a completion. A refusal means that nothing was stored.
+        let is_hidden = matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound);
+        let is_uncertain = error.is_transient()
+            || error.kind() == ErrorKind::Internal
+            || (is_in_parts && is_hidden && !is_relocated);
+        if is_uncertain && to.path == self.path() {
+            self.lock().is_stored_uncertain = true;
+        }
+        if is_in_parts && error.kind() != ErrorKind::AlreadyExists {
+            *method = UploadMethod::Body;
+        }
+        if is_late && may_be_conflict(&error) && !is_relocated {
+            self.check_not_superseded().await?;
+            if error.kind() != ErrorKind::NotFound {
+                // The draft has not lost, so the other version was its own, or is gone again.
+                return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
+            }
+        }
+        Err(error)
+    }
+
+    /// Builds the request for the unsaved changes, with a snapshot of the changes that it covers.
+    fn prepare(
+        self: &Arc<Self>,
+        purpose: Purpose<'_>,
+        method: UploadMethod,
+    ) -> Result<Option<Attempt>> {
+        let mut state = self.lock();
+        if !state.is_due(purpose) {
+            return Ok(None);
+        }
+        state.check_complete()?;
+        let (to, is_late) = match purpose {
+            Purpose::Rename(to) => (to.clone(), false),
+            Purpose::Save(_) => {
+                let late = self.late_precondition(&state);
+                let (is_late, only_if) = (late.is_some(), late.or(self.claim.precondition()));
+                let writer = self.staging.grant_of(state.user);
+                (Destination { path: state.path.clone(), only_if, writer }, is_late)
+            }
+        };
+        let (at, request) = (self.staging.now(), self.request(&mut state, &to, method));
+        state.attempt = Some(state.stat);
+        state.progress.upload_length =
+            Some(if state.bytes.are_saved() { 0 } else { state.stat.length });
+        let covers = ChangeSnapshot { bytes: state.bytes, metadata: state.metadata, at };
+        Ok(Some(Attempt { request, to, covers, is_late }))
+    }
+
+    fn request(
+        self: &Arc<Self>,
+        state: &mut DraftState,
+        to: &Destination,
+        method: UploadMethod,
+    ) -> SaveRequest {
+        let sender = match method {
+            UploadMethod::Parts if !state.bytes.are_saved() => self.take_part_sender(state, to),
+            _ => {
+                state.streaming = Default::default();
+                None
+            }
+        };
+        let (attributes, path) = (state.upload_attributes(), to.path.clone());
+        let staged = match &state.source {
+            DataSource::Staged(staged) if !state.bytes.are_saved() => Arc::clone(staged),
+            _ => {
+                return SaveRequest::Metadata(CopyRequest {
+                    to: path.key,
+                    from: state.path.clone(),
+                    attributes: Some(attributes),
+                    only_if: None,
+                    source: state.stored.clone(),
+                });
+            }
+        };
+        state.uploads += 1;
+        let (number, length, draft) = (state.uploads, state.stat.length, Arc::clone(self));
+        state.sending = 0..length;
+        if let Some(sender) = sender {
+            return SaveRequest::Parts(number, length, sender);
+        }
+        let body = staged.body(0..length, move |position| {
+            draft.advance_upload(number, position);
+            Ok(())
+        });
+        // Only a bulk write passes a version on to the store, which enforces it atomically.
+        let (only_if, is_bulk) =
+            (to.only_if.clone(), matches!(to.only_if, Some(Precondition::Matches(_))));
+        SaveRequest::Bytes(
+            number,
+            WriteRequest { path, length, body, attributes, only_if, is_bulk },
+        )
+    }
+
+    /// Returns whether the mount of `path`, the draft's path, refers to another store location.
+    pub(crate) fn is_relocated(&self, path: &Path) -> bool {
+        let current = self.staging.location_of(path);
+        self.location.as_ref().zip(current).is_some_and(|(own, current)| *own != current)
+    }
+
+    async fn send(self: &Arc<Self>, unsaved: SaveRequest, to: &Destination) -> Result<FileStatus> {
+        if self.is_relocated(&self.path()) {
+            self.lock().sending = 0..0;
+            self.upload_advanced.notify_waiters();
+            let path = self.path();
+            return Err(Error::stale(format!("{path} is not uploaded: {RELOCATED}")).permanent());
+        }
+        let (filesystem, writer) = (&self.staging.filesystem, &to.writer);
+        match unsaved {
+            SaveRequest::Bytes(number, request) => {
+                let transfer = TransferProgress::default();
+                self.lock().progress.transfer = transfer.clone();
+                let written = transfer.scope(filesystem.write(writer, request)).await;
+                self.advance_upload(number, u64::MAX);
+                written
+            }
+            SaveRequest::Parts(number, length, sender) => {
+                let (draft, only_if) = (Arc::clone(self), to.only_if.clone());
+                let advance = Box::new(move |position| draft.advance_upload(number, position));
+                let completion = Completion { writer: writer.clone(), length, only_if, advance };
+                let written = waiting(Wait::Store, sender.complete(completion)).await;
+                self.advance_upload(number, u64::MAX);
+                written
+            }
+            SaveRequest::Metadata(request) => filesystem.copy(writer, request).await,
+        }
+    }
+
+    /// Records that upload number `upload` has read everything before `position`.
+    fn advance_upload(&self, upload: u64, position: u64) {
+        let mut state = self.lock();
+        if state.uploads != upload {
+            return;
+        }
+        state.sending.start = position.min(state.sending.end);
+        if state.sending.is_empty() {
+            state.sending = 0..0;
+        }
+        drop(state);
+        self.upload_advanced.notify_waiters();
+    }
+}
+
+impl DraftState {
+    /// Returns whether there is something to upload. A background save skips a file that has been
+    /// reopened, because a write may be in progress.
+    fn is_due(&self, purpose: Purpose<'_>) -> bool {
+        let is_background = matches!(purpose, Purpose::Save(SaveTrigger::Background));
+        !(self.is_saved() || (is_background && self.opens > 0))
+    }
+}
+
+/// Returns whether retrying the same upload would fail in the same way.
+pub(crate) fn is_permanent(error: &Error) -> bool {
+    error.is_marked_permanent()
+        || matches!(
+            error.kind(),
+            ErrorKind::Invalid
+                | ErrorKind::Unsupported
+                | ErrorKind::NotADirectory
+                | ErrorKind::IsADirectory
+        )
+}
