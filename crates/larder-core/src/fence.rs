@@ -13,6 +13,8 @@ use std::{
     time::Duration,
 };
 
+use tokio::sync::Notify;
+
 use crate::{Clock, Error, Result};
 
 /// How long a request may take to reach the store once it has been written. After this time the
@@ -40,13 +42,14 @@ struct State {
     /// On [`Clock::since_boot`]. The clock is read under this lock, so that no extension follows a
     /// failed check.
     expiry: Mutex<Duration>,
+    revoked: Notify,
 }
 
 impl Fence {
     /// Creates a fence that is valid until `expiry` on [`Clock::since_boot`].
     #[must_use]
     pub fn new(clock: Clock, expiry: Duration) -> Self {
-        Self(Arc::new(State { clock, expiry: Mutex::new(expiry) }))
+        Self(Arc::new(State { clock, expiry: Mutex::new(expiry), revoked: Notify::new() }))
     }
 
     /// Returns the fence of the enclosing scope, if there is one.
@@ -78,6 +81,7 @@ impl Fence {
     /// Makes the fence expire now.
     pub fn revoke(&self) {
         *self.expiry() = Duration::ZERO;
+        self.0.revoked.notify_waiters();
     }
 
     /// Returns a reference that does not count as work in progress.
@@ -112,8 +116,29 @@ impl WeakFence {
 /// or holds against the store.
 pub fn check() -> Result<()> {
     match Fence::current() {
-        Some(fence) if !fence.is_valid() => Err(Error::internal("the job's lease has ended")),
+        Some(fence) if !fence.is_valid() => Err(refusal()),
         _ => Ok(()),
+    }
+}
+
+/// Waits for a turn in a queue, unless the current fence is revoked first. A stopped job would
+/// otherwise stay busy until all its requests had been admitted, only to be refused.
+///
+/// # Errors
+/// See [`check`].
+pub async fn unless_revoked<T>(turn: impl Future<Output = Result<T>>) -> Result<T> {
+    let fence = Fence::current();
+    let revoked = async {
+        let Some(fence) = &fence else { return std::future::pending().await };
+        let notified = fence.0.revoked.notified();
+        if fence.is_valid() {
+            notified.await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = revoked => Err(refusal()),
+        result = turn => result,
     }
 }
 
@@ -132,6 +157,10 @@ pub fn inherit_blocking<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
 /// can see or use, such as a temporary file or an unfinished upload.
 pub fn exempt<F: Future>(cleanup: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(None, cleanup)
+}
+
+fn refusal() -> Error {
+    Error::internal("the job's lease has ended")
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Error, ErrorKind, Metrics, MountName, Result,
+    Clock, Error, ErrorKind, Metrics, MountName, Result, fence,
     metric::{MountLabels, StoreAddressLabels, WaitingLabels},
 };
 
@@ -211,7 +211,8 @@ impl BudgetShare {
 
     /// Waits until a request may be sent.
     pub(super) async fn acquire_request(&self, priority: &Priority) -> Result<Permit> {
-        self.budget.requests.acquire(&self.queue, priority, Arrival::New).await
+        fence::unless_revoked(self.budget.requests.acquire(&self.queue, priority, Arrival::New))
+            .await
     }
 
     /// Waits for a permit for the first slice of a body. Returns `None` if there is no byte limit.
@@ -238,7 +239,7 @@ impl BudgetShare {
     ) -> Result<Option<BytesPermit>> {
         let Some(bytes) = &self.bytes else { return Ok(None) };
         let queue = MountQueueHandle { mount: 0, waiting: self.queue.waiting.clone() };
-        bytes.acquire(&queue, priority, arrival).await.map(Some)
+        fence::unless_revoked(bytes.acquire(&queue, priority, arrival)).await.map(Some)
     }
 
     /// Returns a permit for a hedged request, if no request is waiting, the store is not
