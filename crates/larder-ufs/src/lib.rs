@@ -22,7 +22,6 @@ mod azure;
 pub mod capabilities;
 pub mod conformance;
 pub mod environment;
-mod fenced_connection;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(feature = "google")]

@@ -37,7 +37,6 @@ use super::{
     proxy::{Proxies, ProxyConnector},
     tls,
 };
-use crate::fenced_connection::Fenced;
 
 /// Maximum number of idle connections per host.
 const IDLE_CONNECTIONS_MAX: usize = 128;
@@ -52,7 +51,7 @@ const AGENT: &str = concat!("larder/", env!("CARGO_PKG_VERSION"));
 pub(crate) const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// hyper's pooled client over plain and TLS connections.
-type Pool = HyperClient<HttpsConnector<Fenced<ProxyConnector>>, OutgoingBody>;
+type Pool = HyperClient<HttpsConnector<ProxyConnector>, OutgoingBody>;
 
 /// The connection settings of a mount.
 #[derive(Debug, Default)]
@@ -334,7 +333,7 @@ fn pool(
         .with_tls_config(config)
         .https_or_http()
         .enable_http1()
-        .wrap_connector(Fenced { inner: ProxyConnector::new(plain, proxies), fence });
+        .wrap_connector(ProxyConnector::new(plain, proxies, fence));
     HyperClient::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_CONNECTION_AGE_MAX)

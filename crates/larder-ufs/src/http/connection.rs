@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A connection on which a response can still be read after a write has failed.
+//! An open connection to a store, and what happens around each write.
+//!
+//! A job's connection checks its [fence](larder_core::fence) first. A request may wait for a
+//! connection, a TLS handshake or the scheduler long after it was made, so only a check at the
+//! socket keeps it from leaving a process that was frozen meanwhile.
 //!
 //! A store that refuses an upload may respond at once and close the connection. Writing the rest of
 //! the body then fails, and hyper would report that instead of the response that has arrived. So
@@ -17,7 +21,7 @@ use hyper_util::{
     client::legacy::connect::{Connected, Connection},
     rt::TokioIo,
 };
-use larder_core::Clock;
+use larder_core::{Clock, WeakFence};
 use tokio::net::TcpStream;
 
 use super::expect::CLOSE_DELAY;
@@ -27,19 +31,20 @@ pub(crate) struct StoreConnection {
     stream: TokioIo<TcpStream>,
     /// Whether the peer is a proxy, which requires absolute request URIs.
     is_proxied: bool,
+    fence: Option<WeakFence>,
     /// Yields the error of a failed write, once there has been time to read the response.
     write_error: Option<BoxFuture<'static, io::Error>>,
 }
 
 impl StoreConnection {
     /// Wraps a connection, or a tunnel, that leads to the store.
-    pub(super) fn to_store(stream: TokioIo<TcpStream>) -> Self {
-        Self { stream, is_proxied: false, write_error: None }
+    pub(super) fn to_store(stream: TokioIo<TcpStream>, fence: Option<WeakFence>) -> Self {
+        Self { stream, is_proxied: false, fence, write_error: None }
     }
 
     /// Wraps a connection to a proxy that forwards plain HTTP requests.
-    pub(super) fn to_proxy(stream: TokioIo<TcpStream>) -> Self {
-        Self { stream, is_proxied: true, write_error: None }
+    pub(super) fn to_proxy(stream: TokioIo<TcpStream>, fence: Option<WeakFence>) -> Self {
+        Self { stream, is_proxied: true, fence, write_error: None }
     }
 
     fn poll_send(
@@ -52,6 +57,9 @@ impl StoreConnection {
                 let error = ready!(delayed.as_mut().poll(context));
                 self.write_error = None;
                 return Poll::Ready(Err(error));
+            }
+            if self.fence.as_ref().is_some_and(|it| !it.upgrade().is_some_and(|it| it.is_valid())) {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
             }
             let error = match ready!(write(Pin::new(&mut self.stream), context)) {
                 Err(error) if is_closed_by_peer(&error) => error,

@@ -16,6 +16,7 @@ use hyper_util::client::{
     legacy::connect::{HttpConnector, proxy::Tunnel},
     proxy::matcher::{Intercept, Matcher},
 };
+use larder_core::WeakFence;
 use tower::Service;
 
 use super::connection::StoreConnection;
@@ -73,11 +74,13 @@ impl Proxies {
 pub(crate) struct ProxyConnector {
     direct: HttpConnector,
     proxies: Proxies,
+    fence: Option<WeakFence>,
 }
 
 impl ProxyConnector {
-    pub(crate) fn new(direct: HttpConnector, proxies: Proxies) -> Self {
-        Self { direct, proxies }
+    /// With `fence`, the connections write only while it is valid.
+    pub(crate) fn new(direct: HttpConnector, proxies: Proxies, fence: Option<WeakFence>) -> Self {
+        Self { direct, proxies, fence }
     }
 }
 
@@ -93,20 +96,21 @@ impl Service<Uri> for ProxyConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
+        let fence = self.fence.clone();
         let Some(proxy) = self.proxies.proxy_for(&uri) else {
             let direct = self.direct.call(uri);
-            return Box::pin(async { Ok(StoreConnection::to_store(direct.await?)) });
+            return Box::pin(async { Ok(StoreConnection::to_store(direct.await?, fence)) });
         };
         if uri.scheme() == Some(&Scheme::HTTP) {
             let connecting = self.direct.call(proxy.uri().clone());
-            return Box::pin(async { Ok(StoreConnection::to_proxy(connecting.await?)) });
+            return Box::pin(async { Ok(StoreConnection::to_proxy(connecting.await?, fence)) });
         }
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.direct.clone());
         if let Some(password) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(password.clone());
         }
         let through = tunnel.call(uri);
-        Box::pin(async { Ok(StoreConnection::to_store(through.await?)) })
+        Box::pin(async { Ok(StoreConnection::to_store(through.await?, fence)) })
     }
 }
 
