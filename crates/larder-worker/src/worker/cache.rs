@@ -15,11 +15,6 @@ impl Worker {
         self.pages.usage()
     }
 
-    /// Records that the store of `mount` has answered a request from outside the worker.
-    pub fn clear_store_error(&self, mount: &larder_core::MountName) {
-        let _ = self.mounts.get(mount).and_then(|mount| mount.record_result(Ok(())));
-    }
-
     /// Returns the total capacity, in bytes, of the directories that accept pages.
     #[must_use]
     pub fn serving_capacity(&self) -> u64 {

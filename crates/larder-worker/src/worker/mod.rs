@@ -254,6 +254,11 @@ impl Worker {
         self.reporter.record_store_error(mount, error)
     }
 
+    /// Records that the store of `mount` has answered a request from outside the worker.
+    pub fn clear_store_error(&self, mount: &MountName) {
+        let _ = self.mounts.get(mount).and_then(|mount| mount.record_result(Ok(())));
+    }
+
     /// Returns `path` and its aliases: the paths in this node's other mounts that refer to data at
     /// or below it.
     #[must_use]
