@@ -6,6 +6,12 @@ use serde_json::Value;
 
 use crate::Peer;
 
+/// The suggested fix for unreachable nodes.
+const REMEDY: &str =
+    "start the missing nodes, or run `larder forget NODE` for any that is permanently gone";
+/// Maximum number of nodes listed in one message.
+const NAMED_MAX: usize = 10;
+
 /// Each node's receipt for a change, or the reason why it has not confirmed the change.
 #[derive(Debug)]
 #[must_use]
@@ -32,4 +38,15 @@ impl Confirmation {
         let unknown = Peer { address: "unknown nodes".to_owned(), ..Peer::default() };
         self.peers.push((unknown, Err(Error::unavailable(why))));
     }
+}
+
+/// Formats the nodes that have not confirmed a change, followed by the suggested fix.
+#[must_use]
+pub fn describe_unconfirmed(nodes: &[String]) -> String {
+    let named = nodes[..nodes.len().min(NAMED_MAX)].join("; ");
+    let more = match nodes.len().saturating_sub(NAMED_MAX) {
+        0 => String::new(),
+        more => format!("; and {more} more, see `larder status --verbose`"),
+    };
+    format!("not confirmed by {named}{more}; {REMEDY}")
 }

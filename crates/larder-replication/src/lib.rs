@@ -27,7 +27,7 @@ pub mod state_file;
 mod transport;
 mod versioned_map;
 
-pub use confirmation::Confirmation;
+pub use confirmation::{Confirmation, describe_unconfirmed};
 pub use message::{Message, Reply, next_batch};
 pub use replica::{Fingerprints, LegacyProtocol, Record, Replica};
 pub use replicated_map::ReplicatedMap;

@@ -46,8 +46,8 @@ pub trait Replica: Debug + Send + Sync {
     /// Makes everything that has been merged durable.
     async fn save(&self) -> Result<()>;
 
-    /// Saves and applies everything that has been merged. Success is this node's confirmation. If
-    /// `receipt` names a key, the result describes what applying that key did.
+    /// Saves and applies everything that has been merged. Success is this node's confirmation. The
+    /// replica defines what `receipt` asks for, such as the effect of applying one key.
     async fn commit(&self, _receipt: Option<&str>) -> Result<Value> {
         self.save().await.map(|()| Value::Null)
     }

@@ -135,6 +135,23 @@ impl Replicator {
         self.session(&*replica, peer)?.push(records, Delivery::Merge).await.map(drop)
     }
 
+    /// Has one peer merge and commit records, and returns its receipt; see [`Replica::commit`].
+    ///
+    /// # Errors
+    /// If the peer does not respond as promptly as to a push, or fails to commit.
+    pub async fn request_receipt(
+        &self,
+        name: &str,
+        peer: &Peer,
+        records: &[Record],
+        receipt: &str,
+    ) -> Result<Value> {
+        let replica = self.replica(name)?;
+        let session = self.session(&*replica, peer)?;
+        let pushed = session.push(records, Delivery::Commit(Some(receipt)));
+        within(&self.clock, REQUEST_TIMEOUT, pushed).await
+    }
+
     /// Exchanges the state of `keys` with one peer, in both directions.
     ///
     /// # Errors

@@ -111,7 +111,7 @@ impl VersionedMap {
     }
 
     /// Returns all entries, including tombstones, sorted by key.
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &Arc<Entry>)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&String, &Arc<Entry>)> {
         self.0.iter()
     }
 

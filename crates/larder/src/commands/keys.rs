@@ -13,8 +13,9 @@ use larder_client::rights::{
 };
 use larder_control::ControlClient;
 use larder_core::{ByteSize, Error, Result};
+use larder_replication::describe_unconfirmed;
 
-use super::{display, forget::unconfirmed};
+use super::display;
 use crate::{
     credentials::read_single_profile,
     exit::{CliError, Exit},
@@ -94,7 +95,10 @@ pub(super) async fn run(
     }
     let message =
         "the change was applied, and unreachable nodes will receive it when they are back";
-    Err(CliError::new(Exit::Failed, format!("{message}; {}", unconfirmed(&unconfirmed_nodes))))
+    Err(CliError::new(
+        Exit::Failed,
+        format!("{message}; {}", describe_unconfirmed(&unconfirmed_nodes)),
+    ))
 }
 
 fn warn_of_unknown_conditions(KeyChange { name, policy, .. }: &KeyChange) {

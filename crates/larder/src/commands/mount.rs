@@ -7,9 +7,10 @@ use larder_control::{
     ControlClient, MountChangeBody, MountChangeResult, MountListing, MountOperation,
 };
 use larder_core::{Error, Result};
+use larder_replication::describe_unconfirmed;
 use serde_json::{Value, json};
 
-use super::{display, forget::unconfirmed};
+use super::display;
 use crate::{
     config::parse_mount_setting,
     exit::{CliError, Exit},
@@ -93,7 +94,7 @@ fn print_result(
         problems.push(format!("it is not in effect yet on {}", result.failed.join("; ")));
     }
     if !result.unconfirmed.is_empty() {
-        let nodes = unconfirmed(&result.unconfirmed);
+        let nodes = describe_unconfirmed(&result.unconfirmed);
         problems.push(format!("unreachable nodes will receive it when they are back; {nodes}"));
     }
     if problems.is_empty() {

@@ -4,11 +4,9 @@
 use larder_client::rights::key_store::{NodeReceipt, PurgeReceipt, PurgeResult};
 use larder_control::ControlClient;
 use larder_core::ByteSize;
+use larder_replication::describe_unconfirmed;
 
-use super::{
-    display::{count, timestamp},
-    forget::unconfirmed,
-};
+use super::display::{count, timestamp};
 use crate::{
     exit::{CliError, Exit},
     output::{self, Format},
@@ -33,7 +31,7 @@ pub(super) async fn run(
         let message = "some nodes did not respond and will purge when they are back";
         return Err(CliError::new(
             Exit::Failed,
-            format!("{message}; {}", unconfirmed(&unresponsive)),
+            format!("{message}; {}", describe_unconfirmed(&unresponsive)),
         ));
     }
     if done.iter().any(|it| !it.unsaved.is_empty()) {
