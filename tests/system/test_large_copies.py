@@ -75,11 +75,11 @@ def test_after_a_crash_only_missing_parts_are_sent(origin, bucket, proxy, apart)
 
 
 def test_another_node_goes_on_with_the_same_upload(origin, bucket, proxy, apart):
-    first, second = apart.add(), apart.add()
+    nodes = [apart.add() for _ in range(3)]
     apart.agree()
-    job, body = begin(origin, bucket, apart, first)
-    worker = next(node for node in (first, second) if node.metric("larder_store_requests_total", mount="pond", operation="write"))
-    rest = second if worker is first else first
+    job, body = begin(origin, bucket, apart, nodes[0])
+    worker = next(node for node in nodes if node.metric("larder_store_requests_total", mount="pond", operation="write"))
+    rest = next(node for node in nodes if node is not worker)
     worker.kill()
     there = parts(origin, apart.other)
     rest.cli("jobs", job, "--follow")

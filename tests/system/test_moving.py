@@ -193,7 +193,7 @@ def test_all_nodes_work_within_one_budget(make_nodes, new, tmp_path):
 
 def test_a_schedule_outlives_the_node_that_keeps_it(make_nodes, old, new):
     bodies = old.fill(3)
-    nodes = make_nodes(2, '[[sync]]\nfrom = "/old/d"\nto = "/new/d"\nevery = "1s"\ndelete = true\n')
+    nodes = make_nodes(3, '[[sync]]\nfrom = "/old/d"\nto = "/new/d"\nevery = "1s"\ndelete = true\n')
     for victim in nodes:
         until(lambda: new.tags() == old.tags())
         victim.kill()

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Fetches the file lists of jobs, and carries updates to releases that have no replicator.
+//! Tells jobs who the members are, fetches their file lists, and carries their updates to releases
+//! that have no replicator.
 
 use async_trait::async_trait;
 use larder_core::Result;
 use larder_protocol::{
     member::WorkerId,
     wire::{
-        job::{FileListRequest, JobPeers, JobUpdate},
+        job::{FileListRequest, JobPeers, JobUpdate, Voter},
         peer::Peers,
     },
 };
@@ -20,6 +21,27 @@ use crate::{
 impl JobPeers for Cluster {
     fn reachable(&self) -> Vec<WorkerId> {
         Peers::reachable(self)
+    }
+
+    fn voters(&self) -> Vec<Voter> {
+        let members = self.members();
+        let peers = members.current().map(|peer| (&peer.member, &peer.about));
+        let (cache_only, mut known): (Vec<_>, Vec<_>) =
+            peers.chain([(&members.me, &members.about)]).partition(|it| it.0.is_cache_only());
+        if known.is_empty() {
+            known = cache_only;
+        }
+        let known = known.iter().map(|(member, about)| (member.id, about.instance));
+        let all = known.chain(members.absent().map(|record| (record.id, 0)));
+        all.map(|(node, instance)| Voter { node, instance }).collect()
+    }
+
+    fn has_left(&self, node: WorkerId) -> bool {
+        self.members().roster.has_tombstone(node)
+    }
+
+    fn instance(&self) -> u64 {
+        self.members().about.instance
     }
 
     async fn send_update(&self, node: WorkerId, update: &JobUpdate) -> Result<()> {

@@ -331,7 +331,7 @@ pub(crate) enum JobCommand {
     Pause(JobIdArg),
     /// Resume a job that was paused, was stopped or could not continue.
     Resume(JobIdArg),
-    /// Stop a job once the files in progress are done. Completed work is kept.
+    /// Stop a job, and wait until no node works on it. Completed work is kept.
     Stop(JobIdArg),
 }
 

@@ -51,7 +51,7 @@ impl Scheduler {
         tokio::select! {
             biased;
             () = fetched => true,
-            () = self.wait_until_ended(&job.id) => false,
+            () = self.wait_until(&job.id, |tracked| tracked.is_over()) => false,
         }
     }
 

@@ -24,7 +24,10 @@ use tokio::sync::watch;
 
 use crate::{
     engine::scheduler::{Scheduler, report_of},
-    state::{ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore},
+    state::{
+        ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore,
+        tombstones::Tombstones,
+    },
 };
 
 /// Polling interval for progress reports.
@@ -64,14 +67,16 @@ impl Jobs {
         let JobsConfig { id, directory, filesystem, seams } = config;
         let ledger = Ledger::new(directory.join("ledger"));
         let state = directory.parent().unwrap_or(&directory).to_owned();
-        let (store, registry) =
-            (Arc::new(JobStore::new(directory)), Arc::new(JobRegistry::default()));
+        let (store, clock) = (Arc::new(JobStore::new(directory)), filesystem.clock());
+        let registry = Arc::new(JobRegistry::new(Tombstones::open(&state, clock)?));
         for update in store.read()? {
             registry.merge(update);
         }
         Ok(Self(Arc::new(Scheduler {
             pins: TablePins::open(id, &state, &filesystem)?,
             id,
+            started: clock.since_boot(),
+            instance: seams.random.next(),
             registry,
             filesystem,
             state,
@@ -104,7 +109,7 @@ impl Jobs {
         if has_left {
             for report in self.reports() {
                 if report.job.work == JobKind::Leave && report.job.node == self.0.id {
-                    self.0.set_state(&report.job.id, JobState::Done, None);
+                    self.0.end(&report.job.id, None);
                 }
             }
         }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::{
     engine::{jobs::Jobs, replication::split, scheduler::Scheduler},
     kinds,
-    state::registry::TrackedJob,
+    state::tracked::TrackedJob,
 };
 
 /// How long a peer is given to send the updates that were requested.

@@ -7,6 +7,7 @@ mod control;
 mod file_lists;
 mod health;
 pub(crate) mod jobs;
+mod lease;
 mod legacy;
 mod permits;
 mod placement;

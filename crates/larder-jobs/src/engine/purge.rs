@@ -19,7 +19,7 @@ use crate::{
     },
     kinds::{self, kind::Work},
     location::directory::{FILE, is_local},
-    state::registry::TrackedJob,
+    state::tracked::TrackedJob,
 };
 
 impl Jobs {

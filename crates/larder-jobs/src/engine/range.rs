@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, fence};
 use larder_protocol::wire::job::{JobCounters, JobError, KeyRange};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
@@ -21,8 +21,8 @@ use crate::{
     state::{
         ledger::{BATCH_MAX, VersionDigest, version_digest},
         range_table::{Coverage, range_id},
-        registry::TrackedJob,
         rounds::{COPY_DEFERRED, FIRST, REMOVE_SOURCES},
+        tracked::TrackedJob,
     },
     task::{
         step::{Step, StepOutcome},
@@ -85,6 +85,8 @@ impl JobRunner {
                 }
                 Some(done) = steps.join_next() => {
                     let done = done?;
+                    // A change that the fence refused is no failure of the file.
+                    fence::check()?;
                     self.work.check_fatal()?;
                     permits.record(&done.counters);
                     range.counters.add(&done.counters);

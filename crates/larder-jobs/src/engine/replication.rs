@@ -5,25 +5,31 @@
 //! (`registry`) and not replaced as a whole. A node pushes the ranges that it has changed, and
 //! anti-entropy repairs lost pushes. Until then a lost message only causes duplicate work.
 //!
-//! Jobs need no tombstones: a finished job is offered to peers for an hour, and each node drops its
-//! oldest.
+//! A finished job is offered to peers for an hour, and each node drops its oldest. Its tombstone
+//! stays (`state::tombstones`).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use larder_core::{Error, Result};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{JobPeers, JobUpdate, KeyRange},
 };
-use larder_replication::{Fingerprints, LegacyProtocol, Peer, Record, Replica, Replicator};
-use serde_json::json;
+use larder_replication::{
+    Confirmation, Fingerprints, LegacyProtocol, Peer, Record, Replica, Replicator,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::{
     engine::{jobs::Jobs, scheduler::Scheduler},
     kinds,
-    state::registry::TrackedJob,
+    state::{
+        tombstones::{TOMBSTONES, Tombstones},
+        tracked::TrackedJob,
+    },
 };
 
 /// The name under which jobs are replicated.
@@ -40,6 +46,17 @@ const MESSAGE_BYTES_MAX: usize = 448 << 10;
 /// How long a starting node waits to find peers.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What a node asks for when it has a peer commit a job. A release without leases saves the job,
+/// and answers with null.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Receipt {
+    /// A `LeaseReport`, and a lease for the instance `applicant`.
+    Poll { id: String, applicant: Option<u64> },
+    /// No reply until the peer has nothing in flight for a job that is over.
+    Idle { id: String },
+}
+
 impl Jobs {
     /// Starts sharing jobs with these peers. Call once.
     pub fn set_peers(&self, peers: Arc<dyn JobPeers>, replicator: &Arc<Replicator>) {
@@ -47,6 +64,7 @@ impl Jobs {
         let _ = self.0.peers.set(peers);
         let _ = self.0.replicator.set(Arc::clone(replicator));
         replicator.register(&self.0);
+        replicator.register(&self.0.registry.tombstones.0);
         self.0.pins.replicate(replicator);
     }
 
@@ -86,14 +104,43 @@ impl Scheduler {
         while self.live_peers().is_empty() && self.clock().elapsed() < end {
             self.clock().sleep(PUSH_GAP).await;
         }
-        self.exchange_state(&active, &self.live_peers()).await;
+        let nodes = self.live_peers();
+        let key = |id: &String| self.registry.with_job(id, |it| Tombstones::key(&it.job));
+        let keys: Vec<String> = active.iter().filter_map(key).collect();
+        join(self.exchange(MAP, &active, &nodes), self.exchange(TOMBSTONES, &keys, &nodes)).await;
+        self.flush().await;
     }
 
     /// Exchanges the state of these jobs with `nodes`. Anti-entropy makes up for any failure.
     pub(crate) async fn exchange_state(&self, ids: &[String], nodes: &[WorkerId]) {
+        self.exchange(MAP, ids, nodes).await;
+    }
+
+    async fn exchange(&self, map: &str, keys: &[String], nodes: &[WorkerId]) {
         let Some(replicator) = self.replicator.get() else { return };
         let peers = find_peers(replicator, nodes);
-        join_all(peers.iter().map(|peer| replicator.sync_keys(MAP, peer, ids))).await;
+        join_all(peers.iter().map(|peer| replicator.sync_keys(map, peer, keys))).await;
+    }
+
+    /// Has every member save a job's state and, if the job is over, become idle.
+    pub(crate) async fn confirm(&self, id: &str) -> Confirmation {
+        let receipt = json!(Receipt::Idle { id: id.to_owned() }).to_string();
+        match self.replicator.get() {
+            Some(replicator) => replicator.confirm(MAP, &[id.to_owned()], Some(&receipt)).await,
+            None => Confirmation { local: self.commit(Some(&receipt)).await, peers: Vec::new() },
+        }
+    }
+
+    /// Sends an update to a peer, and returns the receipt.
+    pub(crate) async fn request_receipt(
+        &self,
+        peer: &Peer,
+        update: &JobUpdate,
+        receipt: &Receipt,
+    ) -> Result<Value> {
+        let replicator =
+            self.replicator.get().ok_or_else(|| Error::unavailable("this node has no peers"))?;
+        replicator.request_receipt(MAP, peer, &records(update), &json!(receipt).to_string()).await
     }
 
     async fn push_to(&self, nodes: &[WorkerId], records: &[Record]) {
@@ -151,8 +198,22 @@ impl Replica for Scheduler {
     }
 
     async fn save(&self) -> Result<()> {
-        self.store.write_changed(&self.registry).await;
-        Ok(())
+        self.store.write_changed(&self.registry).await
+    }
+
+    async fn commit(&self, receipt: Option<&str>) -> Result<Value> {
+        let unknown = |_| Error::unsupported("the request needs a newer release");
+        match receipt.map(serde_json::from_str).transpose().map_err(unknown)? {
+            Some(Receipt::Poll { id, applicant }) => {
+                return Ok(json!(self.answer_poll(&id, applicant).await?));
+            }
+            Some(Receipt::Idle { id }) => {
+                self.save().await?;
+                self.wait_until_idle(&id).await?;
+            }
+            None => self.save().await?,
+        }
+        Ok(Value::Null)
     }
 
     fn legacy(&self) -> Option<&dyn LegacyProtocol> {

@@ -15,6 +15,7 @@ use tokio::{
 
 use crate::{
     engine::{
+        lease::JobLease,
         permits::Permits,
         plan::{ListedRanges, plan},
         scheduler::Scheduler,
@@ -22,8 +23,8 @@ use crate::{
     kinds::kind::FileWork,
     state::{
         range_table::{Coverage, RangeId, is_assigned_to, range_id},
-        registry::TrackedJob,
         rounds::FINISHED,
+        tracked::TrackedJob,
     },
     task::handle::JobHandle,
 };
@@ -73,7 +74,7 @@ impl NextAction {
         let range = tracked.table.next_for(round, me, nodes, |at| mine.contains(at));
         let is_plenty = tracked.table.pending(round).count() > 2 * RANGES * nodes.len();
         Self {
-            state: tracked.last_change.state,
+            state: tracked.last_change.target(),
             round: (round != FINISHED).then_some(round),
             is_listed: tracked.table.coverage(round, false) == Coverage::End,
             is_assigned_elsewhere: !is_plenty
@@ -108,12 +109,23 @@ pub(crate) struct JobRunner {
     pub(crate) job: Job,
     pub(crate) handle: JobHandle,
     pub(crate) work: Box<dyn FileWork>,
+    /// `None` if the job is harmless.
+    pub(crate) lease: Option<JobLease>,
 }
 
 impl JobRunner {
-    /// Processes ranges until the job finishes, on any node.
+    /// Processes ranges until the job is over, or until this node's lease has expired. In that
+    /// case the supervisor starts a new run, as it does after a restart.
     pub(crate) async fn run(self) {
         let run = Arc::new(self);
+        let Some(lease) = &run.lease else { return Self::process_ranges(&run).await };
+        tokio::select! {
+            () = Self::process_ranges(&run) => {}
+            () = lease.keep_renewed() => {}
+        }
+    }
+
+    async fn process_ranges(run: &Arc<Self>) {
         let (scheduler, id) = (&run.scheduler, run.job.id.as_str());
         let (listed, permits) = (Arc::<ListedRanges>::default(), Arc::new(Permits::new()));
         let (mut mine, mut is_planning, mut errors) = (BTreeSet::new(), false, 0);
@@ -126,7 +138,7 @@ impl JobRunner {
             let nodes = scheduler.candidate_nodes(&run.job);
             let next = scheduler
                 .registry
-                .with_job(id, |tracked| NextAction::of(tracked, &run, &nodes, &mine));
+                .with_job(id, |tracked| NextAction::of(tracked, run, &nodes, &mine));
             let Some(next) = next else { return };
             let rank = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
             let may_take =
@@ -137,11 +149,10 @@ impl JobRunner {
                     tasks.shutdown().await;
                     return run.abort_own_uploads(&nodes).await;
                 }
-                JobState::Running if blocker.is_some() => {
-                    return scheduler.set_state(id, JobState::Stopped, blocker);
-                }
+                _ if run.has_lost_lease() => return tasks.shutdown().await,
+                JobState::Running if blocker.is_some() => return scheduler.end(id, blocker),
                 JobState::Running if round.is_none() && tasks.is_empty() => {
-                    return scheduler.set_state(id, JobState::Done, None);
+                    return scheduler.end(id, None);
                 }
                 JobState::Running if run.handle.is_in_window(run.work.task().window) => {
                     if let Some(round) = round
@@ -150,7 +161,7 @@ impl JobRunner {
                         && scheduler.is_planner(&run.job, &nodes)
                     {
                         is_planning = true;
-                        tasks.spawn(Arc::clone(&run).plan(round, Arc::clone(&listed)));
+                        tasks.spawn(Arc::clone(run).plan(round, Arc::clone(&listed)));
                     }
                     if let Some(next) = range.filter(|_| may_take && mine.len() < RANGES)
                         && let Ok(turn) = Arc::clone(&starting).try_lock_owned()
@@ -158,11 +169,12 @@ impl JobRunner {
                         let turn = run.work.task().is_ordered.then_some(turn);
                         let at = range_id(&next);
                         mine.insert(at.clone());
-                        let (run, permits) = (Arc::clone(&run), Arc::clone(&permits));
+                        let (run, permits) = (Arc::clone(run), Arc::clone(&permits));
                         let files = listed.take(&at);
-                        let work =
-                            async move { run.process_range(next, files, &permits, turn).await };
-                        tasks.spawn(async move { SubtaskResult::KeyRange(at, work.await) });
+                        tasks.spawn(async move {
+                            let work = Box::pin(run.process_range(next, files, &permits, turn));
+                            SubtaskResult::KeyRange(at, run.under_lease(work).await)
+                        });
                         continue;
                     }
                 }
@@ -174,16 +186,26 @@ impl JobRunner {
                 Some(ended) = tasks.join_next() => ended,
             };
             errors = match record_end(ended, &mut is_planning, &mut mine) {
-                Ok(()) => 0,
-                Err(error) => run.wait_or_stop(error, errors).await,
+                Err(error) if !run.has_lost_lease() => run.wait_or_stop(error, errors).await,
+                _ => 0,
             };
         }
     }
 
     async fn plan(self: Arc<Self>, round: u8, listed: Arc<ListedRanges>) -> SubtaskResult {
-        SubtaskResult::Planning(
-            plan(&self.scheduler.registry, &self.job.id, round, &*self.work, &listed).await,
-        )
+        let planning = plan(&self.scheduler.registry, &self.job.id, round, &*self.work, &listed);
+        SubtaskResult::Planning(self.under_lease(planning).await)
+    }
+
+    async fn under_lease<T>(&self, work: impl Future<Output = T>) -> T {
+        match &self.lease {
+            Some(lease) => lease.guard(work).await,
+            None => work.await,
+        }
+    }
+
+    fn has_lost_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(JobLease::has_expired)
     }
 
     /// Handles an error: backs off if it is transient, otherwise leaves the job to other nodes or
@@ -192,15 +214,18 @@ impl JobRunner {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         if JOB_RETRIES.allows(&error, errors) && self.has_begun() {
             tracing::warn!(id, %error, "store unavailable; retrying the job with backoff");
-            scheduler.clock().sleep(JOB_RETRIES.base_delay(errors)).await;
+            tokio::select! {
+                () = scheduler.clock().sleep(JOB_RETRIES.base_delay(errors)) => {}
+                () = scheduler.wait_until(id, TrackedJob::is_over) => {}
+            }
         } else if self.job.node != scheduler.id
             && scheduler.candidate_nodes(&self.job).contains(&self.job.node)
         {
             tracing::warn!(id, %error, "job failed on this node; leaving it to the other nodes");
             scheduler.registry.update(id, |tracked| tracked.release_ranges(scheduler.id));
-            scheduler.wait_until_ended(id).await;
+            scheduler.wait_until(id, TrackedJob::is_over).await;
         } else {
-            scheduler.set_state(id, JobState::Stopped, Some(JobError::new("", &error)));
+            scheduler.end(id, Some(JobError::new("", &error)));
         }
         errors + 1
     }

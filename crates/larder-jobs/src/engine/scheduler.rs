@@ -4,15 +4,16 @@
 use std::{
     path::PathBuf,
     sync::{Arc, OnceLock, Weak},
+    time::Duration,
 };
 
 use larder_client::Filesystem;
 use larder_core::Clock;
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Job, JobError, JobPeers, JobReport, JobState},
+    wire::job::{Job, JobError, JobPeers, JobReport, JobState, Voter},
 };
-use larder_replication::Replicator;
+use larder_replication::{Replica, Replicator};
 use larder_snapshots::Snapshots;
 use larder_ufs::{layer::budget::Budgets, mount::StoreContext};
 use tokio::sync::watch;
@@ -20,16 +21,18 @@ use tokio::sync::watch;
 use crate::{
     kinds,
     state::{
-        ledger::Ledger,
-        pins::TablePins,
-        registry::{JobRegistry, TrackedJob},
-        store::JobStore,
+        lease::Process, ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore,
+        tracked::TrackedJob,
     },
     task::{context::JobContext, handle::JobHandle},
 };
 
 pub(crate) struct Scheduler {
     pub(crate) id: WorkerId,
+    /// When this process started, on [`Clock::since_boot`].
+    pub(crate) started: Duration,
+    /// Identifies this process if the node is not part of a cluster.
+    pub(crate) instance: u64,
     pub(crate) registry: Arc<JobRegistry>,
     pub(crate) filesystem: Arc<Filesystem>,
     /// This node's state directory.
@@ -59,6 +62,12 @@ impl std::fmt::Debug for Scheduler {
 impl Scheduler {
     pub(crate) fn clock(&self) -> &Clock {
         self.filesystem.clock()
+    }
+
+    pub(crate) fn process(&self) -> Process {
+        let instance = self.peers.get().map_or(self.instance, |peers| peers.instance());
+        let id = Voter { node: self.id, instance };
+        Process { id, clock: self.clock().clone(), started: self.started }
     }
 
     pub(crate) fn evicted_pages(&self) -> u64 {
@@ -94,9 +103,14 @@ impl Scheduler {
     /// Writes changed job state to disk, and drops the oldest finished jobs.
     pub(crate) async fn flush(&self) {
         self.log_ended();
-        self.store.write_changed(&self.registry).await;
+        self.registry.sync_tombstones(|job| !is_frequent(job));
+        // Failures are logged, and the next flush tries again.
+        let _ = self.store.write_changed(&self.registry).await;
+        if let Err(error) = self.registry.tombstones.0.save().await {
+            tracing::debug!(%error, "failed to save the tombstones of jobs");
+        }
         let _guard = self.store.writing.lock().await;
-        let old = self.registry.evict_old(|job| kinds::of(&job.work).properties().is_frequent);
+        let old = self.registry.evict_old(is_frequent);
         if !old.is_empty() {
             let remove = move |store: &JobStore| {
                 old.iter().for_each(|id| store.remove(id));
@@ -107,20 +121,44 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn set_state(&self, id: &str, state: JobState, why: Option<JobError>) {
-        let now = self.clock().now();
-        self.registry.update(id, |tracked| tracked.set_state(state, why, now));
+    /// Ends a job because its work is done or has failed. A failure does not replace another end.
+    pub(crate) fn end(&self, id: &str, failure: Option<JobError>) {
+        self.registry.update(id, |tracked| match failure {
+            None => self.set_state(tracked, JobState::Done, None),
+            Some(_) if tracked.is_over() => {}
+            Some(_) => self.set_state(tracked, JobState::Stopped, failure),
+        });
+    }
+
+    /// Changes a job's state. A job with leases reports its end only when none can be live.
+    pub(crate) fn set_state(
+        &self,
+        tracked: &mut TrackedJob,
+        state: JobState,
+        why: Option<JobError>,
+    ) {
+        tracked.set_state(state, why, self.clock().now());
+        if !kinds::needs_lease(&tracked.job) {
+            tracked.end(self.clock().now());
+        }
     }
 
     /// Waits until a job has finished, on any node.
     pub(crate) async fn wait_until_ended(&self, id: &str) {
+        self.wait_until(id, |tracked| tracked.last_change.state.has_ended()).await;
+    }
+
+    /// Waits until a job meets a condition or is no longer known.
+    pub(crate) async fn wait_until(&self, id: &str, is_met: impl Fn(&TrackedJob) -> bool) {
         let mut changes = self.registry.changes();
-        while self.registry.with_job(id, |tracked| tracked.last_change.state.has_ended())
-            == Some(false)
-        {
+        while self.registry.with_job(id, &is_met) == Some(false) {
             let _ = changes.changed().await;
         }
     }
+}
+
+fn is_frequent(job: &Job) -> bool {
+    kinds::of(&job.work).properties().is_frequent
 }
 
 /// Returns a job's report, with the counters of its rounds combined as its kind requires.

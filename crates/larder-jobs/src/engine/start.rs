@@ -14,7 +14,7 @@ use crate::{
     },
     location::directory::is_local,
     select::{file_list::FileList, filter::Filter},
-    state::rounds::REVISION,
+    state::rounds::{FILTER_REVISION, LEASE_REVISION},
     task::{throttle::Throttle, window::TimeWindow},
 };
 
@@ -105,8 +105,8 @@ impl Jobs {
             |list: &&FileList| !is_local && list.keys.len() > 1 && scheduler.peers.get().is_some();
         let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);
         let has_patterns = !options.include.is_empty() || !options.exclude.is_empty();
-        let revision = (changes_files || has_patterns || options.links).then_some(REVISION);
-        let job = Job {
+        let revision = (changes_files || has_patterns || options.links).then_some(FILTER_REVISION);
+        let mut job = Job {
             id: scheduler.new_job_id(),
             is_local: is_local || (file_list.is_some() && named_files_digest.is_none()),
             places,
@@ -117,7 +117,11 @@ impl Jobs {
             names_files,
             options: JobOptions { named_files, named_files_digest, revision, ..options },
             schedule,
+            voters: Vec::new(),
         };
+        if kinds::needs_lease(&job) {
+            (job.voters, job.options.revision) = (scheduler.choose_voters(), Some(LEASE_REVISION));
+        }
         let context = scheduler.context(&job);
         kind.open(&context)?;
         kind.validate(&context).await?;
@@ -126,8 +130,9 @@ impl Jobs {
             let id = id.clone();
             scheduler.store.unblock(move |store| store.write_file_list(&id, &file_list)).await?;
         }
-        let order = StateChange { number: 0, at: job.began, state: JobState::Running, why: None };
-        let update = JobUpdate { job, state_change: order, ranges: Vec::new(), asked_by: None };
+        let (at, state) = (job.began, JobState::Running);
+        let state_change = StateChange { number: 0, at, state, ending: None, why: None };
+        let update = JobUpdate { job, state_change, ranges: Vec::new(), asked_by: None };
         let persisted = update.clone();
         match scheduler.store.unblock(move |store| store.write(&persisted)).await {
             // A cache-only job can run without being persisted, because it leaves nothing that must

@@ -4,16 +4,17 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use larder_core::Result;
-use larder_protocol::wire::job::{Job, JobError, JobState};
+use larder_protocol::wire::job::{Job, JobError};
 use tokio::task::JoinSet;
 
 use crate::{
-    engine::{jobs::Jobs, run::JobRunner, scheduler::Scheduler},
+    engine::{jobs::Jobs, lease::JobLease, run::JobRunner, scheduler::Scheduler},
     kinds::{
         self,
         kind::{Operation, Work},
     },
     safety::own_directories::hide_internal_directories,
+    state::tracked::TrackedJob,
     task::{context::JobContext, progress::Progress},
 };
 
@@ -78,14 +79,15 @@ impl Scheduler {
     async fn run_job(self: Arc<Self>, id: &str) {
         let Some(job) = self.registry.with_job(id, |tracked| tracked.job.clone()) else { return };
         if !self.can_run(&job) {
-            return self.wait_until_ended(id).await;
+            self.wait_until(id, TrackedJob::is_over).await;
+        } else if self.wait_for_file_list(&job).await {
+            self.registry.update(id, |tracked| tracked.leases.is_running = true);
+            if let Err(error) = self.open_and_run(job.clone()).await {
+                self.end(id, Some(JobError::new("", &error)));
+            }
+            self.registry.update(id, |tracked| tracked.leases.is_running = false);
         }
-        if !self.wait_for_file_list(&job).await {
-            return;
-        }
-        if let Err(error) = self.open_and_run(job).await {
-            self.set_state(id, JobState::Stopped, Some(JobError::new("", &error)));
-        }
+        self.end_when_fenced(&job).await;
     }
 
     async fn open_and_run(self: &Arc<Self>, job: Job) -> Result<()> {
@@ -95,7 +97,8 @@ impl Scheduler {
             Work::PerFile(work) => {
                 hide_internal_directories(work.locations(), &context).await?;
                 let (scheduler, handle) = (Arc::clone(self), self.handle(&job.id));
-                JobRunner { scheduler, job, handle, work }.run().await;
+                let lease = kinds::needs_lease(&job).then(|| JobLease::new(self, &job.id));
+                JobRunner { scheduler, job, handle, work, lease }.run().await;
                 Ok(())
             }
             Work::Single(operation) => self.run_operation(&*operation, &context).await,
@@ -116,7 +119,7 @@ impl Scheduler {
             Ok(()) => {
                 progress.update(|range| (range.end, range.is_done) = (None, true));
                 progress.publish();
-                self.set_state(&context.job.id, JobState::Done, None);
+                self.end(&context.job.id, None);
                 Ok(())
             }
             // If the job has been resumed meanwhile, the supervisor starts it again.

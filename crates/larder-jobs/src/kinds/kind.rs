@@ -60,8 +60,7 @@ pub(crate) trait Kind: Send + Sync {
 /// How the engine treats the jobs of one kind.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Properties {
-    /// Whether the job modifies files. If so, only nodes that support the job's revision may run
-    /// it.
+    /// Whether the job modifies files, which a node may only do under a lease.
     pub(crate) changes_files: bool,
     /// Whether only the node that received the job may run it.
     pub(crate) is_node_bound: bool,

@@ -13,7 +13,7 @@ mod scan;
 pub(crate) mod snapshot;
 mod verify;
 
-use larder_protocol::wire::job::JobKind;
+use larder_protocol::wire::job::{Job, JobKind};
 
 /// Returns the implementation of a job's kind.
 pub(crate) fn of(work: &JobKind) -> Box<dyn kind::Kind> {
@@ -30,4 +30,10 @@ pub(crate) fn of(work: &JobKind) -> Box<dyn kind::Kind> {
             Box::new(snapshot::CreateSnapshot { path, name, keep })
         }
     }
+}
+
+/// Returns whether a node may work on a job only under a lease. All other jobs are harmless, and go
+/// on in any partition.
+pub(crate) fn needs_lease(job: &Job) -> bool {
+    of(&job.work).properties().changes_files && !job.options.is_dry_run
 }

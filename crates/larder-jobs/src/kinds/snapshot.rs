@@ -20,7 +20,7 @@ use larder_snapshots::{
 
 use crate::{
     kinds::kind::{Kind, Operation, Properties, RetryScope, Work, reject_all_options},
-    state::registry::TrackedJob,
+    state::tracked::TrackedJob,
     task::{context::JobContext, handle::JobHandle, progress::Progress},
 };
 

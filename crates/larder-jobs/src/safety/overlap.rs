@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, future::try_join_all, stream};
 use larder_client::{message::ListStart, write::FetchReply};
-use larder_core::{Clock, Error, FileStatus, Result, StoreKind, Version};
+use larder_core::{Clock, Error, FileStatus, Result, StoreKind, Version, fence};
 use larder_protocol::wire::job::CopySpec;
 use tokio::sync::{Mutex, OnceCell};
 
@@ -205,7 +205,7 @@ impl OverlapGuard {
             needs_proof: !first.1.is_empty() || self.moves,
             clock: self.task.clock.clone(),
         };
-        let outcome = tokio::spawn(Arc::new(probe).run()).await;
+        let outcome = tokio::spawn(fence::inherit(Arc::new(probe).run())).await;
         outcome.map_err(|error| {
             Error::internal("overlap check panicked or was cancelled").with_source(error)
         })?
@@ -275,7 +275,7 @@ impl Probe {
         let mut written = Vec::new();
         let outcome = self.write_and_look(&mut written).await;
         for (location, entry) in written {
-            if let Err(error) = location.remove(&entry, None).await {
+            if let Err(error) = fence::exempt(location.remove(&entry, None)).await {
                 tracing::warn!(
                     file = location.name(&entry.key),
                     %error,

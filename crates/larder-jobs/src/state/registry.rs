@@ -11,18 +11,16 @@ use std::{
 use larder_core::{Error, MountName, Result, UnixMillis};
 use larder_protocol::{
     member::WorkerId,
-    wire::{
-        job::{Job, JobCounters, JobError, JobReport, JobState, JobUpdate, KeyRange, StateChange},
-        job_health::JobOutcome,
-    },
+    wire::job::{Job, JobReport, JobState, JobUpdate, StateChange},
 };
 use tokio::sync::watch;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::{
-    range_table::{Coverage, RangeId, RangeTable, range_id, rank as range_rank},
+    range_table::{RangeId, range_id},
     rate::RateEstimator,
     schedules::Schedules,
+    tombstones::Tombstones,
+    tracked::TrackedJob,
 };
 
 /// Maximum number of finished jobs to retain.
@@ -32,25 +30,6 @@ const ENDED_MAX: usize = 200;
 const SCHEDULED_MAX: usize = 10;
 /// Maximum number of purged job ids to remember.
 const PURGED_MAX: usize = 1_024;
-
-/// This node's view of one job.
-#[derive(Debug, Clone)]
-pub(crate) struct TrackedJob {
-    pub(crate) job: Job,
-    pub(crate) last_change: StateChange,
-    pub(crate) table: RangeTable,
-    /// Ranges with updates not yet sent to peers.
-    unsent: BTreeSet<RangeId>,
-    /// Whether the last state change has yet to be sent to peers.
-    is_state_unsent: bool,
-    /// Whether there are changes not yet persisted.
-    pub(crate) is_dirty: bool,
-    rate_estimator: RateEstimator,
-    /// Sequence number of the last state change that ended the job and needs no log entry, because
-    /// it was already logged or happened before this node learned of the job. Prevents duplicate
-    /// log entries.
-    logged_end: Option<u64>,
-}
 
 /// All jobs known to this node, by id.
 #[derive(Debug)]
@@ -63,169 +42,21 @@ pub(crate) struct JobRegistry {
     changes: watch::Sender<u64>,
     /// The schedules that are configured on this node.
     pub(crate) schedules: Schedules,
+    /// Lock order: used after `jobs` is taken.
+    pub(crate) tombstones: Tombstones,
 }
 
-impl Default for JobRegistry {
-    fn default() -> Self {
+impl JobRegistry {
+    pub(crate) fn new(tombstones: Tombstones) -> Self {
         Self {
             jobs: Mutex::default(),
             purged: Mutex::default(),
             changes: watch::Sender::new(0),
             schedules: Schedules::default(),
-        }
-    }
-}
-
-impl TrackedJob {
-    pub(crate) fn new(update: JobUpdate) -> Self {
-        let mut table = RangeTable::default();
-        for range in update.ranges {
-            table.merge(range);
-        }
-        let unsent = table.all().map(range_id).collect();
-        Self {
-            logged_end: update.state_change.state.has_ended().then_some(update.state_change.number),
-            job: update.job,
-            last_change: update.state_change,
-            table,
-            unsent,
-            is_state_unsent: true,
-            is_dirty: true,
-            rate_estimator: RateEstimator::default(),
+            tombstones,
         }
     }
 
-    /// Returns the job's full state as an update.
-    pub(crate) fn full_update(&self) -> JobUpdate {
-        let ranges = self.table.all().cloned().collect();
-        JobUpdate {
-            job: self.job.clone(),
-            state_change: self.last_change.clone(),
-            ranges,
-            asked_by: None,
-        }
-    }
-
-    /// Returns a hash of everything that decides a merge, which is equal on nodes that agree.
-    pub(crate) fn fingerprint(&self) -> u64 {
-        let ranges = self.table.all().map(|it| (it.round, &it.after, it.level, range_rank(it)));
-        let all = (&self.job.id, rank(&self.last_change), ranges.collect::<Vec<_>>());
-        xxh3_64(&serde_json::to_vec(&all).expect("plain values"))
-    }
-
-    /// Returns the progress of an operation that has committed to publishing its result.
-    pub(crate) fn committed_range(&self) -> Option<&KeyRange> {
-        self.table.all().find(|range| range.attempt_began.is_some())
-    }
-
-    fn has_unsent(&self) -> bool {
-        self.is_state_unsent || !self.unsent.is_empty()
-    }
-
-    fn take_unsent(&mut self) -> JobUpdate {
-        self.is_state_unsent = false;
-        let unsent = std::mem::take(&mut self.unsent);
-        let ranges = unsent.iter().filter_map(|at| self.table.get(at).cloned()).collect();
-        JobUpdate {
-            job: self.job.clone(),
-            state_change: self.last_change.clone(),
-            ranges,
-            asked_by: None,
-        }
-    }
-
-    /// Merges a local or remote update. Returns whether it changed anything.
-    fn merge(&mut self, update: JobUpdate) -> bool {
-        let mut is_new = false;
-        if rank(&update.state_change) > rank(&self.last_change) {
-            self.last_change = update.state_change;
-            is_new = true;
-        }
-        for range in update.ranges {
-            let at = range_id(&range);
-            if self.table.merge(range) {
-                self.unsent.insert(at);
-                is_new = true;
-            }
-        }
-        self.is_dirty |= is_new;
-        is_new
-    }
-
-    pub(crate) fn publish(&mut self, range: KeyRange) {
-        let at = range_id(&range);
-        if self.table.merge(range) {
-            self.unsent.insert(at);
-            self.is_dirty = true;
-        }
-    }
-
-    /// Returns whether a range that this node is processing is already done or was claimed by
-    /// another node. If two nodes claim a range at the same time, exactly one continues.
-    pub(crate) fn is_taken(&self, mine: &KeyRange) -> bool {
-        self.table.get(&range_id(mine)).is_none_or(|tracked| {
-            let is_later = (tracked.turn, tracked.by) > (mine.turn, mine.by);
-            tracked.is_done || tracked.end != mine.end || (tracked.by != mine.by && is_later)
-        })
-    }
-
-    /// Records progress on a range that this node is processing. Returns `false` if another node
-    /// has taken it over.
-    pub(crate) fn advance(&mut self, mine: &mut KeyRange) -> bool {
-        mine.turn += 1;
-        if !mine.is_done && self.is_taken(mine) {
-            return false;
-        }
-        // Multipart uploads are recorded directly in the range table, so copy them from there to
-        // avoid overwriting them.
-        if let Some(tracked) = self.table.get(&range_id(mine)) {
-            (mine.turn, mine.uploads) = (mine.turn.max(tracked.turn + 1), tracked.uploads.clone());
-        }
-        if mine.is_done {
-            mine.uploads.clear();
-        }
-        self.publish(mine.clone());
-        true
-    }
-
-    /// Releases this node's unfinished ranges so that other nodes can claim them.
-    pub(crate) fn release_ranges(&mut self, me: WorkerId) {
-        let mine = self.table.all().filter(|range| !range.is_done && range.by == Some(me));
-        let mine: Vec<KeyRange> = mine.cloned().collect();
-        for range in mine {
-            self.publish(KeyRange { by: None, turn: range.turn + 1, ..range });
-        }
-    }
-
-    pub(crate) fn set_state(&mut self, state: JobState, why: Option<JobError>, now: UnixMillis) {
-        self.last_change = StateChange { number: self.last_change.number + 1, at: now, state, why };
-        self.is_state_unsent = true;
-        self.is_dirty = true;
-    }
-
-    /// Returns the job's report. `counters` are those of all rounds, which the job's kind combines.
-    pub(crate) fn report(&self, mut counters: JobCounters) -> JobReport {
-        let (files_found, bytes_found, _) = self.table.totals(0);
-        counters.limit_moving_bytes(self.last_change.state, bytes_found);
-        let mut report = JobReport {
-            rate: None,
-            job: self.job.clone(),
-            state: self.last_change.state,
-            outcome: JobOutcome::default(),
-            since: self.last_change.at,
-            why: self.last_change.why.clone(),
-            files_found,
-            bytes_found,
-            is_listed: self.table.coverage(0, false) == Coverage::End,
-            counters,
-        };
-        report.outcome = JobOutcome::from_report(&report);
-        report.rate = self.rate_estimator.rate(&report);
-        report
-    }
-}
-
-impl JobRegistry {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, TrackedJob>> {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -253,7 +84,10 @@ impl JobRegistry {
     }
 
     /// Merges an update for a job. Returns whether it changed anything.
-    pub(crate) fn merge(&self, update: JobUpdate) -> bool {
+    pub(crate) fn merge(&self, mut update: JobUpdate) -> bool {
+        if let Some(end) = self.tombstones.end_of(&update.job, &update.state_change) {
+            update.state_change = end;
+        }
         let mut jobs = self.lock();
         let is_new = match jobs.get_mut(&update.job.id) {
             Some(tracked) => tracked.merge(update),
@@ -278,11 +112,31 @@ impl JobRegistry {
     pub(crate) fn merge_remote(&self, update: JobUpdate) {
         let id = update.job.id.clone();
         let ranges: Vec<RangeId> = update.ranges.iter().map(range_id).collect();
-        let unsent = self.with_job(&id, |tracked| tracked.unsent.clone()).unwrap_or_default();
+        let unsent = self.with_job(&id, |tracked| tracked.unsent.clone());
+        if unsent.is_none() && self.tombstones.may_have_dropped(&update.job) {
+            return;
+        }
+        let unsent = unsent.unwrap_or_default();
         if self.merge(update)
             && let Some(tracked) = self.lock().get_mut(&id)
         {
             tracked.unsent.retain(|at| unsent.contains(at) || !ranges.contains(at));
+        }
+    }
+
+    /// Writes a tombstone for each job that has ended and `needs_one`, and ends the jobs whose
+    /// tombstones have come from other nodes.
+    pub(crate) fn sync_tombstones(&self, needs_one: impl Fn(&Job) -> bool) {
+        let mut has_changed = false;
+        for tracked in self.lock().values_mut().filter(|tracked| needs_one(&tracked.job)) {
+            match self.tombstones.end_of(&tracked.job, &tracked.last_change) {
+                Some(end) => has_changed |= tracked.merge_state(end),
+                None => self.tombstones.record(&tracked.job, &tracked.last_change),
+            }
+        }
+        self.tombstones.trim();
+        if has_changed {
+            self.changes.send_modify(|count| *count += 1);
         }
     }
 
@@ -303,13 +157,22 @@ impl JobRegistry {
         self.lock().get(id).map(read)
     }
 
+    /// Modifies what no subscriber waits for.
+    pub(crate) fn with_job_mut<T>(
+        &self,
+        id: &str,
+        change: impl FnOnce(&mut TrackedJob) -> T,
+    ) -> Option<T> {
+        self.lock().get_mut(id).map(change)
+    }
+
     /// Modifies a job's state and notifies subscribers.
     pub(crate) fn update<T>(
         &self,
         id: &str,
         change: impl FnOnce(&mut TrackedJob) -> T,
     ) -> Option<T> {
-        let changed = self.lock().get_mut(id).map(change);
+        let changed = self.with_job_mut(id, change);
         self.changes.send_modify(|count| *count += 1);
         changed
     }
@@ -419,9 +282,4 @@ impl JobRegistry {
         jobs.retain(|id, _| !old.contains(id));
         old
     }
-}
-
-/// Orders state changes so that all nodes pick the same one of two concurrent changes.
-fn rank(state_change: &StateChange) -> (u64, JobState, UnixMillis) {
-    (state_change.number, state_change.state, state_change.at)
 }

@@ -5,7 +5,7 @@
 
 use larder_protocol::wire::job::{JobCounters, KeyRange};
 
-use crate::state::{range_table::Coverage, registry::TrackedJob};
+use crate::state::{range_table::Coverage, tracked::TrackedJob};
 
 /// The round that every job has. It copies, loads or removes files, and counts work for later
 /// rounds.
@@ -20,9 +20,11 @@ pub(crate) const REMOVE_SOURCES: u8 = 3;
 /// Sentinel for "all rounds are done".
 pub(crate) const FINISHED: u8 = 4;
 
-/// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of jobs started
-/// by this release.
-pub(crate) const REVISION: u8 = 1;
+/// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of a job whose
+/// nodes must know today's filters, links and rounds.
+pub(crate) const FILTER_REVISION: u8 = 1;
+/// The revision of a job whose nodes must also hold leases. This release knows no later one.
+pub(crate) const LEASE_REVISION: u8 = 2;
 
 impl TrackedJob {
     /// Returns the round in progress, or [`FINISHED`]. `is_needed` selects the rounds after the

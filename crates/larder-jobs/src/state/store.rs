@@ -14,10 +14,7 @@ use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::JobUpdate;
 
-use crate::{
-    select::file_list::FileList,
-    state::registry::{JobRegistry, TrackedJob},
-};
+use crate::{select::file_list::FileList, state::registry::JobRegistry};
 
 const EXTENSION: &str = "json";
 const NATIVE_MARKER: &str = "native";
@@ -33,8 +30,9 @@ const STRAY_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct JobStore {
     directory: PathBuf,
-    /// Held while job records are written or purged, so that writes keep their order.
-    pub(crate) writing: tokio::sync::Mutex<()>,
+    /// Held while job records are written or purged, so that writes keep their order. The value
+    /// tells whether the last write failed.
+    pub(crate) writing: tokio::sync::Mutex<bool>,
 }
 
 impl JobStore {
@@ -53,35 +51,28 @@ impl JobStore {
         done.map_err(task_error)?
     }
 
-    /// Writes every job that has changed. Failures are logged.
-    pub(crate) async fn write_changed(self: &Arc<Self>, registry: &Arc<JobRegistry>) {
-        let _guard = self.writing.lock().await;
+    /// Writes every job that has changed. The writes stay ordered even if the future is dropped.
+    /// A job that fails to be written is written by the next call.
+    pub(crate) async fn write_changed(self: &Arc<Self>, registry: &Arc<JobRegistry>) -> Result<()> {
         let (store, registry) = (Arc::clone(self), Arc::clone(registry));
-        let writing = tokio::task::spawn_blocking(move || {
+        let write_all = move |store: &Self| {
+            let mut result = Ok(());
             for update in registry.take_dirty() {
                 if let Err(error) = store.write(&update) {
-                    tracing::warn!(id = update.job.id, %error, "failed to persist job progress");
+                    registry.with_job_mut(&update.job.id, |tracked| tracked.is_dirty = true);
+                    result = Err(error);
                 }
             }
-        });
-        // A panic was already reported.
-        let _ = writing.await;
-    }
-
-    /// Writes one job immediately. The write stays ordered relative to other writes even if the
-    /// future is dropped.
-    pub(crate) async fn write_now(
-        self: &Arc<Self>,
-        registry: &Arc<JobRegistry>,
-        id: &str,
-    ) -> Result<()> {
-        let (store, registry, id) = (Arc::clone(self), Arc::clone(registry), id.to_owned());
+            result
+        };
         let writing = tokio::spawn(async move {
-            let _guard = store.writing.lock().await;
-            let Some(update) = registry.with_job(&id, TrackedJob::full_update) else {
-                return Ok(());
-            };
-            store.unblock(move |store| store.write(&update)).await
+            let mut is_failing = store.writing.lock().await;
+            let result = store.unblock(write_all).await;
+            if let (Err(error), false) = (&result, *is_failing) {
+                tracing::warn!(%error, "failed to persist job progress");
+            }
+            *is_failing = result.is_err();
+            result
         });
         writing.await.map_err(task_error)?
     }

@@ -26,7 +26,7 @@ pub(crate) struct JobHandle {
 impl JobHandle {
     /// Returns the job's run state, or `None` if the job is no longer known.
     pub(crate) fn state(&self) -> Option<JobState> {
-        self.registry.with_job(&self.id, |tracked| tracked.last_change.state)
+        self.registry.with_job(&self.id, |tracked| tracked.last_change.target())
     }
 
     /// Returns whether the current time is within the job's time window.
@@ -43,13 +43,8 @@ impl JobHandle {
     }
 
     /// Writes the job's state to disk now, rather than with the next periodic flush.
-    pub(crate) async fn persist(&self) {
-        self.store.write_changed(&self.registry).await;
-    }
-
-    /// Like [`JobHandle::persist`], for a change that must not be lost.
-    pub(crate) async fn persist_or_fail(&self) -> Result<()> {
-        self.store.write_now(&self.registry, &self.id).await
+    pub(crate) async fn persist(&self) -> Result<()> {
+        self.store.write_changed(&self.registry).await
     }
 
     /// Appends lines to the job's per-file report. Failures are logged.

@@ -17,7 +17,7 @@ use larder_protocol::{
 };
 
 use crate::{
-    state::{range_table::range_id, registry::TrackedJob, store::JobStore},
+    state::{range_table::range_id, store::JobStore, tracked::TrackedJob},
     task::handle::JobHandle,
 };
 
@@ -67,7 +67,7 @@ impl Progress {
             };
             if self.job.registry.update(&self.job.id, commit).flatten().is_some() {
                 self.update(|range| range.attempt_began = Some(began));
-                return self.job.persist_or_fail().await;
+                return self.job.persist().await;
             }
         }
     }
@@ -87,7 +87,7 @@ impl Progress {
         self.job.store.unblock(clear).await?;
         self.update(|range| *range = empty_range(range.by));
         self.publish();
-        self.job.persist_or_fail().await
+        self.job.persist().await
     }
 
     /// Waits while the job is paused, then fails like [`Progress::check_stopped`].

@@ -4,7 +4,7 @@
 use larder_protocol::wire::job::Upload;
 
 use crate::{
-    state::{range_table::RangeId, registry::TrackedJob},
+    state::{range_table::RangeId, tracked::TrackedJob},
     task::handle::JobHandle,
 };
 

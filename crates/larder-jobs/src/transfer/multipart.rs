@@ -121,7 +121,8 @@ fn upload_recorder(uploads: &UploadTracker, from: &Entry) -> RecordUploadId {
         let (uploads, key, version) = (uploads.clone(), key.clone(), version.clone());
         async move {
             uploads.put(&key.clone(), Some(Upload { key, version, name, copy: None }));
-            uploads.job.persist().await;
+            // The upload does not depend on it; only resuming after a crash does.
+            let _ = uploads.job.persist().await;
             Ok(())
         }
         .boxed()

@@ -11,7 +11,7 @@ use larder_core::{ErrorKind, MountName, UnixMillis, Version};
 use serde::{Deserialize, Serialize};
 
 pub use super::job_options::{Hit, JobOptions, PatternHits, SkipCriterion};
-pub use super::job_peers::{FileListRequest, JobPeers, JobUpdateListener};
+pub use super::job_peers::{FileListRequest, JobPeers, JobUpdateListener, Voter};
 pub use super::load_progress::LoadProgress;
 pub use super::table::{LoadedSnapshot, TableOptions};
 use crate::member::WorkerId;
@@ -50,6 +50,10 @@ pub struct Job {
     /// Identifies the schedule that started the job, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
+    /// The nodes whose majority grants the job's leases. Empty if the job changes no files, or was
+    /// started by a release without leases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<Voter>,
 }
 
 /// The result of processing one file.
@@ -188,13 +192,17 @@ pub enum JobState {
 /// The latest change to a job's state. In a conflict, the later change wins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StateChange {
-    /// A sequence number, incremented on each change.
+    /// A sequence number, raised by each change.
     pub number: u64,
     /// When the change was made.
     pub at: UnixMillis,
     /// The new state.
     #[serde(rename = "course")]
     pub state: JobState,
+    /// The state in which the job ends once none of its leases can be live. Until then `state` is
+    /// `Paused`, which is what a release without leases acts on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ending: Option<JobState>,
     /// The fatal error that stopped the job, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<JobError>,
@@ -372,6 +380,9 @@ pub struct JobReport {
     /// The recent throughput, while the job is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<JobRate>,
+    /// Why this node gets no lease for the job, or why the job can't report its end yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
 }
 
 /// A job's throughput across all nodes.
@@ -456,6 +467,14 @@ impl JobError {
     #[must_use]
     pub fn new(path: impl Into<String>, error: &larder_core::Error) -> Self {
         Self { path: path.into(), kind: error.kind(), why: error.to_string() }
+    }
+}
+
+impl StateChange {
+    /// Returns the state that the job is in, or is ending in.
+    #[must_use]
+    pub fn target(&self) -> JobState {
+        self.ending.unwrap_or(self.state)
     }
 }
 

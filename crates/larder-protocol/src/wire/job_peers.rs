@@ -19,6 +19,15 @@ pub struct FileListRequest {
     pub offset: u64,
 }
 
+/// A node that grants leases for jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voter {
+    /// The node.
+    pub node: WorkerId,
+    /// The node's process at the time, or zero if it was not known.
+    pub instance: u64,
+}
+
 /// Receives the messages of other nodes about jobs.
 #[async_trait]
 pub trait JobUpdateListener: Debug + Send + Sync {
@@ -37,6 +46,16 @@ pub trait JobUpdateListener: Debug + Send + Sync {
 pub trait JobPeers: Debug + Send + Sync {
     /// Returns the peers that are believed to be reachable, or were very recently.
     fn reachable(&self) -> Vec<WorkerId>;
+
+    /// Returns the members, reachable or not, that may vote on a new job. Cache-only nodes come and
+    /// go, so they vote only if there are no others.
+    fn voters(&self) -> Vec<Voter>;
+
+    /// Returns whether a node has left the cluster or was forgotten.
+    fn has_left(&self, node: WorkerId) -> bool;
+
+    /// Returns the number that distinguishes this process from the node's earlier ones.
+    fn instance(&self) -> u64;
 
     /// Sends an update to a peer.
     ///

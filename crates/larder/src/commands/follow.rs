@@ -410,16 +410,23 @@ struct ProgressReporter {
     clock: Clock,
     started: Duration,
     last_printed: Duration,
+    /// The last reason for waiting that was printed.
+    waiting: Option<String>,
 }
 
 impl ProgressReporter {
     fn new(format: Format) -> Self {
         let clock = Clock::system();
         let started = clock.elapsed();
-        Self { format, bar: display::progress_bar(format), clock, started, last_printed: started }
+        let bar = display::progress_bar(format);
+        Self { format, bar, clock, started, last_printed: started, waiting: None }
     }
 
     fn update(&mut self, report: &JobReport) {
+        if let Some(why) = report.waiting.as_ref().filter(|_| report.waiting != self.waiting) {
+            self.bar.suspend(|| output::message(&format!("waiting: {why}")));
+        }
+        self.waiting.clone_from(&report.waiting);
         if self.format == Format::Json {
             return;
         }

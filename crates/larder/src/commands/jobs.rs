@@ -54,6 +54,7 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
                 let faults = job.counters.errors.iter().chain(&job.why);
                 return faults
                     .map(|fault| format!("  {} {}", fault.path, fault.why))
+                    .chain(job.waiting.iter().map(|why| format!("  waiting: {why}")))
                     .try_for_each(|line| output::line(&line));
             }
             Ok(())
@@ -73,8 +74,19 @@ async fn change_state(state: &Path, command: &JobCommand, format: Format) -> Res
         JobCommand::Stop(job) => (&job.id, JobState::Stopped),
     };
     let body = JobStateBody { id: id.clone(), state: course };
-    let job: JobReport = ControlClient::connect(state).await?.post("/v1/jobs/order", &body).await?;
-    print_job(&job, format)
+    match ControlClient::connect(state)
+        .await?
+        .post("/v1/jobs/order", &body)
+        .await
+        .map_err(CliError::from)
+    {
+        Ok(job) => print_job(&job, format),
+        // No store is unavailable here: some node has not confirmed the change.
+        Err(error) if error.exit == Exit::Unavailable => {
+            Err(CliError { exit: Exit::Failed, ..error })
+        }
+        Err(error) => Err(error),
+    }
 }
 
 fn print_jobs(jobs: &[JobReport], format: Format) -> Result<(), CliError> {
@@ -111,7 +123,10 @@ fn row(report: &JobReport) -> [String; 5] {
         0 => String::new(),
         failed => format!(", {failed} failed"),
     };
-    let rate = rate.map(speed).unwrap_or_default();
+    let rate = match report.waiting {
+        Some(_) => ", waiting".to_owned(),
+        None => rate.map(speed).unwrap_or_default(),
+    };
     let (done, total) = (HumanBytes(counters.bytes_done()), HumanBytes(*bytes_found));
     [
         job.id.clone(),

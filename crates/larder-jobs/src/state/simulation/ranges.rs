@@ -2,88 +2,49 @@
 //! Simulates one job on nodes that crash, restart from their persisted state, disagree about
 //! membership, split keys differently, and receive messages late, twice or never.
 
-use larder_core::Random;
-use larder_protocol::{
-    member::WorkerId,
-    wire::job::{JobUpdate, KeyRange},
-};
+use larder_core::{Clock, Random, UnixMillis};
+use larder_protocol::{member::WorkerId, wire::job::JobUpdate};
 
-use crate::state::{
-    range_table::Coverage,
-    registry::{JobRegistry, TrackedJob},
-    rounds::FINISHED,
-};
+use super::work::{ID, Work, new_job, new_registry};
+use crate::state::{registry::JobRegistry, rounds::FINISHED, tracked::TrackedJob};
 
 const KEYS: u64 = 600;
 const NODES: u64 = 4;
-const JOB: &str = r#"{"job":{"id":"j","work":{"remove":{"path":"/lake/"}},"uid":0,"began":0,
-    "node":0},"order":{"number":0,"at":0,"course":"running"},"ranges":[]}"#;
 
 struct Node {
     id: WorkerId,
     board: JobRegistry,
     disk: JobUpdate,
-    /// The nodes that this node considers alive.
-    live_nodes: Vec<WorkerId>,
-    /// The range in progress and the last key completed.
-    work: Option<(KeyRange, u64)>,
+    work: Work,
 }
 
 impl Node {
     fn start(id: WorkerId, disk: JobUpdate) -> Self {
-        let registry = JobRegistry::default();
+        let registry = new_registry(&Clock::manual(UnixMillis(0)));
         registry.merge(disk.clone());
-        Self {
-            id,
-            board: registry,
-            disk,
-            live_nodes: (0..NODES).map(WorkerId).collect(),
-            work: None,
-        }
+        Self { id, board: registry, disk, work: Work::new(id, NODES, KEYS) }
     }
 
     fn with_job<T>(&self, change: impl FnOnce(&mut TrackedJob) -> T) -> T {
-        self.board.update("j", change).expect("the node knows the job")
+        self.board.update(ID, change).expect("the node knows the job")
     }
 
-    fn plan(&self, length: u64) {
-        self.with_job(|tracked| {
-            let Coverage::Key(after) = tracked.table.coverage(0, false) else { return };
-            let end = after.parse().unwrap_or(0) + length;
-            let (end, number) =
-                ((end < KEYS).then(|| format!("{end:04}")), tracked.table.next_number(0));
-            tracked.publish(KeyRange { after, end, number, ..KeyRange::default() });
+    /// Plans a range of `length` keys, and claims a range or processes its next key.
+    fn work(&mut self, length: u64, done: &mut [u32]) {
+        self.board.update(ID, |tracked| {
+            self.work.plan(tracked, length);
+            if let Some(key) = self.work.next_key(tracked) {
+                done[key as usize] += 1;
+                self.work.finish_key(tracked);
+            }
         });
-    }
-
-    /// Claims a range, or processes its next key.
-    fn work(&mut self, done: &mut [u32]) {
-        let (mut range, at) = match self.work.take() {
-            Some((range, _)) if self.with_job(|tracked| tracked.is_taken(&range)) => return,
-            Some((range, at)) => {
-                done[at as usize] += 1;
-                let end = range.end.as_ref().map_or(KEYS, |end| end.parse().unwrap());
-                (KeyRange { is_done: at + 1 == end, ..range }, at + 1)
-            }
-            None => {
-                let next = self.with_job(|it| {
-                    it.table.next_for(0, self.id, &self.live_nodes, |_| false).cloned()
-                });
-                let Some(next) = next else { return };
-                let at = next.after.parse().unwrap_or(0);
-                (KeyRange { by: Some(self.id), ..next }, at)
-            }
-        };
-        if self.with_job(|tracked| tracked.advance(&mut range)) && !range.is_done {
-            self.work = Some((range, at));
-        }
     }
 }
 
 /// Injects faults for `fault_steps` steps, then runs the job to completion. Returns how often each
 /// key was processed.
 fn run(seed: u64, fault_steps: u32) -> Vec<u32> {
-    let (random, job) = (Random::seeded(seed), serde_json::from_str::<JobUpdate>(JOB).unwrap());
+    let (random, job) = (Random::seeded(seed), new_job());
     let mut nodes: Vec<Node> =
         (0..NODES).map(|id| Node::start(WorkerId(id), job.clone())).collect();
     let (mut done, mut late) = (vec![0; KEYS as usize], Vec::new());
@@ -91,19 +52,16 @@ fn run(seed: u64, fault_steps: u32) -> Vec<u32> {
         let (at, injects_faults) = (random.below(NODES) as usize, step < fault_steps);
         let node = &mut nodes[at];
         match random.below(60) {
-            _ if !injects_faults => node.live_nodes = (0..NODES).map(WorkerId).collect(),
+            _ if !injects_faults => node.work.live_nodes = (0..NODES).map(WorkerId).collect(),
             0 => *node = Node::start(node.id, node.disk.clone()),
             1..=3 => node.disk = node.with_job(|tracked| tracked.full_update()),
-            4 => node.live_nodes.retain(|it| *it == node.id || random.below(2) == 0),
+            4 => node.work.live_nodes.retain(|it| *it == node.id || random.below(2) == 0),
             5..=12 if !late.is_empty() => node
                 .board
                 .merge_remote(JobUpdate::clone(&late[random.below(late.len() as u64) as usize])),
             _ => {}
         }
-        if node.live_nodes[0] == node.id {
-            node.plan(3 + random.below(5));
-        }
-        node.work(&mut done);
+        node.work(3 + random.below(5), &mut done);
         let mut messages = node.board.take_unsent();
         messages.extend((step % 97 == 0).then(|| node.with_job(|tracked| tracked.full_update())));
         for message in messages {

@@ -1,0 +1,237 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Polls the nodes to take and renew a job's lease, and to end the job. `state::lease` describes
+//! the protocol and makes its decisions.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::future::{join, join_all};
+use larder_core::{Error, Fence, Result};
+use larder_protocol::{
+    member::WorkerId,
+    wire::job::{Job, JobState, Voter},
+};
+use larder_replication::{Peer, describe_unconfirmed};
+use serde_json::Value;
+use tokio::sync::OnceCell;
+
+use crate::{
+    engine::{replication::Receipt, scheduler::Scheduler},
+    state::{
+        lease::{GRANT_DURATION, LeaseReport, Obstacle, Poll},
+        tracked::TrackedJob,
+    },
+};
+
+/// Interval between renewals of a lease, and the longest between other polls.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a poll is first repeated. It doubles with each failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+/// The most renewal intervals for which a node leaves ending a job to the nodes before it.
+const END_RANK_MAX: u32 = 5;
+
+/// The lease of one run of a job on this node. It is taken when there is work for the node. Once it
+/// has expired, the run must be abandoned.
+pub(crate) struct JobLease {
+    scheduler: Arc<Scheduler>,
+    id: String,
+    fence: OnceCell<Fence>,
+}
+
+impl JobLease {
+    pub(crate) fn new(scheduler: &Arc<Scheduler>, id: &str) -> Self {
+        Self { scheduler: Arc::clone(scheduler), id: id.to_owned(), fence: OnceCell::new() }
+    }
+
+    /// Runs `work` under the lease, after waiting for it if necessary.
+    pub(crate) async fn guard<T>(&self, work: impl Future<Output = T>) -> T {
+        self.fence.get_or_init(|| self.acquire()).await.clone().scope(work).await
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.fence.get().is_some_and(|fence| !fence.is_valid())
+    }
+
+    /// Keeps the lease valid for as long as the voters allow. Never returns.
+    pub(crate) async fn keep_renewed(&self) {
+        loop {
+            let renewal = async {
+                if self.fence.get().is_some_and(Fence::is_valid) {
+                    // The fence expires if this keeps failing.
+                    let _ = self.apply().await;
+                }
+            };
+            join(renewal, self.scheduler.clock().sleep(RENEWAL_INTERVAL)).await;
+        }
+    }
+
+    async fn acquire(&self) -> Fence {
+        let mut delay = RETRY_DELAY_MIN;
+        loop {
+            match self.apply().await {
+                Ok(fence) => {
+                    self.scheduler.registry.update(&self.id, |tracked| tracked.waiting = None);
+                    return fence;
+                }
+                Err(obstacle) => self.scheduler.back_off(&self.id, &obstacle, &mut delay).await,
+            }
+        }
+    }
+
+    async fn apply(&self) -> Result<Fence, Obstacle> {
+        let me = self.scheduler.process();
+        let poll = self.scheduler.poll(&self.id, Some(me.id.instance)).await;
+        let take = |tracked: &mut TrackedJob| tracked.take_lease(&me, &poll);
+        self.scheduler.registry.update(&self.id, take).unwrap_or(Err(Obstacle::State))
+    }
+}
+
+impl Scheduler {
+    /// Chooses the voters of a new job: all members or, if no majority of them is reachable, those
+    /// that are. Any fixed set is safe, and this one lets a job start in any partition.
+    pub(crate) fn choose_voters(&self) -> Vec<Voter> {
+        let (all, peers) = (self.current_voters(), self.peers());
+        let is_away =
+            |voter: &Voter| peers.iter().any(|it| it.is_away && it.id == voter.node.to_string());
+        let reachable: Vec<Voter> = all.iter().copied().filter(|voter| !is_away(voter)).collect();
+        match reachable.len() {
+            0 => vec![self.process().id],
+            count if count * 2 > all.len() => all,
+            _ => reachable,
+        }
+    }
+
+    /// Ends a job that is ending, once none of its leases can be live. Returns at once for any
+    /// other job, and when another node has ended or resumed it.
+    pub(crate) async fn end_when_fenced(&self, job: &Job) {
+        let ending = || self.registry.with_job(&job.id, |it| it.last_change.ending).flatten();
+        // The nodes take turns, so that usually only one of them polls.
+        let nodes = self.candidate_nodes(job);
+        let rank = nodes.iter().take_while(|node| **node != self.id).map(|_| 1).sum::<u32>();
+        let turn = RENEWAL_INTERVAL * (rank + u32::from(!self.can_run(job))).min(END_RANK_MAX);
+        let polls = async {
+            let mut delay = RETRY_DELAY_MIN;
+            self.clock().sleep(turn).await;
+            if ending() == Some(JobState::Done) {
+                // The last results of other nodes belong in the job's report.
+                self.exchange_state(std::slice::from_ref(&job.id), &nodes).await;
+            }
+            loop {
+                let (poll, now) = (self.poll(&job.id, None).await, self.clock().now());
+                match self.registry.update(&job.id, |tracked| tracked.try_end(&poll, now)) {
+                    Some(Err(obstacle)) => self.back_off(&job.id, &obstacle, &mut delay).await,
+                    _ => return,
+                }
+                self.clock().sleep(turn).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_until(&job.id, |tracked| tracked.last_change.ending.is_none()) => {}
+            () = polls => {}
+        }
+    }
+
+    /// Answers a poll of this or another node.
+    pub(crate) async fn answer_poll(
+        &self,
+        id: &str,
+        applicant: Option<u64>,
+    ) -> Result<LeaseReport> {
+        let me = self.process();
+        let report = self.registry.with_job_mut(id, |tracked| tracked.answer_poll(&me, applicant));
+        let report = report.ok_or_else(|| Error::not_found(format!("job {id} not found")))?;
+        if report.state.target().has_ended() {
+            self.store.write_changed(&self.registry).await?;
+        }
+        Ok(report)
+    }
+
+    /// Sends a job's state to all reachable nodes, and collects their reports.
+    async fn poll(&self, id: &str, applicant: Option<u64>) -> Poll {
+        let began = self.clock().since_boot();
+        let mut poll = Poll { began, voters: BTreeSet::new(), reports: Vec::new() };
+        let Some(update) = self.registry.with_job(id, |it| it.update_with(Vec::new())) else {
+            return poll;
+        };
+        let receipt = Receipt::Poll { id: id.to_owned(), applicant };
+        let mut peers = self.peers();
+        peers.retain(|peer| !peer.is_away);
+        let remote = join_all(peers.iter().map(|it| self.request_receipt(it, &update, &receipt)));
+        let (own, receipts) = join(self.answer_poll(id, applicant), remote).await;
+        poll.reports.extend(own.ok());
+        poll.voters = self.remaining_voters(&update.job);
+        for (peer, receipt) in peers.iter().zip(receipts) {
+            match receipt {
+                // A release without leases does not vote.
+                Ok(Value::Null) => poll.voters.retain(|node| node.to_string() != peer.id),
+                Ok(report) => poll.reports.extend(serde_json::from_value(report).ok()),
+                Err(error) => {
+                    tracing::debug!(id, node = peer.id, %error, "a poll was not answered")
+                }
+            }
+        }
+        if poll.voters.is_empty() {
+            poll.voters.insert(self.id);
+        }
+        poll
+    }
+
+    /// Returns a job's voters that are still members or, if there are none, the current ones.
+    fn remaining_voters(&self, job: &Job) -> BTreeSet<WorkerId> {
+        let mut voters = job.voters.clone();
+        voters.retain(|voter| self.peers.get().is_some_and(|peers| !peers.has_left(voter.node)));
+        if voters.is_empty() {
+            voters = self.current_voters();
+        }
+        voters.iter().map(|voter| voter.node).collect()
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        self.replicator.get().map(|it| it.peers()).unwrap_or_default()
+    }
+
+    fn current_voters(&self) -> Vec<Voter> {
+        self.peers.get().map_or_else(|| vec![self.process().id], |peers| peers.voters())
+    }
+
+    /// Waits before the next poll. If polls have been failing for a while, reports why.
+    async fn back_off(&self, id: &str, obstacle: &Obstacle, delay: &mut Duration) {
+        if *delay * 4 > RENEWAL_INTERVAL
+            && let Some(why) = self.describe(obstacle)
+            && self.registry.update(id, |it| it.waiting.replace(why.clone())) == Some(None)
+        {
+            tracing::warn!(id, why, "job is waiting");
+        }
+        self.clock().sleep(*delay).await;
+        *delay = RENEWAL_INTERVAL.min(*delay * 2);
+    }
+
+    fn describe(&self, obstacle: &Obstacle) -> Option<String> {
+        let peers = self.peers();
+        let name = |node: &WorkerId| match peers.iter().find(|it| it.id == node.to_string()) {
+            Some(peer) => format!("{} ({node})", peer.address),
+            None => format!("node {node}"),
+        };
+        Some(match obstacle {
+            Obstacle::State => return None,
+            Obstacle::NoMajority(missing) if missing.contains(&self.id) => {
+                "this node can't save the job; check the disk of its state directory".to_owned()
+            }
+            Obstacle::NoMajority(missing) => {
+                let missing: Vec<String> = missing.iter().map(name).collect();
+                format!(
+                    "the job needs a majority of its nodes, and is {}",
+                    describe_unconfirmed(&missing)
+                )
+            }
+            Obstacle::Busy(node) => {
+                format!("the job ends when the store has answered the requests of {}", name(node))
+            }
+            Obstacle::LiveLease => format!(
+                "the job ends within {} s, when the lease of an unreachable or restarted node has \
+                 expired",
+                GRANT_DURATION.as_secs()
+            ),
+        })
+    }
+}

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A job changes a store only under a lease: once it is stopped or has ended, nothing follows."""
+
+import json
+import shutil
+import signal
+import subprocess
+
+import pytest
+from conftest import Proxy, stop_all
+from nodes import Cluster, others, until
+from test_cluster_cut import Far, Machines, run
+from two_stores import jobs
+
+FILES = 300
+# Removing the files takes a minute or more.
+SLOW = "max_requests_per_second = 5"
+
+
+@pytest.fixture
+def store(tmp_path):
+    directory = tmp_path / "store" / "d"
+    directory.mkdir(parents=True)
+    for at in range(FILES):
+        (directory / f"{at:03}").write_text("old")
+    (tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
+    return directory
+
+
+@pytest.fixture
+def remote(minio, tmp_path):
+    """A proxy in front of MinIO, with a bucket."""
+    proxy = Proxy(minio.url, tmp_path / "requests.log")
+    proxy.bucket = minio.bucket()
+    proxy.keys = lambda: [it["Key"] for it in minio.s3.list_objects_v2(Bucket=proxy.bucket).get("Contents", [])]
+    yield proxy
+    proxy.stop()
+
+
+@pytest.fixture
+def make_nodes(larder_on, minio, store, remote, tmp_path):
+    """Nodes with the mounts `disk`, `slow` (the same directory) and `remote`."""
+
+    def make(count):
+        mounts = {"disk": f"file://{store.parent}", "remote": f"s3://{remote.bucket}"}
+        options = {"writable": ["slow", "remote"], "environment": {"AWS_ENDPOINT_URL": remote.url}}
+        cluster = Cluster(lambda *it, **more: larder_on(minio, *it, **more), tmp_path / "key", mounts, **options)
+        cluster.more = f'[[mount]]\nname = "slow"\nuri = "file://{store}"\nshared = true\n{SLOW}'
+        nodes = [cluster.add() for _ in range(count)]
+        cluster.agree()
+        return nodes
+
+    return make
+
+
+def left(store):
+    return len(list(store.iterdir()))
+
+
+def report(node, job):
+    return next((it for it in jobs(node) if it["id"] == job), {})
+
+
+def begin_removal(nodes, store):
+    """Returns the job's id once it is at work, and on the disk of every node."""
+    job = nodes[0].cli("rm", "-r", "--yes", "--detach", "/slow").stdout.strip()
+    until(lambda: left(store) < FILES and all((it.state / "jobs" / f"{job}.json").exists() for it in nodes))
+    return job
+
+
+def test_a_stop_waits_for_the_requests_in_flight(make_nodes, remote):
+    first, second = make_nodes(2)
+    remote.faults({"match": {"method": "PUT", "path_contains": "/copy/"}, "action": {"delay": {"ms": 2_000}}})
+    job = first.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
+    until(lambda: remote.keys() and remote.stats()["in_flight"] and report(second, job))
+    assert "stopped" in second.cli("jobs", "stop", job).stdout
+    assert remote.stats()["in_flight"] == 0 and len(remote.keys()) < FILES
+    assert "stopped" in first.cli("jobs", "stop", job).stdout, "a stop can be repeated"
+
+
+def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
+    frozen, other, _ = make_nodes(3)
+    remote.delay(delay_ms=300)
+    job = frozen.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
+    until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.keys()))
+    frozen.process.send_signal(signal.SIGSTOP)
+    try:
+        assert len(remote.keys()) < FILES
+        remote.delay(delay_ms=0)
+        other.cli("jobs", job, "--follow")
+        assert len(remote.keys()) == FILES
+        minio.empty(remote.bucket)
+        before = len(remote.log.read_text().splitlines())
+    finally:
+        frozen.process.send_signal(signal.SIGCONT)
+    until(lambda: report(frozen, job)["state"] == "done" and not remote.stats()["in_flight"])
+    frozen.stop()
+    late = map(json.loads, remote.log.read_text().splitlines()[before:])
+    assert [it["path"] for it in late if it["method"] == "PUT" and "/copy/" in it["path"]] == []
+
+
+def test_a_restored_node_does_not_revive_a_job_that_the_others_have_dropped(make_nodes, store):
+    *rest, restored = nodes = make_nodes(3)
+    job = begin_removal(nodes, store)
+    backup = (restored.state / "jobs" / f"{job}.json").read_bytes()
+    rest[0].cli("jobs", "stop", job)
+    count = left(store)
+    until(lambda: all(report(it, job)["state"] == "stopped" for it in nodes))
+    for node in nodes:
+        node.stop()
+        shutil.rmtree(node.state / "jobs")
+    (restored.state / "job-tombstones").unlink(missing_ok=True)
+    (restored.state / "jobs").mkdir()
+    (restored.state / "jobs" / f"{job}.json").write_bytes(backup)
+    restored.start()
+    until(lambda: "majority" in report(restored, job).get("waiting", "") or left(store) < count)
+    for node in rest:
+        node.start()
+    until(lambda: report(restored, job)["state"] == "stopped" or left(store) < count)
+    assert left(store) == count
+
+
+def test_one_node_of_two_goes_on_once_the_other_is_forgotten(make_nodes, store):
+    survivor, lost = nodes = make_nodes(2)
+    job = begin_removal(nodes, store)
+    address = lost.config.split('"')[1]
+    lost.kill()
+    until(lambda: "waiting" in report(survivor, job))
+    count, said = left(store), survivor.cli("jobs", job).stdout
+    assert address in said and "larder forget" in said
+    survivor.cli("load", "/disk/d")
+    survivor.cli("cp", "-r", "/disk/d", "/remote/new")
+    assert left(store) == count, "the old job waits, while a load and a new job run"
+    survivor.cli("forget", address)
+    until(lambda: left(store) < count)
+
+
+@pytest.fixture
+def far_nodes(store, tmp_path):
+    """Three nodes in network namespaces of their own, and those namespaces."""
+    if subprocess.run(["unshare", "--net", "true"], check=False).returncode:
+        pytest.skip("no network namespaces here")
+    nodes = []
+    with Machines(3) as machines:
+        try:
+            for number in range(3):
+                config = (
+                    f'[cluster]\nlisten = "{machines.address(number)}:9712"\nkey_file = "{tmp_path}/key"\n'
+                    f'join = ["{machines.address(0)}:9712"]\n'
+                    f'[[mount]]\nname = "slow"\nuri = "file://{store}"\nshared = true\n{SLOW}\n'
+                )
+                (directory := tmp_path / str(number)).mkdir()
+                prefix = ["ip", "netns", "exec", machines.of(number)]
+                nodes.append(Far(directory, {}, {}, config=config, prefix=prefix, writable=["slow"]))
+                nodes[-1].host = machines.address(number)
+                nodes[-1].start()
+            until(lambda: all(others(node) == ["ok", "ok"] for node in nodes))
+            yield nodes, machines
+        finally:
+            stop_all(nodes)
+
+
+def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
+    nodes, machines = far_nodes
+    job = begin_removal(nodes, store)
+    machines.cut(0, 1)
+    machines.cut(0, 2)
+    for order in ("pause", "stop"):
+        said = nodes[1].cli("jobs", order, job, check=False)
+        assert said.returncode == 1 and machines.address(0) in said.stderr, said.stderr
+    until(lambda: report(nodes[1], job)["state"] == "stopped")
+    count = left(store)
+    assert count and "majority" in report(nodes[0], job)["waiting"]
+    run(f"ip -n {machines.of(0)} route flush type blackhole")
+    until(lambda: nodes[1].cli("jobs", "stop", job, check=False).returncode == 0)
+    assert left(store) == count and report(nodes[0], job)["state"] == "stopped"
