@@ -4,14 +4,17 @@
 //! Each adapter implements [`Adapter`] using full object names. [`PrefixedStore`] wraps an adapter
 //! and translates between those names and a mount's relative keys. `rest` sends requests and maps
 //! error responses, `signer` signs requests, and `walk` lists hierarchical stores in key order.
+//! `key_form` recognises the keys that a server may resolve to other keys.
 
+mod key_form;
 mod prefixed;
 pub(crate) mod rest;
 mod signer;
 mod walk;
 
+pub(crate) use key_form::{KeyForm, has_dot_segment};
 pub(crate) use prefixed::{
-    Adapter, AdapterPage, PrefixedStore, SeenTokens, copy_through, has_dot_segment, listing_status,
+    Adapter, AdapterPage, PrefixedStore, SeenTokens, copy_through, listing_status,
     split_version, with_class,
 };
 pub use signer::CredentialsPending;

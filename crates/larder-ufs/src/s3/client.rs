@@ -29,7 +29,7 @@ use super::{
     credentials::{AwsAuthenticator, S3Signer},
     endpoint::BucketEndpoint,
     error_response::S3ErrorResponse,
-    validation::{self, KeySyntax},
+    validation::{self, KeyVerdicts},
     write_headers::WriteHeaders,
 };
 
@@ -86,7 +86,7 @@ impl<'a> S3Call<'a> {
 }
 
 /// S3 server implementations that need workarounds for defects that cannot be detected from their
-/// responses. They are identified by the `Server` header.
+/// responses. They are identified by the `Server` header, MinIO also by its continuation tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerKind {
     Other,
@@ -122,6 +122,7 @@ pub(super) struct BucketClient {
     date: AtomicI64,
     /// The detected [`ServerKind`].
     server: AtomicU8,
+    pub(super) key_verdicts: KeyVerdicts,
 }
 
 impl BucketClient {
@@ -155,6 +156,7 @@ impl BucketClient {
             served_at,
             date: AtomicI64::new(0),
             server: AtomicU8::new(ServerKind::Other as u8),
+            key_verdicts: KeyVerdicts::default(),
         })
     }
 
@@ -164,8 +166,13 @@ impl BucketClient {
 
     /// Signs and sends a request, and returns the response once its headers arrive, regardless of
     /// status.
-    pub(super) async fn send(&self, mut call: S3Call<'_>) -> Result<Response<Incoming>> {
-        validation::check_call(&call, self.key_syntax())?;
+    pub(super) async fn send(&self, call: S3Call<'_>) -> Result<Response<Incoming>> {
+        self.check_keys(validation::check_call(&call)?).await?;
+        self.send_unchecked(call).await
+    }
+
+    /// Like [`Self::send`], without validation. Only for the probe that validation depends on.
+    pub(super) async fn send_unchecked(&self, mut call: S3Call<'_>) -> Result<Response<Incoming>> {
         self.write_headers.add_to(&mut call);
         let operation = call.operation();
         let S3Call { method, name, query, headers, body, accepts_gzip, wait, signer } = call;
@@ -209,7 +216,7 @@ impl BucketClient {
         if let server @ (ServerKind::Minio | ServerKind::SeaweedFs) =
             ServerKind::from_headers(reply.headers())
         {
-            self.server.store(server as u8, Ordering::Relaxed);
+            self.set_server(server);
         }
         if reply.status().is_success() {
             self.served_at.store(self.now(), Ordering::Relaxed);
@@ -226,9 +233,8 @@ impl BucketClient {
         UnixMillis(self.date.load(Ordering::Relaxed))
     }
 
-    /// Returns how the store interprets keys, based on its `Server` header.
-    pub(super) fn key_syntax(&self) -> KeySyntax {
-        if self.server() == ServerKind::SeaweedFs { KeySyntax::Path } else { KeySyntax::Verbatim }
+    pub(super) fn set_server(&self, server: ServerKind) {
+        self.server.store(server as u8, Ordering::Relaxed);
     }
 
     /// Converts an error response into an error whose message names the URI `what`.

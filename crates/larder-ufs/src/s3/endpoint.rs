@@ -144,6 +144,12 @@ impl BucketEndpoint {
         &self.base[..self.authority_end]
     }
 
+    /// Returns whether the store is AWS S3, whose behaviour needs no probing.
+    pub(super) fn is_amazon(&self) -> bool {
+        let host = self.authority();
+        host.ends_with(".amazonaws.com") && (host.contains("//s3.") || host.contains(".s3."))
+    }
+
     /// Returns the error message for a missing bucket.
     pub(super) fn missing_bucket_message(&self) -> String {
         format!("the bucket '{}' does not exist at {}", self.bucket, self.authority())

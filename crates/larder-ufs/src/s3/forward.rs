@@ -187,7 +187,7 @@ impl S3Store {
     /// Validates the body of a DeleteObjects request. The front end has already limited its size.
     async fn validate_delete_body(&self, body: ByteStream) -> Result<ByteStream> {
         let chunks: Vec<_> = body.try_collect().await?;
-        validation::check_batch_delete(&chunks.concat(), self.client.key_syntax())?;
+        self.client.check_keys(validation::check_batch_delete(&chunks.concat())?).await?;
         Ok(stream::iter(chunks).map(Ok).boxed())
     }
 }

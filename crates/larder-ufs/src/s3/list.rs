@@ -6,8 +6,9 @@
 //! HEAD. The directory marker of the mount's own prefix is omitted, since an empty key is not a
 //! file. Other entries that cannot be represented are skipped and recorded.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{Method, StatusCode};
-use larder_core::{Error, FileStatus, Key, Result, UnixMillis, Version};
+use larder_core::{Error, ErrorKind, FileStatus, Key, Result, UnixMillis, Version};
 use larder_xml::Element;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, percent_encode};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -19,7 +20,12 @@ use crate::{
     skipped::{SkipReason, SkippedNames},
 };
 
-use super::{client::S3Call, order::tree_order, store::S3Store, xml};
+use super::{
+    client::{S3Call, ServerKind},
+    order::tree_order,
+    store::S3Store,
+    xml,
+};
 
 /// Maximum size of a listing response in bytes: twice the size of 1,000 fully percent-encoded keys
 /// of 1,024 bytes each.
@@ -65,7 +71,11 @@ impl S3Store {
             }
             ListStart::Token(token) => query.push(("continuation-token", token)),
         }
-        let reply = self.client.send(S3Call::new(Method::GET, None).query(&query)).await?;
+        let reply = match self.client.send(S3Call::new(Method::GET, None).query(&query)).await {
+            // No key in this store can have the prefix, so the request was not sent.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ListPage::default()),
+            reply => reply?,
+        };
         let what = format!("s3://{}/{prefix}", endpoint.bucket);
         if reply.status() != StatusCode::OK {
             return Err(self.client.response_error(reply, &what).await);
@@ -75,6 +85,10 @@ impl S3Store {
         let (mount_prefix, skipped) = (endpoint.prefix(), &self.skipped);
         let page = parse_page(&document, &ListContext { mount_prefix, prefix: &prefix, skipped })
             .map_err(|error| error.context(format!("listing {what}")))?;
+        // A proxy may have replaced the `Server` header, and `order` has to recognise MinIO.
+        if page.next.as_deref().is_some_and(is_minio_token) {
+            self.client.set_server(ServerKind::Minio);
+        }
         let keys = || page.entries.iter().map(|entry| entry.key.as_str());
         if !keys().is_sorted() && !keys().is_sorted_by(|one, next| tree_order(one, next).is_le()) {
             self.capabilities.mark_missing(MissingCapability::KeyOrder);
@@ -86,6 +100,10 @@ impl S3Store {
         }
         Ok(page)
     }
+}
+
+fn is_minio_token(token: &str) -> bool {
+    STANDARD.decode(token).is_ok_and(|it| String::from_utf8_lossy(&it).contains("[minio_cache:"))
 }
 
 fn same_token(start: &ListStart, next: Option<&str>) -> bool {
