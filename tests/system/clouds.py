@@ -62,6 +62,7 @@ class Blob:
     tier: str | None = None
     # Written through the Data Lake API, so it takes no blocks.
     by_dfs: bool = False
+    scope: str | None = None
     version: int = field(default_factory=lambda: next(VERSIONS))
 
 
@@ -96,6 +97,7 @@ class Azure:
             return 202, {}, b""
         about = {f"x-ms-meta-{key}": value for key, value in blob.metadata.items()}
         about |= {"x-ms-access-tier": blob.tier or "Hot"} | ({} if blob.tier else {"x-ms-access-tier-inferred": "true"})
+        about |= {"x-ms-encryption-scope": blob.scope} if blob.scope else {}
         return content(request, blob.body, {"etag": f'"{blob.version}"', "last-modified": DATE, **about})
 
     @staticmethod
@@ -114,16 +116,18 @@ class Azure:
         if old and headers["if-none-match"] == "*":
             return self.error(409, "BlobAlreadyExists")
         metadata = {key[10:]: value for key, value in headers.items() if key.startswith("x-ms-meta-")}
-        tier = headers["x-ms-access-tier"]
+        tier, scope = headers["x-ms-access-tier"], headers["x-ms-encryption-scope"]
         if part == "blocklist":
             body = b"".join(self.blocks[name][it] for it in re.findall(r"<Uncommitted>(.*?)<", body.decode()))
         elif part == "metadata":
+            if scope != old.scope:
+                return self.error(409, "BlobUsesCustomerSpecifiedEncryption")
             body, tier = old.body, old.tier
         elif source := headers["x-ms-copy-source"]:
             source = self.blobs[urllib.parse.unquote(source.partition("/box/")[2])]
-            body, metadata = source.body, metadata or source.metadata
+            body, metadata, scope = source.body, metadata or source.metadata, None
         self.blocks.pop(name, None)
-        self.blobs[name] = Blob(body, metadata, tier)
+        self.blobs[name] = Blob(body, metadata, tier, scope=scope)
         return 201, {"etag": f'"{self.blobs[name].version}"', "last-modified": DATE}, b""
 
     def listing(self, query):
@@ -167,7 +171,8 @@ class Google:
                 self.throttled[name] -= 1
                 return 429, {}, {"error": {"message": MUTATIONS.format(name), "errors": [{"reason": "rateLimitExceeded"}]}}
             if name not in self.refusals:
-                return 200, {}, self.store(name, media, metadata=json.loads(resource)["metadata"])
+                chosen = {key: it for key, it in json.loads(resource).items() if key in ("metadata", "storageClass")}
+                return 200, {}, self.store(name, media, kmsKeyName=query.get("kmsKeyName"), **chosen)
             status, reason, text = self.refusals[name]
             return status, {}, {"error": {"message": text, "errors": [{"reason": reason}]}}
         if path.endswith("/o"):
@@ -179,6 +184,7 @@ class Google:
             if not to:
                 return 200, {}, resource
             resource = json.loads(request.body) if request.body else {**resource, "storageClass": "STANDARD"}
+            resource["kmsKeyName"] = query.get("destinationKmsKeyName")
             return 200, {}, {"resource": self.store(to, body, **{key: it for key, it in resource.items() if key != "name"})}
         if not (found := self.cache.get(request.path) or self.objects.get(path[len("/bucket/"):])):
             return 404, {}, b""
@@ -187,4 +193,6 @@ class Google:
             return 412, {}, b""
         about = {"x-goog-generation": resource["generation"], "x-goog-storage-class": resource["storageClass"]}
         about |= {f"x-goog-meta-{key}": value for key, value in resource.get("metadata", {}).items()}
+        if key_name := resource.get("kmsKeyName"):
+            about["x-goog-encryption-kms-key-name"] = f"{key_name}/cryptoKeyVersions/1"
         return content(request, body, {"last-modified": DATE, **about})

@@ -110,7 +110,9 @@ impl Writer {
         };
         let (action, source) = match &call {
             EntryOperation::ReadLink | EntryOperation::ListLinks => (Action::Stat, None),
-            EntryOperation::CreateLink(_) | EntryOperation::SetLinkTime(_) => (Action::Write, None),
+            EntryOperation::CreateLink(_)
+            | EntryOperation::SetLinkTime(_)
+            | EntryOperation::SetDirectory(_) => (Action::Write, None),
             EntryOperation::RemoveLink => (Action::Remove, None),
             EntryOperation::HardLink(from) => may_read(from).map(|()| (Action::Copy, None))?,
             EntryOperation::Rename { from, .. } => {

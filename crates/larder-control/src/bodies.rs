@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use larder_core::FileStatus;
+use larder_core::{Attribute, FileStatus};
 use larder_protocol::wire::{
     job::{JobKind, JobOptions, JobState, LoadProgress},
     message::CacheOutcome,
@@ -148,6 +148,23 @@ pub struct CopyBody {
     pub from: String,
     /// `/mount/key`, in the same mount or another.
     pub to: String,
+}
+
+/// The response to a [`CopyBody`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct CopyResponse {
+    /// The metadata of the copy.
+    #[serde(flatten)]
+    pub status: FileStatus,
+    /// The attributes that the source had and the copy could not keep.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped_attributes: Vec<String>,
+}
+
+impl From<(FileStatus, Vec<Attribute>)> for CopyResponse {
+    fn from((status, dropped): (FileStatus, Vec<Attribute>)) -> Self {
+        Self { status, dropped_attributes: dropped.iter().map(Attribute::to_string).collect() }
+    }
 }
 
 /// The response of `GET /v1/transfer`: the progress of an upload, copy or move of one file.

@@ -5,6 +5,7 @@
 //! well as the injectable clock, random number generator and memory budget. It does no file or
 //! network I/O, and does not depend on errno values, HTTP status codes or storage SDKs.
 
+pub mod attribute;
 pub mod checksum;
 pub mod clock;
 pub mod credentials;
@@ -39,6 +40,7 @@ pub mod token_bucket;
 pub mod tree;
 pub mod version;
 
+pub use attribute::Attribute;
 pub use checksum::crc32c;
 pub use clock::{Clock, UnixMillis};
 pub use credentials::Credentials;

@@ -3,7 +3,7 @@
 
 use std::{ffi::OsString, time::SystemTime};
 
-use crate::{FileStatus, Key};
+use crate::{Attributes, FileStatus, Key};
 
 /// An operation on a directory entry. If the entry is a symbolic link, the link is not followed.
 #[derive(Debug, Clone)]
@@ -18,6 +18,9 @@ pub enum EntryOperation {
     SetLinkTime(SystemTime),
     /// Removes a symbolic link.
     RemoveLink,
+    /// Creates the entry as a directory if it is missing, and sets its owner, mode, ACLs and
+    /// extended attributes.
+    SetDirectory(Box<Attributes>),
     /// Creates the entry as a hard link to this file.
     HardLink(Key),
     /// Renames the link or directory `from` to this entry's key. For a link, returns the renamed

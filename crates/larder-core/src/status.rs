@@ -23,7 +23,8 @@ pub struct FileStatus {
     pub execute_bits: u8,
 }
 
-/// An object's headers and user metadata. Values are verbatim.
+/// Everything that a file carries besides its content. Values are verbatim. [`crate::attribute`]
+/// groups them, and decides what a copy keeps.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attributes {
@@ -47,15 +48,16 @@ pub struct Attributes {
     pub website_redirect: Option<String>,
     /// `x-amz-meta-*` without the prefix, in the store's order and spelling.
     pub user: Vec<(String, String)>,
-    /// Headers that are forwarded unchanged: encryption, object lock, tag count and full-object
-    /// checksums.
+    /// The attributes that only some stores have, named as in [`crate::attribute::field`]:
+    /// encryption, lock, ACL, owner and the like, and full-object checksums. A write applies those
+    /// that its store knows.
     pub passed_on: Vec<(String, String)>,
     /// Which of the headers in `passed_on` have not been fetched from the store.
     #[serde(rename = "untold")]
     pub missing: MissingAttributes,
-    /// Tags to set on a write, in `x-amz-tagging` format. Always `None` in fetched metadata,
-    /// because reading tags takes a separate request.
-    #[serde(skip)]
+    /// The tags, in `x-amz-tagging` format. Like an ACL or an owner, they are present only after a
+    /// separate lookup ([`crate::attribute::Lookups`]), and are not cached.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub tags: Option<String>,
 }
 
@@ -90,7 +92,7 @@ pub enum MissingAttributes {
     Nothing,
     /// The checksums are unknown: stores return them only for entire objects.
     Checksums,
-    /// The object has not been queried since it was written. All forwarded headers are unknown, as
-    /// is anything that the store added during the write.
+    /// The object has not been queried since it was written. Anything that the store added during
+    /// the write is unknown, and so are the forwarded headers of a write that Larder forwarded.
     All,
 }

@@ -103,7 +103,9 @@ fn write_attributes(attributes: &Attributes, checksums: ChecksumMode, sink: &mut
             sink.put(name, value);
         }
     }
-    for (name, value) in &attributes.passed_on {
+    // The others belong to other kinds of store, or need a permission of their own.
+    let is_header = |name: &str| name.starts_with("x-amz-") && !name.starts_with("x-amz-grant-");
+    for (name, value) in attributes.passed_on.iter().filter(|(name, _)| is_header(name)) {
         if checksums == ChecksumMode::Enabled || !name.starts_with("x-amz-checksum-") {
             sink.put(name, value);
         }

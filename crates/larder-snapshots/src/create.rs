@@ -21,6 +21,7 @@ use tokio::{
 use tokio_util::io::ReaderStream;
 
 use crate::{
+    attributes::AttributeRecorder,
     compare::differences,
     keep::CopyKeeper,
     manifest::{BLOCK, Entries, ManifestEntry, ManifestIndex, key_of, pack, unpack},
@@ -228,7 +229,8 @@ impl SnapshotBuilder<'_> {
         let (own, path) = (index.info.native_path.clone(), &index.info.path);
         let keeper = self.keep.then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
         let files = self.list(&own, path);
-        let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref()));
+        let recorder = AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.keep);
+        let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref(), &recorder));
         let mut blocks = entries.try_buffered(CONCURRENCY).try_chunks(BLOCK).boxed();
         let (mut changed, mut last) = (BTreeSet::new(), None);
         while let Some(block) = blocks.next().await {
@@ -282,6 +284,7 @@ impl SnapshotBuilder<'_> {
         listed: ManifestEntry,
         root: &str,
         keeper: Option<&CopyKeeper<'_>>,
+        recorder: &AttributeRecorder<'_>,
     ) -> Result<(ManifestEntry, Option<ManifestEntry>)> {
         let is_enough = |it: &FileStatus| {
             // Rewriting the same content creates a new version id, so compare the timestamp too.
@@ -308,6 +311,9 @@ impl SnapshotBuilder<'_> {
             known => known.or_else(|| Some(listed.status.clone())),
         };
         let mut entry = status.map(|status| ManifestEntry { status, ..listed.clone() });
+        if let Some(entry) = &mut entry {
+            Box::pin(recorder.complete(entry)).await?;
+        }
         if let Some((keeper, entry)) = keeper.zip(entry.as_mut().filter(|it| it.status.length > 0))
         {
             match Box::pin(keeper.keep(entry)).await {

@@ -2,7 +2,8 @@
 //! Creates the file copies for `create --keep`.
 //!
 //! A copy is named after its file's key and version, and is shared by all snapshots that contain
-//! that version. It holds only the data; the metadata is in each manifest.
+//! that version. It holds only the data, encrypted like the file or with its owner and ACL; the
+//! metadata is in each manifest.
 //!
 //! The manifest also records a checksum, which identifies the copy after the store itself has been
 //! copied ([`crate::relocated`]). If neither the file nor its copy has an MD5 ETag, the copy is
@@ -10,11 +11,12 @@
 
 use std::cmp::Reverse;
 
-use larder_core::{Attributes, Error, FileStatus, Key, Result, Version};
-use larder_ufs::{WritePrecondition, mount::CopyOrigin, priority::Urgency};
+use larder_core::{Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version};
+use larder_ufs::{WritePrecondition, metadata::mtime, mount::CopyOrigin, priority::Urgency};
 use tokio::sync::OnceCell;
 
 use crate::{
+    attributes::has_private_parent,
     checksum::Checksum,
     manifest::{Manifest, ManifestEntry},
     store::{SnapshotStore, optional},
@@ -53,7 +55,12 @@ impl<'a> CopyKeeper<'a> {
     async fn reuse(&self, entry: &ManifestEntry, key: &Key) -> Result<Option<(Version, Checksum)>> {
         let store = &*self.snapshot_store.store;
         let copy = optional(store.stat(key).await)?;
-        let Some(copy) = copy.filter(|it| it.length == entry.status.length) else {
+        let encryption = |it: &FileStatus| it.attributes.as_ref().map(|it| it.encryption());
+        // A copy that is encrypted less than its file is replaced.
+        let is_usable = |it: &FileStatus| {
+            it.length == entry.status.length && encryption(it) >= encryption(&entry.status)
+        };
+        let Some(copy) = copy.filter(is_usable) else {
             return Ok(None);
         };
         let mut expected = Checksum::of_status(&entry.status);
@@ -81,9 +88,19 @@ impl<'a> CopyKeeper<'a> {
     async fn copy(&self, entry: &ManifestEntry, to: &Key) -> Result<(Version, Checksum)> {
         let (SnapshotStore { mounted, store }, ManifestEntry { key, status, .. }) =
             (self.snapshot_store, entry);
-        let attributes = &Attributes::default();
+        let mut attributes = Attributes::default();
+        attributes
+            .inherit_encryption(status.attributes.as_deref().unwrap_or(&Attributes::default()));
+        let attributes = &attributes;
         let from = CopyOrigin { store: mounted, key, status, attributes, urgency: Urgency::Bulk };
-        let copy = mounted.copy_from(from, to, WritePrecondition::None).await?;
+        let copy = if has_private_parent(entry) {
+            let mut private = Attributes::default();
+            PosixMetadata { permissions: Some(0o600), modified: mtime(status) }
+                .apply_to(&mut private);
+            store.copy(key, to, Some(&private), WritePrecondition::None).await?
+        } else {
+            mounted.copy_from(from, to, WritePrecondition::None).await?
+        };
         // Some stores ignore the requested version and copy the current one, so discard the copy if
         // the file has changed.
         if copy.version != status.version && !self.is_unchanged(entry).await? {

@@ -6,6 +6,7 @@
 //! `remove` do the work. Creation is driven by a job. Names are never reused, so data cached under
 //! a name stays valid.
 
+mod attributes;
 mod change;
 mod checksum;
 mod compare;

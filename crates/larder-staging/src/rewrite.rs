@@ -10,7 +10,7 @@
 //! An in-place update is not a rewrite. Databases update in place, and recover from a journal that
 //! must match the file.
 
-use larder_core::{Error, Result};
+use larder_core::{Attributes, Error, Result};
 
 use crate::{
     draft::{DataSource, Draft, DraftState},
@@ -52,6 +52,12 @@ impl Draft {
     pub fn is_new(&self) -> bool {
         let state = self.lock();
         state.stored.is_none() && state.recorded == Some(Completeness::Part)
+    }
+
+    /// Takes the encryption of the file that the draft is renamed over, if that is stronger.
+    /// Returns whether it was.
+    pub fn inherit_encryption(&self, replaced: &Attributes) -> bool {
+        self.lock().attributes.inherit_encryption(replaced)
     }
 
     /// Records that the draft's writer was killed.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Compares the metadata of two files or objects: headers, user metadata, mode and mtime.
+//! Compares the attributes of two files or objects, as their stores report them.
 //!
 //! A local file has its own mode and mtime. An object stores them only as user metadata; its
 //! `Last-Modified` cannot be set, so it is never compared.
@@ -9,9 +9,12 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use larder_core::{Attributes, FileStatus, PosixMetadata};
+use larder_core::{
+    Attribute, Attributes, FileStatus, PosixMetadata,
+    attribute::{Distance, Route, StoreFamily},
+};
 
-use crate::Fingerprint;
+use crate::{Fingerprint, adapter::rest::encode_path};
 
 /// The default content types that stores assign when the writer specifies none.
 const GENERIC_TYPES: [&str; 2] = ["application/octet-stream", "binary/octet-stream"];
@@ -66,6 +69,9 @@ pub fn differences(key: &str, old: &FileStatus, new: &FileStatus) -> Vec<String>
     if are_objects && old.website_redirect != new.website_redirect {
         names.push("website-redirect-location".to_owned());
     }
+    if are_objects && old.is_missing_in(Attribute::Encryption, &new) {
+        names.push(Attribute::Encryption.to_string());
+    }
     let [old, new] = [old, new].map(|it| {
         let user = it.user.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
         user.filter(|(name, _)| are_objects || (name != "mode" && name != "mtime"))
@@ -74,6 +80,71 @@ pub fn differences(key: &str, old: &FileStatus, new: &FileStatus) -> Vec<String>
     let user: BTreeSet<_> = old.symmetric_difference(&new).map(|(name, _)| name).collect();
     names.extend(user.into_iter().map(|name| format!("metadata {name}")));
     names
+}
+
+/// Returns the kinds of header and user metadata of which `copy`, named `key`, lacks a value that
+/// `wanted` has.
+#[must_use]
+pub fn missing_metadata(key: &str, wanted: &Attributes, copy: &Attributes) -> Vec<Attribute> {
+    let [mut wanted, mut copy] = [wanted.clone(), copy.clone()];
+    // Stores respell media types, and a type that was never chosen cannot be lost.
+    for kind in [&mut wanted.content_type, &mut copy.content_type] {
+        *kind = kind.take().map(|it| it.to_ascii_lowercase().replace(' ', ""));
+        kind.take_if(|it| GENERIC_TYPES.contains(&it.as_str()));
+    }
+    if is_same_type(key, wanted.content_type.as_deref(), copy.content_type.as_deref()) {
+        wanted.content_type = None;
+    }
+    let headers = wanted.headers_mut().into_iter().zip(copy.headers_mut());
+    let headers = headers.filter(|((_, wanted), (_, found))| wanted.is_some() && wanted != found);
+    let mut kinds: Vec<_> = headers
+        .map(|((name, _), _)| match name {
+            "expires" => Attribute::Expires,
+            _ => Attribute::ContentHeaders,
+        })
+        .collect();
+    kinds.dedup();
+    // Azure turns `-` in a name into `_`.
+    let [wanted_user, found_user] = [&wanted, &copy].map(|it| {
+        let user = it.user_metadata(Attribute::UserMetadata);
+        let user = user.map(|(name, it)| (name.to_ascii_lowercase().replace('-', "_"), it));
+        user.collect::<BTreeSet<_>>()
+    });
+    if !wanted_user.is_subset(&found_user) {
+        kinds.push(Attribute::UserMetadata);
+    }
+    if wanted.website_redirect.is_some() && wanted.website_redirect != copy.website_redirect {
+        kinds.push(Attribute::Redirect);
+    }
+    kinds
+}
+
+/// Returns the kinds of header and user metadata of which `copy` has a value that its source has
+/// lost. That shows only where both stores add the same values by themselves.
+#[must_use]
+pub fn surplus_metadata(
+    key: &str,
+    route: &Route,
+    wanted: &Attributes,
+    copy: &Attributes,
+) -> Vec<Attribute> {
+    let mut kinds = missing_metadata(key, copy, wanted);
+    if route.distance == Distance::OtherStore || route.from != StoreFamily::S3 {
+        let holds_all = !matches!(route.from, StoreFamily::Directory | StoreFamily::Plain);
+        kinds.retain(|kind| *kind == Attribute::UserMetadata && holds_all);
+    } else if copy.has(Attribute::Tags) && !wanted.has(Attribute::Tags) {
+        kinds.push(Attribute::Tags);
+    }
+    kinds
+}
+
+/// Converts a document with a `TagSet`, as S3 and Azure return it, to `x-amz-tagging` format.
+pub(crate) fn encode_tags(root: &larder_xml::Element) -> Option<String> {
+    let tags = root.all("TagSet").flat_map(|set| set.all("Tag")).map(|tag| {
+        let part = |name| encode_path(tag.text(name).unwrap_or_default());
+        format!("{}={}", part("Key"), part("Value"))
+    });
+    Some(tags.collect::<Vec<_>>().join("&")).filter(|tags| !tags.is_empty())
 }
 
 /// Returns the mtime of a local file, or the one in an object's metadata.

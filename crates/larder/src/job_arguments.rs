@@ -89,6 +89,9 @@ pub(crate) struct JobArgs {
     /// user metadata and timestamps.
     #[arg(long, value_name = "WHAT", value_delimiter = ',', help_heading = COPY)]
     metadata: Vec<Metadata>,
+    /// Copy a file even if the destination cannot keep its encryption or object lock.
+    #[arg(long, help_heading = COPY)]
+    pub(crate) drop_protection: bool,
     /// Preserve symbolic links instead of following them.
     #[arg(long, help_heading = COPY)]
     links: bool,
@@ -173,6 +176,7 @@ impl JobArgs {
                 .or(self.no_overwrite.then_some(SkipCriterion::Name)),
             with_tags: self.metadata.contains(&Metadata::Tags),
             with_storage_class: self.metadata.contains(&Metadata::StorageClass),
+            drops_protection: self.drop_protection,
             links: self.links,
             backup_dir: self.backup_dir.clone(),
             max_delete_files: self.max_delete_files,
@@ -243,6 +247,7 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
         Some(SkipCriterion::Name) => " --no-overwrite",
         None => "",
     };
+    flags += if choice.drops_protection { " --drop-protection" } else { "" };
     flags += if choice.links { " --links" } else { "" };
     flags + if *is_dry_run { " --dry-run" } else { "" }
 }

@@ -100,13 +100,4 @@ impl Filesystem {
     pub fn cache_directories(&self) -> Vec<std::path::PathBuf> {
         self.worker.cache_directories()
     }
-
-    /// Returns a file's object tags, in the encoding that a write request takes.
-    ///
-    /// # Errors
-    /// Any error from the store.
-    pub async fn bulk_tags(&self, caller: &Caller, path: Path) -> Result<Option<String>> {
-        self.authorizer.admit(caller, Action::Stat, &path)?;
-        self.worker.bulk_tags(path).await
-    }
 }

@@ -4,6 +4,7 @@
 //! into `access`, `files`, `batch`, `copy`, `link`, `bulk` and `node`.
 
 mod access;
+mod attributes;
 mod batch;
 mod bulk;
 mod copy;

@@ -214,8 +214,9 @@ impl Tree {
             return Ok(());
         }
         let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
+        let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         let mut request = self.copy_request(from, to, draft.copy_source()).await;
-        if draft.is_active() && !draft.has_only_metadata_changes() {
+        if draft.is_active() && !draft.has_only_metadata_changes() && !inherits {
             // Do not pass the source's metadata to the copy, because the draft's next upload will
             // replace the copy anyway.
             (request.source, request.attributes) = (None, None);
@@ -275,7 +276,7 @@ impl Tree {
 
     /// Builds the request that copies a file to its new name. A file without a content type, such
     /// as one written under a temporary name, gets the type of the file it replaces, or else the
-    /// type implied by its name.
+    /// type implied by its name. Editors save that way, so the encryption is inherited too.
     async fn copy_request(
         &self,
         from: &EntryLocation<'_>,
@@ -287,7 +288,9 @@ impl Tree {
         else {
             return request;
         };
-        match content_type_of(&status) {
+        let replaced = self.attributes_at(to).await.unwrap_or_default();
+        attributes.inherit_encryption(&replaced);
+        match status.attributes.as_deref().and_then(content_type_of) {
             Some(kind) => {
                 self.content_types.insert(&from.file, &kind);
                 attributes.content_type = Some(kind);
@@ -295,20 +298,22 @@ impl Tree {
             None if status.is_link() => {}
             None => {
                 attributes.content_type =
-                    self.content_type_at(to).await.or_else(|| self.content_types.take(&to.file))
+                    content_type_of(&replaced).or_else(|| self.content_types.take(&to.file))
             }
         }
         CopyRequest { attributes: Some(attributes), source: Some(status), ..request }
     }
 
-    /// Returns the content type of the file at `location`. The kernel has just looked it up, so its
-    /// metadata is cached.
-    async fn content_type_at(&self, location: &EntryLocation<'_>) -> Option<String> {
+    /// Returns the attributes of the object at `location`. The kernel has just looked it up, so
+    /// its metadata is cached.
+    async fn attributes_at(&self, location: &EntryLocation<'_>) -> Option<Attributes> {
+        if !self.is_object_store(&location.file) {
+            return None;
+        }
         self.resolve_nofollow(&location.directory, &location.name).await.ok()?;
         let request = StatRequest::with_user_metadata(location.file.clone());
-        content_type_of(
-            &self.namespace.filesystem().stat(&current_grant(), request).await.ok()?.status,
-        )
+        let found = self.namespace.filesystem().stat(&current_grant(), request).await.ok()?;
+        found.status.attributes.map(|it| *it)
     }
 
     async fn copy_file(&self, request: CopyRequest) -> Result<FileStatus> {
@@ -356,8 +361,8 @@ impl Tree {
 }
 
 /// Returns a file's content type, unless it is the default that stores report for untyped files.
-fn content_type_of(status: &FileStatus) -> Option<String> {
-    status.attributes.as_ref()?.content_type.clone().filter(|it| !it.ends_with("/octet-stream"))
+fn content_type_of(attributes: &Attributes) -> Option<String> {
+    attributes.content_type.clone().filter(|it| !it.ends_with("/octet-stream"))
 }
 
 pub(super) fn cross_device() -> Error {

@@ -19,7 +19,7 @@ use larder_client::{
     FileHandle, Grant,
     message::{CacheOutcome, StatReply, StatRequest},
 };
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_core::{Attribute, Error, ErrorKind, FileStatus, Path, Result, attribute::Lookups};
 use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, StoredFile};
 use rustix::fs::FallocateFlags;
 
@@ -107,7 +107,8 @@ impl Tree {
             return Ok(draft);
         }
         self.check_write_permission(&parent_directory(path), path).await?;
-        let (status, handle) = self.open_current(path).await?;
+        let (mut status, handle) = self.open_current(path).await?;
+        Box::pin(self.complete_attributes(path, &mut status)).await?;
         let stat = self.defaults.stat(&status, UsePosixMetadata::Yes);
         let is_same = |inode: &Inode| match inode {
             Inode::File(_, known) => known.version == status.version,
@@ -156,6 +157,21 @@ impl Tree {
         Err(Error::unavailable(format!(
             "cannot open {path} for writing: it keeps being overwritten"
         )))
+    }
+
+    /// Adds an object's tags and ACL to `status`, because an upload replaces them too.
+    async fn complete_attributes(&self, path: &Path, status: &mut FileStatus) -> Result<()> {
+        if !self.is_object_store(path) {
+            return Ok(());
+        }
+        let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
+        let (filesystem, lookups) =
+            (self.namespace.filesystem(), Lookups { tags, acl: true, is_bulk: false });
+        let found = filesystem
+            .look_up_attributes(&current_grant(), path.clone(), Some(status), lookups)
+            .await?;
+        status.attributes.get_or_insert_default().absorb(&found);
+        Ok(())
     }
 
     /// Writes to a draft. This is the slow path, for writes that cannot complete inline.

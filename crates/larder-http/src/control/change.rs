@@ -16,7 +16,7 @@ use axum::{
 use futures::{Stream, StreamExt, TryStreamExt};
 use http::header::CONTENT_LENGTH;
 use larder_client::{Caller, Grant, write::WriteRequest};
-use larder_control::{CopyBody, RemoveBody};
+use larder_control::{CopyBody, CopyResponse, RemoveBody};
 use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
 
 use super::{
@@ -98,11 +98,11 @@ async fn rename(
     Extension(caller): Extension<Caller>,
     Extension(transfers): Extension<Transfers>,
     body: JsonResult<CopyBody>,
-) -> Result<Json<FileStatus>, ApiError> {
+) -> Result<Json<CopyResponse>, ApiError> {
     let CopyBody { from, to } = parse_body(body)?;
     let (grant, from, to): (_, Path, Path) = (Grant::deferred(caller), from.parse()?, to.parse()?);
     let transfer = context.filesystem.move_to(&grant, from, to.clone());
-    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?))
+    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
 }
 
 async fn copy(
@@ -110,9 +110,9 @@ async fn copy(
     Extension(caller): Extension<Caller>,
     Extension(transfers): Extension<Transfers>,
     body: JsonResult<CopyBody>,
-) -> Result<Json<FileStatus>, ApiError> {
+) -> Result<Json<CopyResponse>, ApiError> {
     let CopyBody { from, to } = parse_body(body)?;
     let (grant, from, to): (_, Path, Path) = (Grant::deferred(caller), from.parse()?, to.parse()?);
-    let transfer = context.filesystem.copy_to(&grant, from, to.clone());
-    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?))
+    let transfer = context.filesystem.copy_reporting(&grant, from, to.clone());
+    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
 }

@@ -2,7 +2,7 @@
 //! `larder verify` with two locations: reports every file that differs or that one side lacks.
 
 use async_trait::async_trait;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Attribute, Error, ErrorKind, Result};
 use larder_protocol::wire::job::{CompareSpec, JobCounters, JobError, JobOptions, ResultCode};
 
 use crate::{
@@ -15,7 +15,10 @@ use crate::{
         file_task::Task,
         step::{Step, StepOutcome, count_same},
     },
-    transfer::compare::{compare, compare_by_reading},
+    transfer::{
+        attributes::Carrier,
+        compare::{compare, compare_by_reading},
+    },
 };
 
 pub(super) struct Verify(pub(super) CompareSpec);
@@ -23,7 +26,8 @@ pub(super) struct Verify(pub(super) CompareSpec);
 struct Verifier {
     task: Task,
     to: Location,
-    /// Whether contents are compared even if the checksums match.
+    carrier: Carrier,
+    /// Whether attributes are compared too, and contents even if the checksums match.
     reads: bool,
 }
 
@@ -35,7 +39,8 @@ impl Kind for Verify {
     fn open(&self, context: &JobContext) -> Result<Work> {
         let task = Task::open(context)?;
         let to = task.destination()?.clone();
-        Ok(Work::PerFile(Box::new(Verifier { task, to, reads: self.0.reads })))
+        let carrier = Carrier::new(&task)?;
+        Ok(Work::PerFile(Box::new(Verifier { task, to, carrier, reads: self.0.reads })))
     }
 }
 
@@ -72,7 +77,7 @@ impl FileWork for Verifier {
 
 impl Verifier {
     async fn verify(&self, file: &Entry, copy: Option<&Entry>) -> Result<JobCounters> {
-        let Self { task, to, reads } = self;
+        let Self { task, to, reads, .. } = self;
         if task.options.is_dry_run {
             let mut counters = task.estimate(file, &RequestEstimate::cheap(1));
             to.charge(&RequestEstimate::cheap(1), &mut counters);
@@ -85,6 +90,22 @@ impl Verifier {
             true => compare_by_reading(task, file, to, copy).await?,
             false => compare(task, file, to, copy).await?,
         }
+        if let Some(copy) = copy.filter(|_| *reads && !file.is_marker()) {
+            Box::pin(self.verify_attributes(file, copy)).await?;
+        }
         Ok(count_same(file.status.length))
+    }
+
+    async fn verify_attributes(&self, file: &Entry, copy: &Entry) -> Result<()> {
+        let (one, other) =
+            tokio::try_join!(self.task.from.full_status(file), self.to.full_status(copy))?;
+        let full = |file: &Entry, status| Entry { key: file.key.clone(), status };
+        let differences =
+            self.carrier.compare(&full(file, one), &full(copy, other)).await?.differences();
+        if differences.is_empty() {
+            return Ok(());
+        }
+        let (names, at) = (Attribute::list(&differences), self.to.name(""));
+        Err(Error::corrupt(format!("attributes differ in {at}: {names}")))
     }
 }

@@ -347,13 +347,19 @@ impl Location {
 
     /// Removes a listed file. Fails with `Stale` if it was modified since.
     pub(crate) async fn remove_unchanged(&self, listed: &Entry) -> Result<()> {
-        let Some(now) = self.stat(&listed.key).await? else { return Ok(()) };
+        let Some(now) = self.stat_unchanged(listed).await? else { return Ok(()) };
+        self.remove(&now, Some(now.status.version.clone())).await
+    }
+
+    /// Stats a listed file that is about to be removed. Fails with `Stale` if it was modified.
+    pub(crate) async fn stat_unchanged(&self, listed: &Entry) -> Result<Option<Entry>> {
+        let Some(now) = self.stat(&listed.key).await? else { return Ok(None) };
         // Skip the modification check for directories, because the job's own removals change them.
         let is_directory = listed.is_marker() && self.is_directory();
         if !is_directory && !self.is_unchanged(&listed.status, &now.status) {
             return Err(Error::stale("file was modified during the job and was not removed"));
         }
-        self.remove(&now, Some(now.status.version.clone())).await
+        Ok(Some(now))
     }
 
     /// Returns whether a file is unchanged between two stats, apart from this job's own changes.

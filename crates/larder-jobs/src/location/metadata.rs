@@ -1,10 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A file's modification time and mode, however its store records them.
+//! A file's modification time, mode and other attributes, however its store records them.
 
 use std::time::SystemTime;
 
 use larder_client::write::{CopyRequest, Precondition};
-use larder_core::{Attributes, FileStatus, PosixMetadata, Result, UnixMillis, Version};
+use larder_core::{
+    Attributes, FileStatus, Key, Path, PosixMetadata, Result, UnixMillis, Version,
+    attribute::{Lookups, StoreDefaults, StoreProfile},
+};
 use larder_ufs::{Fingerprint, WritePrecondition};
 
 use crate::location::directory::Location;
@@ -30,6 +33,40 @@ pub(crate) fn permissions(status: &FileStatus) -> Option<u16> {
 }
 
 impl Location {
+    pub(crate) fn store_profile(&self) -> Result<StoreProfile> {
+        match self {
+            Self::Mount { filesystem, directory, .. } => filesystem.store_profile(&directory.mount),
+            Self::Local { .. } => Ok(StoreProfile::local()),
+        }
+    }
+
+    /// Returns the store's defaults that matter for a copy of a file with `source`.
+    pub(crate) async fn store_defaults(&self, source: &Attributes) -> Result<StoreDefaults> {
+        match self {
+            Self::Mount { filesystem, directory, .. } => {
+                filesystem.store_defaults(&directory.mount, source).await
+            }
+            Self::Local { .. } => Ok(StoreDefaults::default()),
+        }
+    }
+
+    /// Fetches the attributes that a stat omits. `key` is the full key in the store.
+    pub(crate) async fn look_up_attributes(
+        &self,
+        key: Key,
+        known: Option<&FileStatus>,
+        lookups: Lookups,
+    ) -> Result<Attributes> {
+        let lookups = Lookups { is_bulk: true, ..lookups };
+        match self {
+            Self::Mount { filesystem, caller, directory, .. } => {
+                let path = Path::new(directory.mount.clone(), key);
+                filesystem.look_up_attributes(caller, path, known, lookups).await
+            }
+            Self::Local { store, .. } => store.look_up_attributes(&key, known, lookups).await,
+        }
+    }
+
     /// Replaces a local file's attributes, including its mode, if it still has `version`.
     pub(crate) async fn set_attributes(
         &self,

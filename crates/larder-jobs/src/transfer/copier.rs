@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state of a copy, move or sync job, which the other modules of this folder operate on.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, atomic::AtomicBool};
 
-use larder_core::Result;
+use larder_core::{Result, attribute::Carried};
 use larder_protocol::wire::job::{CopySpec, JobOptions, SkipCriterion};
+use quick_cache::sync::Cache;
 
 use crate::{
     location::{
@@ -19,6 +20,7 @@ use crate::{
         file_task::{SourceUse, Task},
         uploads::UploadTracker,
     },
+    transfer::{attributes::Carrier, directories::PREPARED_MAX},
 };
 
 /// Copies files from a task's source to one destination.
@@ -40,6 +42,9 @@ pub(crate) struct Copier {
     /// Copies from the destination to `--backup-dir`, if that is set.
     pub(crate) backup: Option<Box<Copier>>,
     pub(crate) overlap: OverlapGuard,
+    pub(super) carrier: Carrier,
+    /// The directories that have got the attributes of their sources.
+    pub(super) prepared: Cache<String, ()>,
 }
 
 /// The criteria by which two files are considered identical.
@@ -68,6 +73,8 @@ pub(crate) struct CopyTarget<'a> {
     pub(crate) key: &'a str,
     /// The file that was listed at the destination, if any.
     pub(crate) existing: Option<&'a Entry>,
+    /// Receives the attributes with which the copy is written.
+    pub(crate) carried: &'a Mutex<Carried>,
     /// Tracks the multipart uploads of the file's range.
     pub(crate) uploads: Option<&'a UploadTracker>,
 }
@@ -85,6 +92,8 @@ impl Copier {
             server_side_copy: AtomicBool::new(task.from.is_in_store_of(&to)),
             backup: backup.map(Box::new),
             overlap: OverlapGuard::new(task.clone(), to.clone(), backup_directory, spec),
+            carrier: Carrier::new(&task)?,
+            prepared: Cache::new(PREPARED_MAX),
             task,
             to,
         })
@@ -105,11 +114,14 @@ impl Copier {
             options: JobOptions { links: true, backup_dir: None, ..task.options.clone() },
             ..task.clone()
         };
-        Ok(Some(Self {
+        let mut backup = Self {
             has_late_rounds: false,
             match_policy: MatchPolicy { by_date: false, chosen: Some(SkipCriterion::Checksum) },
             ..Self::new(task, &CopySpec::default(), None)?
-        }))
+        };
+        // The original is about to go, so even a local backup is no mere download.
+        backup.carrier.route.drops_protection = backup.task.options.drops_protection;
+        Ok(Some(backup))
     }
 
     /// Returns which local directories stay when the job has emptied them.

@@ -2,10 +2,10 @@
 //! Copies one file between locations. The copy is always a single complete version, and never
 //! overwrites a concurrent write at the destination.
 
-use std::sync::atomic::Ordering;
+use std::sync::{PoisonError, atomic::Ordering};
 
 use larder_client::write::BulkCopy;
-use larder_core::{Error, ErrorKind, FileStatus, Result};
+use larder_core::{Attributes, Error, ErrorKind, FileStatus, Result};
 
 use crate::{
     location::directory::{Entry, Location, concurrent_write_error, unchanged_precondition},
@@ -13,7 +13,6 @@ use crate::{
     transfer::{
         compare::compare,
         copier::{Copier, CopyTarget},
-        metadata::with_posix,
     },
 };
 
@@ -115,10 +114,12 @@ impl Copier {
             return Err(Error::unsupported("a local directory does not support server-side copy"));
         };
         let status = self.task.from.full_status(from).await?;
+        let found =
+            self.carrier.look_up(&Entry { key: from.key.clone(), status: status.clone() }).await?;
         let request = BulkCopy {
             from: self.task.from.path(&from.key)?,
             to: to.location.path(to.key)?,
-            attributes: with_posix(&status),
+            attributes: self.plan(to, &status, &found).await?,
             status,
             only_if: unchanged_precondition(to.existing),
         };
@@ -134,14 +135,26 @@ impl Copier {
         {
             return self.send_multipart(to, from, uploads).await;
         }
-        let tags = self.tags(&from.key).await?;
+        let found = self.carrier.look_up(from).await?;
         let mut file = counted(self.task.throttled(self.task.from.read(from).await?), 0);
         file.status.modified = from.status.modified;
         if self.task.options.links && file.status.is_link() && to.location.is_directory() {
             return to.location.make_link(to.key, file).await;
         }
-        file.status.attributes =
-            Some(Box::new(self.attributes_for_copy(&file.status, tags, to.location)));
+        file.status.attributes = Some(Box::new(self.plan(to, &file.status, &found).await?));
         to.location.write(to.key, file, to.existing).await
+    }
+
+    /// Returns the attributes to write a copy with, and records them in `to`.
+    pub(super) async fn plan(
+        &self,
+        to: CopyTarget<'_>,
+        status: &FileStatus,
+        found: &Attributes,
+    ) -> Result<Attributes> {
+        let carried = self.carrier.plan(to.key, status, found).await?;
+        let attributes = carried.attributes.clone();
+        *to.carried.lock().unwrap_or_else(PoisonError::into_inner) = carried;
+        Ok(attributes)
     }
 }

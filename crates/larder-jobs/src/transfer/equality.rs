@@ -16,7 +16,6 @@ use crate::{
         checksums::{self, ChecksumVerifier},
         compare::{has_checksum, same_bytes, same_ends},
         copier::{Copier, MatchPolicy},
-        metadata::replacement_mode,
     },
 };
 
@@ -79,7 +78,8 @@ impl MatchPolicy {
 }
 
 impl Copier {
-    /// Compares a source file with the existing file at its destination.
+    /// Compares a source file with the existing file at its destination. Their attributes count
+    /// whenever the listings do not decide, and always for a move and for `--checksum`.
     ///
     /// # Errors
     /// `Stale` if the destination is a newer file that another writer created during the job.
@@ -94,15 +94,28 @@ impl Copier {
         // before a crash, may have copied it.
         let is_recent = self.task.is_recent(location, &to.status)
             && written_at(&to.status) > written_at(&from.status);
+        let is_thorough = self.moves || self.match_policy.chosen == Some(SkipCriterion::Checksum);
         let result = match self.match_policy.by_listings(&from.status, &to.status, known) {
             _ if from.is_marker() && to.is_marker() && self.task.file_list.is_none() => {
                 MatchResult::Same
             }
-            Some(result) => result,
-            None => {
+            Some(result) if result == MatchResult::Differs || !is_thorough => result,
+            by_listings => {
+                let (one, other) =
+                    tokio::try_join!(self.task.from.full_status(from), location.full_status(to))?;
                 let must_read =
                     is_recent || self.match_policy.chosen == Some(SkipCriterion::Checksum);
-                self.examine(from, (location, to), known, must_read).await?
+                let full = |file: &Entry, status| Entry { key: file.key.clone(), status };
+                let (one, other) = (full(from, one), full(to, other));
+                let comparison = Box::pin(self.carrier.compare(&one, &other)).await?;
+                match by_listings {
+                    _ if !comparison.differences().is_empty() => MatchResult::Differs,
+                    Some(result) => result,
+                    None => {
+                        let statuses = (one.status, other.status);
+                        self.examine(from, (location, to), statuses, (known, must_read)).await?
+                    }
+                }
             }
         };
         if result == MatchResult::Differs && is_recent {
@@ -117,18 +130,16 @@ impl Copier {
         &self,
         from: &Entry,
         (location, to): (&Location, &Entry),
-        known: Option<VersionDigest>,
-        must_read: bool,
+        (one, other): (FileStatus, FileStatus),
+        (known, must_read): (Option<VersionDigest>, bool),
     ) -> Result<MatchResult> {
-        let (one, other) =
-            tokio::try_join!(self.task.from.full_status(from), location.full_status(to))?;
         let by_checksum = match (ChecksumVerifier::of(&one), ChecksumVerifier::of(&other)) {
             (_, Some(sum)) if self.task.from.is_directory() => Some((&self.task.from, from, sum)),
             (Some(sum), _) if location.is_directory() => Some((location, to, sum)),
             _ => None,
         };
         let are_local = self.task.from.is_directory() && location.is_directory();
-        let is_same = if self.modes_differ(&one, location, &other) {
+        let is_same = if self.kinds_differ(&one, location, &other) {
             false
         } else if let Some(agree) = checksums::agree(&one, &other) {
             agree
@@ -148,19 +159,14 @@ impl Copier {
         Ok(if is_same { MatchResult::FoundSame } else { MatchResult::Differs })
     }
 
-    /// Whether copying a file again would change the type or the permissions of its copy.
-    fn modes_differ(&self, from: &FileStatus, location: &Location, to: &FileStatus) -> bool {
+    /// Whether copying a file again would make its copy a link or a program, or no longer one.
+    fn kinds_differ(&self, from: &FileStatus, location: &Location, to: &FileStatus) -> bool {
         // In a local directory, an object that represents a link becomes one only with `--links`.
         if to.is_link() != (from.is_link() && (self.task.options.links || !location.is_directory()))
         {
             return true;
         }
-        match (permissions(from), permissions(to)) {
-            (Some(from), Some(to)) if location.is_directory() => replacement_mode(to, from) != to,
-            (Some(from), Some(to)) => from != to,
-            (Some(from), None) => from & 0o100 != 0,
-            (None, _) => false,
-        }
+        permissions(to).is_none() && permissions(from).is_some_and(|mode| mode & 0o100 != 0)
     }
 }
 

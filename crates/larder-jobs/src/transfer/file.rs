@@ -2,16 +2,22 @@
 //! Copies one source file: decides whether a copy is needed, checks for conflicts, backs up the
 //! file it replaces, and confirms the result.
 
+use std::sync::{Mutex, PoisonError};
+
 use futures::{FutureExt, future::BoxFuture};
 use larder_client::access::with_copy_source;
-use larder_core::{Error, Result, TransferProgress, path::snapshot_folder};
-use larder_protocol::wire::job::JobCounters;
+use larder_core::{
+    Attribute, Error, FileStatus, PosixMetadata, Result, TransferProgress, attribute::Carried,
+    path::snapshot_folder,
+};
+use larder_protocol::wire::job::{JobCounters, SkipCriterion};
 use larder_ufs::mount::requests_to_write;
 
 use crate::{
     location::{
         directory::{Entry, Location},
         merge::MergedEntry,
+        metadata::permissions,
     },
     state::{
         ledger::{VersionDigest, dated_digest, presumed_digest},
@@ -22,6 +28,7 @@ use crate::{
         step::{count_processed, count_same},
     },
     transfer::{
+        attributes::replacement_mode,
         conflict::CopyReadiness,
         copier::{Copier, CopyTarget, Transfer},
         equality::{MatchResult, is_one_file},
@@ -60,6 +67,12 @@ impl Copier {
             return Box::pin(self.replace(transfer, existing.as_ref())).await;
         }
         let mut counters = count_same(from.status.length);
+        if self.match_policy.chosen != Some(SkipCriterion::Name) {
+            count_dropped(
+                &mut counters,
+                &Box::pin(self.prepare_directories(from, &from.key)).await?,
+            );
+        }
         if self.task.options.is_dry_run {
             self.task.from.charge(&self.estimate_move(), &mut counters);
         }
@@ -137,25 +150,63 @@ impl Copier {
         if let Some(existing) = existing {
             self.back_up(existing).await?;
         }
-        let target = CopyTarget { location: to, key: &from.key, existing, uploads };
+        let parent = from.key.trim_end_matches('/').rfind('/').map_or("", |at| &from.key[..=at]);
+        let mut lost = match from.key.is_empty() {
+            true => Vec::new(),
+            false => Box::pin(self.prepare_directories(from, parent)).await?,
+        };
+        let carried = Mutex::default();
+        let target =
+            CopyTarget { location: to, key: &from.key, existing, carried: &carried, uploads };
         let name = || self.task.from.name(&from.key);
-        let (source, mut copy) = match with_copy_source(name(), self.copy(target, from)).await {
+        let copied = match with_copy_source(name(), self.copy(target, from)).await {
             Err(error) if self.is_blocked_by_extra_parent(transfer, &error).await => {
                 return deferred();
             }
             Err(error) => {
                 with_copy_source(name(), Box::pin(self.copy_after_conflict(target, from, error)))
-                    .await?
+                    .await
             }
-            Ok(copied) => copied,
+            copied => copied,
         };
+        let carried: Carried = carried.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let (source, mut copy) = copied.map_err(|it| self.carrier.route.explain(&carried, it))?;
         if existing.is_some() {
-            copy = Box::pin(self.copy_permissions(&source, to, copy)).await?;
+            copy = Box::pin(self.copy_permissions(&source, &carried, copy)).await?;
         }
         self.confirm_visible(to, Entry { key: from.key.clone(), status: copy.clone() }, readiness)
             .await?;
         Box::pin(self.finish_restore(from, to)).await?;
-        Ok((count_processed(copy.length), dated_digest(&source.status, &copy.version)))
+        lost.extend(Box::pin(self.prepare_directories(from, &from.key)).await?);
+        let dropped = Box::pin(self.carrier.check(&from.key, carried)).await?;
+        let mut counters = count_processed(copy.length);
+        // A move counts what a file loses when it removes the source.
+        lost.extend(dropped.into_iter().filter(|_| !self.moves));
+        count_dropped(&mut counters, &lost);
+        Ok((counters, dated_digest(&source.status, &copy.version)))
+    }
+
+    /// Applies the source's permissions to a copy that replaced a local file. The write itself
+    /// preserves most of the old permissions, as it does for every writer.
+    async fn copy_permissions(
+        &self,
+        source: &Entry,
+        carried: &Carried,
+        copy: FileStatus,
+    ) -> Result<FileStatus> {
+        let Some(now) = permissions(&copy).filter(|_| self.to.is_directory()) else {
+            return Ok(copy);
+        };
+        let stated = PosixMetadata::from_attributes(&carried.attributes).permissions;
+        let Some(wanted) = stated.map(|it| replacement_mode(now, it)).filter(|it| *it != now)
+        else {
+            return Ok(copy);
+        };
+        let mut attributes = *copy.attributes.unwrap_or_default();
+        PosixMetadata { permissions: Some(wanted), modified: None }.apply_to(&mut attributes);
+        // With these the store narrows the mode again if it cannot set the group or the ACL.
+        attributes.absorb(&carried.attributes);
+        self.to.set_attributes(&source.key, copy.version, attributes).await
     }
 
     /// Returns what a dry run counts for copying or moving a file.
@@ -178,8 +229,16 @@ impl Copier {
         counters
     }
 
-    /// Returns the requests that a move adds for each file: it stats the source, then removes it.
+    /// Returns the requests that a move adds for each file: it stats source and copy, then removes
+    /// the source.
     fn estimate_move(&self) -> RequestEstimate {
-        RequestEstimate::cheap(if self.moves { 2 } else { 0 })
+        RequestEstimate::cheap(if self.moves { 3 } else { 0 })
+    }
+}
+
+/// Counts a file or directory for each attribute that its copy has not kept.
+pub(super) fn count_dropped(counters: &mut JobCounters, dropped: &[Attribute]) {
+    for kind in dropped {
+        *counters.dropped_attributes.entry(kind.to_string()).or_default() += 1;
     }
 }

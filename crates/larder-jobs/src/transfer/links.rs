@@ -60,7 +60,8 @@ impl Copier {
             key => (to.location.clone(), key.rfind('/').map_or("", |slash| &key[..=slash])),
         };
         let key = format!("{above}{}", scratch::name(&self.task.random));
-        let staged = CopyTarget { location: &directory, key: &key, existing: None, uploads: None };
+        let staged =
+            CopyTarget { location: &directory, key: &key, existing: None, uploads: None, ..to };
         let status = self.send_directly(staged, from).await?;
         let rename = async {
             let (now, before) = (to.location.stat(to.key).await?, to.existing);

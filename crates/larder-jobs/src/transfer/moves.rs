@@ -5,7 +5,7 @@
 //! exist when the link is copied. And only the final listing shows which names the destination
 //! hides or rewrites.
 
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Attribute, Error, ErrorKind, Result, attribute::Route};
 use larder_protocol::wire::job::JobCounters;
 
 use crate::{
@@ -17,11 +17,12 @@ use crate::{
     select::filter::Selection,
     state::ledger::confirms,
     transfer::{
+        attributes::Comparison,
         compare::compare,
         conflict::unlisted,
         copier::{Copier, Transfer},
         equality::is_one_file,
-        file::TransferOutcome,
+        file::{TransferOutcome, count_dropped},
     },
 };
 
@@ -29,7 +30,7 @@ impl Copier {
     /// Copies a file. A move without a separate removal round also removes the source immediately.
     pub(crate) async fn copy_or_move(&self, transfer: Transfer<'_>) -> Result<TransferOutcome> {
         let Transfer { from, to, item, .. } = transfer;
-        let (counters, known) = self.transfer(transfer).await?;
+        let (mut counters, known) = self.transfer(transfer).await?;
         if self.moves && !self.has_late_rounds && !self.task.options.is_dry_run {
             let item = MergedEntry {
                 to: to.stat(&from.key).await?,
@@ -37,7 +38,9 @@ impl Copier {
                 ..MergedEntry::default()
             };
             let source = self.task.from.keeping_links().stat(&from.key).await?;
-            Box::pin(self.remove_moved(source.as_ref().unwrap_or(from), to, &item)).await?;
+            counters.add(
+                &Box::pin(self.remove_moved(source.as_ref().unwrap_or(from), to, &item)).await?,
+            );
         }
         Ok((counters, known))
     }
@@ -58,12 +61,51 @@ impl Copier {
             } else {
                 Ok(false)
             };
-        if is_copied.map_err(|error| error.context("source was not removed"))? {
-            self.overlap.ensure_distinct().await?;
-            source.remove_unchanged(from).await?;
-            self.task.remove_emptied(&source, &from.key, self.kept_directories()).await;
+        let (mut counters, kept) =
+            (JobCounters::default(), |it: Error| it.context("source was not removed"));
+        if !is_copied.map_err(kept)? {
+            return Ok(counters);
         }
-        Ok(JobCounters::default())
+        self.overlap.ensure_distinct().await?;
+        if let Some(now) = source.stat_unchanged(from).await? {
+            if let Some(copy) = &item.to {
+                count_dropped(
+                    &mut counters,
+                    &Box::pin(self.lost_attributes(&now, copy)).await.map_err(kept)?,
+                );
+            }
+            source.remove(&now, Some(now.status.version.clone())).await?;
+        }
+        self.task.remove_emptied(&source, &from.key, self.kept_directories()).await;
+        Ok(counters)
+    }
+
+    /// Returns the attributes that go with the source because the destination cannot hold them.
+    /// Fails if the copy lacks protection, or anything that the source has gained since.
+    async fn lost_attributes(&self, from: &Entry, copy: &Entry) -> Result<Vec<Attribute>> {
+        if from.is_marker() {
+            return Ok(Vec::new());
+        }
+        let copy = Entry { key: copy.key.clone(), status: self.to.full_status(copy).await? };
+        let Comparison { missing, dropped, .. } = self.carrier.compare(from, &copy).await?;
+        // The first round has copied each file that differed. Only these attributes of an object
+        // can change without a new timestamp.
+        let is_recent = self.task.is_recent(&self.task.from, &from.status);
+        let may_be_new = |kind: &Attribute| {
+            is_recent
+                || (matches!(kind, Attribute::Tags | Attribute::Acl | Attribute::Lock)
+                    && !self.to.is_directory())
+        };
+        if missing.iter().any(may_be_new) {
+            return Err(Error::stale(format!(
+                "the copy lacks the file's current {}; repeat the move",
+                Attribute::list(&missing)
+            )));
+        }
+        if missing.contains(&Attribute::Encryption) {
+            return Err(Route::refusal(&[Attribute::Encryption]));
+        }
+        Ok([dropped, missing].concat())
     }
 
     /// Returns whether a source file has a valid copy. Returns `false` if the file appeared after

@@ -55,13 +55,15 @@ impl Copier {
         from: &Entry,
         uploads: &UploadTracker,
     ) -> Result<FileStatus> {
-        let CopyTarget { location: to, existing, .. } = to;
+        let (target, CopyTarget { location: to, existing, .. }) = (to, to);
         let Location::Mount { filesystem, caller, .. } = to else {
             return Err(Error::internal("local directories do not support multipart uploads"));
         };
         let key = from.key.as_str();
         let status = self.task.from.full_status(from).await?;
-        let attributes = self.attributes_for_copy(&status, self.tags(key).await?, to);
+        let found =
+            self.carrier.look_up(&Entry { key: key.to_owned(), status: status.clone() }).await?;
+        let attributes = self.plan(target, &status, &found).await?;
         let (version, length) = (&status.version, status.length);
         if let Some(old) = uploads.get(key).filter(|upload| upload.version != *version) {
             to.abort_upload(old).await;

@@ -6,8 +6,8 @@
 //! elsewhere, writing or removing through it would affect other files.
 
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Result, SnapshotName,
-    StoreKind, link::EntryOperation,
+    Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Result, SnapshotName, StoreKind,
+    link::EntryOperation,
 };
 use larder_protocol::wire::job::SkipCriterion;
 use larder_ufs::metadata::{differences, is_file, permissions};
@@ -60,18 +60,6 @@ impl Copier {
         } else {
             Ok(MatchResult::Differs)
         }
-    }
-
-    /// Returns the attributes for a restored object: exactly its original ones, without an added
-    /// modification time.
-    pub(crate) fn restored_attributes(
-        &self,
-        status: &FileStatus,
-        to: &Location,
-    ) -> Option<Attributes> {
-        let is_object = !is_file(status) && self.restored_store(to) == Some(StoreKind::Objects);
-        let own = status.attributes.as_deref().filter(|_| is_object)?.clone();
-        Some(Attributes { version_id: None, passed_on: Vec::new(), ..own })
     }
 
     /// Sets the metadata of a file restored to a local directory. An ordinary write is not enough:

@@ -57,6 +57,9 @@ pub struct JobOptions {
     /// Preserve the storage class when copying to another store.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_storage_class: bool,
+    /// Copy and move files even if the destination cannot keep their encryption or lock.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drops_protection: bool,
     /// Symbolic links are copied and compared as links instead of being followed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub links: bool,

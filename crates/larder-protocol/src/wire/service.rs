@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use larder_core::{
     Attributes, Error, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
     Version,
+    attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -176,9 +177,22 @@ pub trait Service: Send + Sync + Debug {
     async fn list_tree(&self, _mount: &MountName, _request: TreeRequest) -> Result<TreePage> {
         Err(Error::unsupported("this worker does not support local directory listings"))
     }
-    /// Returns a file's tags for a job.
-    async fn bulk_tags(&self, _path: Path) -> Result<Option<String>> {
-        Err(read_only_error())
+    /// Fetches the attributes of a file that a stat omits. `known` is its metadata, if any.
+    async fn look_up_attributes(
+        &self,
+        _path: Path,
+        _known: Option<&FileStatus>,
+        _lookups: Lookups,
+    ) -> Result<Attributes> {
+        Ok(Attributes::default())
+    }
+    /// Returns the defaults of a mount's store that matter for a copy of a file with `source`.
+    async fn store_defaults(
+        &self,
+        _mount: &MountName,
+        _source: &Attributes,
+    ) -> Result<StoreDefaults> {
+        Ok(StoreDefaults::default())
     }
     /// Performs a server-side copy for a job. Fails with `Unsupported` between different stores.
     async fn bulk_copy(&self, _request: BulkCopy) -> Result<FileStatus> {

@@ -154,6 +154,8 @@ pub(super) async fn object(
         let attributes = Attributes {
             storage_class: text("x-amz-storage-class"),
             tags: text("x-amz-tagging").filter(|_| replaces("x-amz-tagging-directive")),
+            // As in S3, the request and the bucket decide how the copy is protected.
+            passed_on: Vec::new(),
             ..new.unwrap_or_else(|| *status.attributes.unwrap_or_default())
         };
         let request = WriteRequest { path: to, length, body, attributes, only_if, is_bulk: false };

@@ -45,6 +45,11 @@ pub(crate) trait Adapter: Send + Sync {
         Err(read_only())
     }
 
+    /// Returns a file's tags, in the format of [`Attributes::tags`].
+    async fn tags(&self, _name: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Creates or deletes a snapshot of the mount, and returns whether it succeeded.
     async fn snapshot(&self, _name: &str, _should_exist: bool) -> bool {
         false
@@ -157,6 +162,10 @@ pub(crate) fn has_dot_segment(key: &str) -> bool {
 }
 
 impl PrefixedStore {
+    pub(crate) async fn tags(&self, key: &Key) -> Result<Option<String>> {
+        self.adapter.tags(&self.full_name(key, ErrorKind::NotFound)?).await
+    }
+
     /// Returns the full name for `key`, or an error of `kind` if the key is not valid in this
     /// store.
     fn full_name(&self, key: &Key, kind: ErrorKind) -> Result<String> {

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{StreamExt, TryStreamExt};
 use http::{Method, request::Parts};
-use larder_core::{Random, Result};
+use larder_core::{Attributes, Random, Result};
 use larder_xml::{Element, XmlWriter};
 use md5::{Digest, Md5};
 
-use super::{error, store::Azure};
+use super::{attributes::set_scope, error, store::Azure};
 use crate::{
     NewFile,
     adapter::rest::{self, set_header},
@@ -51,13 +51,18 @@ impl BlockIds {
 impl Azure {
     /// Returns block ids that the blob `name` accepts, or `None` if the file must be sent in a
     /// single request.
-    pub(super) async fn block_ids(&self, name: &str, length: u64) -> Result<Option<BlockIds>> {
+    pub(super) async fn block_ids(
+        &self,
+        name: &str,
+        length: u64,
+        attributes: &Attributes,
+    ) -> Result<Option<BlockIds>> {
         if length <= BLOCK {
             return Ok(None);
         }
         let mut ids = BlockIds { upload: Random::new().next(), length: ID_LENGTH };
         // The real first block replaces this one.
-        let probe = |ids: &BlockIds| self.block_request(name, &ids.id(0));
+        let probe = |ids: &BlockIds| self.block_request(name, &ids.id(0), attributes);
         let mut reply = self.exchange(probe(&ids)?, OutgoingBody::from_bytes("0")).await?;
         if error::code(&reply) == Some("InvalidBlobOrBlock")
             && let Some(length) = self.id_length(name).await.filter(|it| *it >= ID_LENGTH_MIN)
@@ -91,9 +96,10 @@ impl Azure {
         Some(BASE64_STANDARD.decode(id).ok()?.len())
     }
 
-    fn block_request(&self, name: &str, id: &str) -> Result<Parts> {
+    fn block_request(&self, name: &str, id: &str, attributes: &Attributes) -> Result<Parts> {
         let url = format!("{}&comp=block&blockid={}", self.url(name), rest::encode_component(id));
-        rest::request_head(Method::PUT, &url)
+        let mut head = rest::request_head(Method::PUT, &url)?;
+        set_scope(&mut head, attributes).map(|()| head)
     }
 
     /// Uploads the blocks and returns the request that commits them. The MD5 is computed here,
@@ -118,7 +124,7 @@ impl Azure {
         let mut list = XmlWriter::document("BlockList");
         for number in 0..file.length.div_ceil(size) {
             let (id, block) = (ids.id(number), source.body(size.min(file.length - number * size)));
-            self.send(self.block_request(name, &id)?, block, name).await?;
+            self.send(self.block_request(name, &id, file.attributes)?, block, name).await?;
             list.text("Uncommitted", &id);
         }
         let md5 = md5.lock().unwrap_or_else(PoisonError::into_inner).clone().finalize();

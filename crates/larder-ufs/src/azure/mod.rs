@@ -5,6 +5,7 @@
 //! `folders` list, `write` and `blocks` write, and `error` interprets error codes.
 
 mod account;
+mod attributes;
 mod blocks;
 mod error;
 mod folders;

@@ -8,7 +8,7 @@ use http::{HeaderMap, Method, request::Parts};
 use larder_core::{Attributes, Error, ErrorKind, FileStatus, RangeSpec, Result, Version};
 use reqsign_azure_storage::Credential;
 
-use super::{account::Account, error};
+use super::{account::Account, attributes::fields, error};
 use crate::{
     Condition, ListRequest, NewFile, ReadOutcome, WritePrecondition,
     adapter::{
@@ -180,8 +180,9 @@ pub(super) fn status(properties: &HeaderMap) -> Result<FileStatus> {
     let tag =
         rest::header_str(properties, "etag").ok_or_else(|| rest::invalid_response("no ETag"))?;
     let version_id = rest::header_str(properties, "x-ms-version-id").map(str::to_owned);
+    let common = rest::attributes(properties, "x-ms-meta-");
     let attributes =
-        Some(Box::new(Attributes { version_id, ..rest::attributes(properties, "x-ms-meta-") }));
+        Some(Box::new(Attributes { version_id, passed_on: fields(properties), ..common }));
     Ok(FileStatus {
         attributes,
         ..listing_status(
@@ -262,6 +263,10 @@ impl Adapter for Azure {
             self.delete_blob(name.trim_end_matches('/'), Some(&folder.version)).await?;
         }
         self.delete_blob(name, version).await
+    }
+
+    async fn tags(&self, name: &str) -> Result<Option<String>> {
+        self.get_tags(name).await
     }
 
     async fn copy(

@@ -4,9 +4,12 @@
 use std::time::Duration;
 
 use http::{HeaderMap, Method, request::Parts};
-use larder_core::{Attributes, Error, ErrorKind, FileStatus, Result};
+use larder_core::{Attribute, Attributes, Error, ErrorKind, FileStatus, Result};
 
-use super::store::{Azure, FOLDER, file_status, status};
+use super::{
+    attributes::set_fields,
+    store::{Azure, FOLDER, file_status, status},
+};
 use crate::{
     NewFile, WritePrecondition,
     adapter::{
@@ -16,8 +19,6 @@ use crate::{
     http::{OutgoingBody, UploadSource, headers},
 };
 
-/// The access tiers that a copy preserves. An archived blob cannot be copied.
-const TIERS: [&str; 3] = ["Hot", "Cool", "Cold"];
 /// Timeout for a copy within an account, in seconds.
 const COPY_MAX: u32 = 3_600;
 
@@ -39,9 +40,7 @@ impl Azure {
         for (name, value) in &attributes.user {
             set_header(&mut head, &format!("x-ms-meta-{}", name.replace('-', "_")), value)?;
         }
-        if let Some(tier) = attributes.storage_class.as_deref().filter(|it| TIERS.contains(it)) {
-            set_header(&mut head, "x-ms-access-tier", tier)?;
-        }
+        set_fields(&mut head, attributes)?;
         // Reject non-ASCII header values here, because the signer would panic on them.
         if let Some((name, _)) = head.headers.iter().find(|(_, value)| value.to_str().is_err()) {
             return Err(Error::invalid(format!(
@@ -65,7 +64,7 @@ impl Azure {
         if is_new_marker && self.folder_blob(name).await?.is_some() {
             return Err(Error::already_exists(format!("{name} already exists")));
         }
-        let (head, body) = if let Some(ids) = self.block_ids(name, length).await? {
+        let (head, body) = if let Some(ids) = self.block_ids(name, length, file.attributes).await? {
             self.put_blocks(name, file, &ids).await?
         } else {
             let mut head = self.put_request(
@@ -117,22 +116,30 @@ impl Azure {
         self.validate_name(from, ErrorKind::NotFound).await?;
         let source = self.get_properties(from).await?;
         let original = file_status(from, &source)?.attributes.unwrap_or_default();
-        let mut wanted = Attributes {
-            storage_class: explicit_tier(&source),
-            ..attributes.unwrap_or(&original).clone()
-        };
+        let mut wanted = attributes.unwrap_or(&original).clone();
+        for kind in [Attribute::StorageClass, Attribute::Encryption] {
+            wanted.take_fields(kind, &original);
+        }
         let content_type = wanted.content_type.clone().or(original.content_type.clone());
         // A server-side copy (Copy Blob) can neither change the headers nor clear the user
-        // metadata. In those cases, download and re-upload the blob instead.
+        // metadata, and takes no encryption scope. In those cases, download and re-upload the blob.
         let can_copy_server_side = Attributes { content_type, ..wanted.clone() }.headers_mut()
             == original.clone().headers_mut()
-            && (original.user.is_empty() || !wanted.user.is_empty());
+            && (original.user.is_empty() || !wanted.user.is_empty())
+            && (from == to || !original.has(Attribute::Encryption));
+        let is_in_place = from == to && can_copy_server_side;
+        if original.has(Attribute::Tags) && !is_in_place {
+            wanted.tags = self.get_tags(from).await?;
+        }
         if !can_copy_server_side {
             return copy_through(self, from, to, Some(&wanted), precondition).await;
         }
-        // Omit the access tier when copying a blob onto itself: that uses Set Blob Metadata, which
-        // accepts no tier and leaves it unchanged.
-        wanted.storage_class.take_if(|_| from == to);
+        // Copying a blob onto itself uses Set Blob Metadata, which leaves these unchanged.
+        if is_in_place {
+            for kind in [Attribute::StorageClass, Attribute::Tags, Attribute::Lock] {
+                wanted.remove(kind);
+            }
+        }
         let mut head = self.put_request(
             to,
             if from == to { "&comp=metadata" } else { "" },
@@ -171,11 +178,4 @@ impl Azure {
 fn is_replaced(begun: &HeaderMap, properties: &HeaderMap) -> bool {
     let is_same = |name| begun.get(name).is_some_and(|value| properties.get(name) == Some(value));
     begun.contains_key("etag") && !is_same("etag") && !is_same("x-ms-copy-id")
-}
-
-/// Returns the tier explicitly set on a blob. Without one, the blob and its copy use the account's
-/// default.
-fn explicit_tier(properties: &HeaderMap) -> Option<String> {
-    let is_inferred = rest::header_str(properties, "x-ms-access-tier-inferred") == Some("true");
-    rest::header_str(properties, "x-ms-access-tier").filter(|_| !is_inferred).map(str::to_owned)
 }

@@ -3,6 +3,7 @@
 //!
 //! `store` sends the requests, and `error` decides which errors are retryable.
 
+mod attributes;
 mod error;
 mod store;
 

@@ -11,16 +11,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode, request::Parts};
-use larder_core::{Attributes, Error, FileStatus, Random, Result, Version};
+use larder_core::{Attributes, Error, FileStatus, Random, Result, Version, attribute::field};
 use reqsign_core::{Context, ProvideCredential, Signer};
 use reqsign_google::{
     Credential, FileCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
     VmMetadataCredentialProvider,
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use super::error;
+use super::{
+    attributes::{COLD_CLASSES, fields, resource},
+    error,
+};
 use crate::{
     Condition, ListRequest, ListStart, NewFile, ReadOutcome, WritePrecondition,
     adapter::{
@@ -36,9 +39,6 @@ use crate::{
 /// The prefix of a continuation token that holds a start name instead of Google's page token.
 const START_TOKEN_PREFIX: &str = "from:";
 const PAYER: &str = "GOOGLE_CLOUD_QUOTA_PROJECT";
-/// The storage classes that a copy preserves. A copy of an object in any other class gets the
-/// bucket's default class.
-const COLD_CLASSES: [&str; 3] = ["NEARLINE", "COLDLINE", "ARCHIVE"];
 /// The object fields that Google's rewrite (server-side copy) preserves only if the request has no
 /// body.
 const COPIED_FIELDS: &str = "cacheControl,contentDisposition,contentEncoding,contentLanguage,\
@@ -217,15 +217,15 @@ impl Google {
     /// on it.
     async fn rewrite_body(
         &self,
-        from: &str,
+        (from, headers): (&str, &HeaderMap),
         mut wanted: Option<Value>,
     ) -> Result<(Option<Value>, Option<String>)> {
-        let (headers, (source, generation)) = (self.headers(from).await?, split_version(from));
-        let class = rest::header_str(&headers, "x-goog-storage-class");
+        let (source, generation) = split_version(from);
+        let class = rest::header_str(headers, field::GOOGLE_CLASS);
         let Some(class) = class.filter(|it| COLD_CLASSES.contains(it)) else {
             return Ok((wanted, generation.map(str::to_owned)));
         };
-        let generation = rest::header_str(&headers, "x-goog-generation");
+        let generation = rest::header_str(headers, "x-goog-generation");
         if wanted.is_none() {
             let query = query(&[("generation", generation), ("fields", Some(COPIED_FIELDS))]);
             let url = format!("{}/{}?{query}", self.objects(), encode_component(source));
@@ -297,6 +297,7 @@ fn status(response: &HeaderMap) -> Result<FileStatus> {
         .ok_or_else(|| rest::invalid_response("no generation"))?;
     let mut attributes = Attributes {
         version_id: Some(generation.to_owned()),
+        passed_on: fields(response),
         ..rest::attributes(response, "x-goog-meta-")
     };
     if rest::header_str(response, "x-goog-stored-content-encoding") == Some("gzip")
@@ -322,17 +323,6 @@ fn status(response: &HeaderMap) -> Result<FileStatus> {
     Ok(FileStatus {
         attributes: Some(attributes.into()),
         ..listing_status(length, generation, headers::modified(response).unwrap_or_default())
-    })
-}
-
-fn resource(name: &str, attributes: &Attributes) -> Value {
-    let it = rest::with_content_type(name, attributes);
-    let metadata: Map<_, _> =
-        it.user.into_iter().map(|(name, value)| (name, Value::from(value))).collect();
-    json!({
-        "name": name, "metadata": metadata, "cacheControl": it.cache_control,
-        "contentType": it.content_type, "contentEncoding": it.content_encoding,
-        "contentLanguage": it.content_language, "contentDisposition": it.content_disposition,
     })
 }
 
@@ -426,7 +416,9 @@ impl Adapter for Google {
         );
         let url =
             format!("{}/upload/storage/v1/b/{}/o?uploadType=multipart", self.endpoint, self.bucket);
-        let mut head = rest::request_head(Method::POST, &(url + &condition(file.precondition)))?;
+        let key = query(&[("kmsKeyName", file.attributes.field(field::GOOGLE_KEY))]);
+        let url = url + &condition(file.precondition) + &key;
+        let mut head = rest::request_head(Method::POST, &url)?;
         rest::set_header(
             &mut head,
             "content-type",
@@ -456,7 +448,11 @@ impl Adapter for Google {
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
         let wanted = attributes.map(|it| resource(to, it));
-        let (wanted, generation) = self.rewrite_body(from, wanted).await?;
+        let headers = self.headers(from).await?;
+        let own = Attributes { passed_on: fields(&headers), ..Attributes::default() };
+        let key =
+            own.field(field::GOOGLE_KEY).or(attributes.and_then(|it| it.field(field::GOOGLE_KEY)));
+        let (wanted, generation) = self.rewrite_body((from, &headers), wanted).await?;
         let (source, generation, mut token) = (split_version(from).0, generation.as_deref(), None);
         let url = format!(
             "{}/{}/rewriteTo/b/{}/o/{}?{}",
@@ -467,8 +463,11 @@ impl Adapter for Google {
             condition(precondition)
         );
         loop {
-            let more =
-                query(&[("sourceGeneration", generation), ("rewriteToken", token.as_deref())]);
+            let more = query(&[
+                ("sourceGeneration", generation),
+                ("destinationKmsKeyName", key),
+                ("rewriteToken", token.as_deref()),
+            ]);
             let mut head = rest::request_head(Method::POST, &format!("{url}{more}"))?;
             rest::set_header(&mut head, "content-type", "application/json")?;
             let body = wanted

@@ -30,7 +30,7 @@ const ACL_XATTR: &[u8] = b"system.posix_acl_access";
 const CONTENT_XATTRS: [&[u8]; 4] =
     [super::xattr::NAME, b"security.capability", b"security.ima", b"security.evm"];
 /// The Linux size limit for an extended attribute value or name list.
-const ATTRIBUTE_MAX: usize = 64 << 10;
+pub(super) const ATTRIBUTE_MAX: usize = 64 << 10;
 
 /// The file that is being replaced.
 pub(super) struct ReplacedFile {

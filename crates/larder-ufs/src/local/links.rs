@@ -22,6 +22,7 @@ use rustix::{
 use super::{
     destination::{WriteDestination, split},
     directories::DIRECTORY,
+    native,
     resolve::OpenRoot,
     root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
     write::{sync_directory, times},
@@ -66,6 +67,9 @@ fn change(
         }
         EntryOperation::RemoveLink if destination.is_link() => {
             unlinkat(directory, name, AtFlags::empty())?
+        }
+        EntryOperation::SetDirectory(attributes) if !destination.is_link() => {
+            native::set_directory(root_dir, key.as_str(), attributes)?
         }
         EntryOperation::HardLink(from) => {
             let (parent, from) = open_parent(root_dir, from)?;

@@ -27,6 +27,7 @@
 //!   which are excluded
 //! - `read`, `list` (with `walk` and `entries`), `write` (with `destination` and `inherit`): the
 //!   operations
+//! - `native`: owners, ACLs and extended attributes of copies
 //! - `thread_pool`: runs short operations
 //! - `tree_listing`: recursive listings for jobs
 
@@ -37,6 +38,7 @@ mod fingerprint;
 mod inherit;
 mod links;
 mod list;
+mod native;
 mod own;
 mod read;
 mod resolve;

@@ -66,6 +66,12 @@ impl LocalStore {
         self.run_blocking(move |root| super::links::call(root, &key, &call)).await
     }
 
+    /// Returns the owner, ACLs and extended attributes of a file or directory.
+    pub(crate) async fn native_attributes(&self, key: &Key) -> Result<Attributes> {
+        let key = key.clone();
+        self.run_short(move |root| super::native::of_key(root, &key)).await
+    }
+
     /// Lists one page of a tree for a job.
     pub(crate) async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {
         let lister = Arc::clone(&self.lister);

@@ -7,9 +7,10 @@
 //! ([`super::directories`]), or explicitly through the empty marker `d/`. A mode and mtime in the
 //! metadata are applied to the file itself.
 //!
-//! The new file inherits the permissions of the one it replaces ([`super::inherit`]), and symbolic
-//! links are preserved ([`super::destination`]). If a file has several hard links, only the written
-//! name gets the new content; the others keep the old, as with editors.
+//! The new file inherits the permissions of the one it replaces ([`super::inherit`]), unless the
+//! write names an owner ([`super::native`]). Symbolic links are preserved ([`super::destination`]).
+//! If a file has several hard links, only the written name gets the new content; the others keep
+//! the old, as with editors.
 
 use std::{
     io::Write,
@@ -20,7 +21,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt;
-use larder_core::{Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version, fence};
+use larder_core::{
+    Attribute, Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version, fence,
+};
 use rustix::{
     fs::{
         AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat,
@@ -36,6 +39,7 @@ use super::{
     destination::{WriteDestination, split},
     directories::{ATTEMPTS_MAX, DIRECTORY, create_explicit, create_new, prune},
     inherit::ReplacedFile,
+    native,
     own::InodeId,
     resolve::OpenRoot,
     root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
@@ -87,6 +91,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
             key: &key,
             source: None,
             attributes: &attributes,
+            native: Native::Always(&attributes),
             precondition,
         };
         target.replace(posix, |file| drain(receiver, file, length))
@@ -209,6 +214,9 @@ pub(super) fn copy(
     precondition: WritePrecondition<'_>,
 ) -> Result<FileStatus> {
     let source = root.open_file(from)?;
+    // A caller that names an owner wants the source as it is, even in place of another file.
+    let given = attributes.filter(|it| it.has(Attribute::Owner));
+    let attributes = attributes.filter(|_| given.is_none() || from == to);
     let (posix, stored) = (
         attributes.map(PosixMetadata::from_attributes),
         xattr::read(&source.file, &source.fingerprint),
@@ -224,19 +232,28 @@ pub(super) fn copy(
             .and_then(|()| set_time(&source.file, posix.modified))
             .and_then(|()| xattr::replace(&source.file, attributes))
             .and_then(|()| set_permissions(&source.file, permissions))
+            .and_then(|()| native::apply(&source.file, attributes))
             .and_then(|()| fstat(&source.file));
         return Ok(xattr::status(&source.file, &Fingerprint::from_stat(&stat.map_err(failed_on)?)));
     }
     if from.as_str().ends_with('/') && to.as_str().ends_with('/') {
         return make_directory(root, to, precondition);
     }
+    let own = native::read(&source.file).map_err(failed_on)?;
+    let native = if given.is_some() { Native::Always(&own) } else { Native::IfNew(&own) };
     let since = u64::try_from(stat.st_mtime).ok().map(Duration::from_secs);
     let nanos = Duration::from_nanos(stat.st_mtime_nsec);
     let modified = since.and_then(|since| UNIX_EPOCH.checked_add(since + nanos));
     let preserved =
         PosixMetadata { permissions: u16::try_from(stat.st_mode & 0o777).ok(), modified };
-    let target =
-        WriteTarget { root, key: to, source: Some((from, &stat)), attributes, precondition };
+    let target = WriteTarget {
+        root,
+        key: to,
+        source: Some((from, &stat)),
+        attributes,
+        native,
+        precondition,
+    };
     target.replace(posix.unwrap_or(preserved), |file| {
         let mut reader = std::fs::File::from(source.file);
         // `std::io::copy` uses `copy_file_range`, which some file systems implement without moving
@@ -302,6 +319,15 @@ pub(super) fn times(modified: SystemTime) -> Timestamps {
     Timestamps { last_access: unchanged, last_modification: modified }
 }
 
+/// The owner, ACL and extended attributes for a new file.
+#[derive(Clone, Copy)]
+enum Native<'a> {
+    /// They take precedence over those of a file that it replaces.
+    Always(&'a Attributes),
+    /// A file that it replaces passes on its own instead.
+    IfNew(&'a Attributes),
+}
+
 /// A file that is about to be written.
 struct WriteTarget<'a> {
     root: &'a LocalRoot,
@@ -309,6 +335,7 @@ struct WriteTarget<'a> {
     /// The source, if this is a copy.
     source: Option<(&'a Key, &'a Stat)>,
     attributes: &'a Attributes,
+    native: Native<'a>,
     precondition: WritePrecondition<'a>,
 }
 
@@ -369,9 +396,15 @@ impl WriteTarget<'_> {
             .and_then(|()| xattr::write(&new.file, self.attributes))
             .map_err(failed_on)?;
         // Look the old file up again, because its permissions may have changed during the write.
-        let applied = match destination.existing_file()?.or(replaced) {
-            Some(replaced) => replaced.apply_to(&new.file, posix.permissions),
-            None => set_permissions(&new.file, posix.permissions),
+        let (file, mode) = (&new.file, posix.permissions);
+        let applied = match (destination.existing_file()?.or(replaced), self.native) {
+            (Some(replaced), Native::IfNew(_)) => replaced.apply_to(file, mode),
+            (Some(replaced), Native::Always(own)) => {
+                replaced.apply_to(file, mode).and_then(|()| native::apply(file, own))
+            }
+            (None, Native::Always(own) | Native::IfNew(own)) => {
+                set_permissions(file, mode).and_then(|()| native::apply(file, own))
+            }
         };
         applied.and_then(|()| fsync(&new.file)).map_err(failed_on)?;
         if let WritePrecondition::IfVersion(version) = self.precondition

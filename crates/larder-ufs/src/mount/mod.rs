@@ -6,6 +6,7 @@
 //! shared by all calls. The retry and budget layers are created per operation, because they depend
 //! on its priority.
 
+mod attributes;
 mod open;
 mod store;
 

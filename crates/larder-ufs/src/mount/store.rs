@@ -4,7 +4,7 @@
 use std::{fmt, path::Path, sync::Arc};
 
 use larder_core::{
-    Attributes, Clock, Error, FileStatus, Key, Random, Result, UnixMillis, Version,
+    Attribute, Attributes, Clock, Error, FileStatus, Key, Random, Result, UnixMillis, Version,
     link::{EntryOperation, SymlinkEntry},
     request::{Wait, waiting},
     tree::{TreePage, TreeRequest},
@@ -62,8 +62,8 @@ pub struct CopyOrigin<'a> {
     pub key: &'a Key,
     /// The source's metadata when it was last inspected.
     pub status: &'a FileStatus,
-    /// The attributes for the copy. In a local directory, the copy inherits all attributes of the
-    /// source.
+    /// The attributes for the copy. Outside of S3 it gets those of the source, but a local file
+    /// that it replaces keeps its owner unless these name one.
     pub attributes: &'a Attributes,
     /// The priority class of the copy request.
     pub urgency: Urgency,
@@ -154,6 +154,9 @@ impl MountedStore {
     /// request body is cut off.
     pub async fn forward(&self, mut request: PassthroughRequest) -> Result<PassthroughResponse> {
         let (s3, share) = self.s3()?;
+        if let Some(name) = request.name.as_ref().filter(|_| !request.method.is_safe()) {
+            s3.forget_written(name);
+        }
         let check = s3.precondition_check(&mut request).await?;
         let _permit = self.acquire_write_permit().await;
         let priority = Priority::new(Urgency::Foreground);
@@ -273,7 +276,8 @@ impl MountedStore {
             return Err(Error::unsupported("the two mounts use different stores"));
         }
         let (Ok((s3, share)), Some(store)) = (self.s3(), &store.s3) else {
-            return self.with_priority(&priority).copy(key, to, None, precondition).await;
+            let attributes = Some(attributes).filter(|it| it.has(Attribute::Owner));
+            return self.with_priority(&priority).copy(key, to, attributes, precondition).await;
         };
         let from = CopySource { store, key, status, is_exact: true };
         let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
@@ -299,15 +303,6 @@ impl MountedStore {
             }
             None => self.with_priority(&priority).delete(key).await,
         }
-    }
-
-    /// Returns the tags of a file, in the format of [`Attributes::tags`].
-    ///
-    /// # Errors
-    /// Any error from the store.
-    pub async fn tags(&self, key: &Key) -> Result<Option<String>> {
-        let Ok((s3, share)) = self.s3() else { return Ok(None) };
-        share.with_permit(&Priority::new(Urgency::Bulk), s3.tags(key), |_| false).await
     }
 
     /// Returns the creation time of the bucket, if the store reports it.

@@ -22,10 +22,7 @@ use super::{
     parts::{PartLayout, PartSource},
     preconditions::PreconditionKind,
     store::S3Store,
-    write::{
-        CLASS, UploadTarget, attribute_headers, attributes_after_write, value, with_content_type,
-    },
-    xml,
+    write::{CLASS, UploadTarget, attributes_after_write, value, with_content_type},
 };
 
 /// Part size for multipart copies, increased if the copy would have too many parts. Objects up to
@@ -99,8 +96,12 @@ impl S3Store {
             return self.head(from).await;
         }
         let status = &self.meter.count("stat", self.head(from)).await?;
+        let mut attributes = attributes.cloned();
+        if let Some((new, own)) = attributes.as_mut().zip(status.attributes.as_deref()) {
+            new.inherit_encryption(own);
+        }
         let from = CopySource { store: self, key: from, status, is_exact: false };
-        self.copy_from_source(from, to, attributes, precondition).await
+        self.copy_from_source(from, to, attributes.as_ref(), precondition).await
     }
 
     /// Copies an object whose metadata the caller already has. This is called directly, bypassing
@@ -115,7 +116,8 @@ impl S3Store {
         // The copy always keeps the source's storage class.
         let new = Attributes { storage_class: None, version_id: None, ..attributes.clone() };
         let is_moved = from.key != to || !std::ptr::eq(from.store, self);
-        let is_same = from.status.attributes.as_deref() == Some(&with_content_type(attributes, to));
+        let own = from.status.attributes.as_deref().cloned().map(Attributes::writable);
+        let is_same = own == Some(with_content_type(attributes, to).writable());
         let attributes = (!is_same || !is_moved).then_some(&new);
         let copy = Box::pin(self.copy_from_source(from, to, attributes, precondition));
         self.meter.count("copy", copy).await.map(|status| self.with_execute_bits(status))
@@ -133,7 +135,11 @@ impl S3Store {
             attributes_of_copy(attributes.map(|new| with_content_type(new, to)).as_ref(), source);
         let (name, what) = (self.client.endpoint.name_to_write(to)?, self.client.endpoint.uri(to));
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
-        let whole = |from| self.copy_single(from, &target, &copy, attributes.is_some());
+        // A copy that takes the source's metadata does not take its redirect, nor in MinIO its
+        // `Expires`.
+        let are_new =
+            attributes.is_some() || copy.website_redirect.is_some() || copy.expires.is_some();
+        let whole = |from| self.copy_single(from, &target, &copy, are_new);
         let mut copied = whole(from).await;
         if from.may_be_spurious_failure(&copied) && from.is_current().await? {
             copied = whole(CopySource { is_exact: false, ..from }).await;
@@ -143,8 +149,10 @@ impl S3Store {
         }
         let version = match copied {
             Ok(Some((version, modified))) if version == source.version => {
-                let attributes = Some(attributes_after_write(copy));
-                return Ok(FileStatus { modified, attributes, ..source.clone() });
+                let attributes = Some(attributes_after_write(copy.clone()));
+                let status = FileStatus { modified, attributes, ..source.clone() };
+                self.record_written(to, &status, &copy);
+                return Ok(status);
             }
             Err(error) if error.kind() == ErrorKind::Invalid && source.length > PART_SIZE => {
                 match self.copy_parts(from, &target, &copy).await {
@@ -172,9 +180,13 @@ impl S3Store {
         attributes: &Attributes,
         are_new: bool,
     ) -> Result<Option<(Version, UnixMillis)>> {
-        let mut headers = HeaderMap::new();
+        let mut headers = match are_new {
+            true => self.attribute_headers(attributes).await?,
+            false => self.protection_headers(attributes).await?,
+        };
+        // The store copies the source's current tags.
+        headers.remove("x-amz-tagging");
         if are_new {
-            headers = attribute_headers(attributes)?;
             headers.insert("x-amz-metadata-directive", HeaderValue::from_static("REPLACE"));
         } else if let Some(class) = &attributes.storage_class {
             headers.insert(CLASS, value(class)?);
@@ -205,7 +217,7 @@ impl S3Store {
         target: &UploadTarget<'_>,
         attributes: &Attributes,
     ) -> Result<String> {
-        let mut headers = attribute_headers(attributes)?;
+        let mut headers = self.attribute_headers(attributes).await?;
         let tags = match from.store.tags(from.key).await {
             // If the credentials may not read the source's tags, copy without tags.
             Err(error) if error.kind() == ErrorKind::Denied => None,
@@ -252,27 +264,6 @@ impl S3Store {
         }
         self.parse_deferred_result(reply, expected, what).await
     }
-
-    /// Returns an object's tags in `x-amz-tagging` format. Some stores do not support tags.
-    pub(crate) async fn tags(&self, key: &Key) -> Result<Option<String>> {
-        let name = self.client.endpoint.name_to_find(key)?;
-        let call = S3Call::new(Method::GET, Some(&name)).query(&[("tagging", "")]);
-        let reply = self.meter.count("stat", self.client.send(call)).await?;
-        let fails = reply.status().is_server_error() || reply.status() == StatusCode::FORBIDDEN;
-        if fails && reply.status() != StatusCode::NOT_IMPLEMENTED {
-            return Err(self.client.response_error(reply, &self.client.endpoint.uri(key)).await);
-        }
-        if reply.status() != StatusCode::OK {
-            return Ok(None);
-        }
-        let document = xml::parse(&self.document(reply).await?)?;
-        let tags = document.all("TagSet").flat_map(|set| set.all("Tag")).map(|tag| {
-            let part = |name| encode_path(tag.text(name).unwrap_or_default());
-            format!("{}={}", part("Key"), part("Value"))
-        });
-        let tags: Vec<String> = tags.collect();
-        Ok((!tags.is_empty()).then(|| tags.join("&")))
-    }
 }
 
 /// Returns the attributes for a copy of `source`: `new` if given, otherwise the source's. The
@@ -280,13 +271,6 @@ impl S3Store {
 fn attributes_of_copy(new: Option<&Attributes>, source: &FileStatus) -> Attributes {
     let own = source.attributes.as_deref().cloned().unwrap_or_default();
     let class = own.storage_class.clone().filter(|class| !ARCHIVES.contains(&class.as_str()));
-    let copy = new.cloned().unwrap_or(Attributes {
-        storage_class: None,
-        // These are not copied.
-        version_id: None,
-        website_redirect: None,
-        passed_on: Vec::new(),
-        ..own
-    });
+    let copy = new.cloned().unwrap_or(Attributes { storage_class: None, ..own }).writable();
     Attributes { storage_class: copy.storage_class.clone().or(class), ..copy }
 }

@@ -21,11 +21,13 @@
 //! - `conditional`: conditional writes; `preconditions`: tracks which preconditions the store
 //!   enforces; `probe`: tests the store to find out; `precondition_check`: evaluates unenforced
 //!   preconditions for S3 clients
+//! - `attributes`: encryption, Object Lock, tags and ACLs
 //! - `order`: corrects listings that are sorted by directory; `marker`: ETags of directory markers
 //! - `sqs`: the queue to which a bucket sends its change notifications
 //! - `validation`: rejects requests that the store would apply to a different object
 //! - `error_response`: converts error responses to Larder errors; `xml`: shared XML documents
 
+mod attributes;
 mod aws_chunked;
 mod buckets;
 mod chain;

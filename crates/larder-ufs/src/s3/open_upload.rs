@@ -26,7 +26,7 @@ use super::{
     parts::{ActiveUpload, PART_RETRIES, PartFlow, UploadedPart},
     store::S3Store,
     upload::UnfinishedUpload,
-    write::{UploadTarget, attribute_headers, with_content_type},
+    write::{UploadTarget, with_content_type},
 };
 
 /// A multipart upload that accepts parts. Dropping it aborts the upload.
@@ -52,7 +52,7 @@ impl OpenS3Upload {
     ) -> Result<Self> {
         let (name, uri) =
             (store.client.endpoint.name_to_write(key)?, store.client.endpoint.uri(key));
-        let headers = attribute_headers(&with_content_type(attributes, key))?;
+        let headers = store.attribute_headers(&with_content_type(attributes, key)).await?;
         let target = target(&name, &uri);
         let begin =
             store.meter.count("write", Box::pin(store.begin_upload(&target, headers, true)));

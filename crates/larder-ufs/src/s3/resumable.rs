@@ -19,7 +19,7 @@ use super::{
     part_reader::ReadPart,
     parts::{ActiveUpload, PART_RETRIES, PART_SIZE, PartFlow, PartLayout, UploadedPart},
     store::S3Store,
-    write::{UploadTarget, attribute_headers, with_content_type},
+    write::{UploadTarget, with_content_type},
     xml,
 };
 
@@ -152,7 +152,7 @@ impl S3Store {
     ) -> Result<UploadToken> {
         let started = self.create_multipart_upload(
             target,
-            attribute_headers(&with_content_type(file.attributes, key))?,
+            self.attribute_headers(&with_content_type(file.attributes, key)).await?,
             true,
         );
         let id = self.meter.count("write", started).await?;

@@ -18,6 +18,7 @@ use crate::{
 };
 
 use super::{
+    attributes::AttributeMemory,
     client::BucketClient,
     endpoint::{BucketEndpoint, S3Root},
     journal,
@@ -51,6 +52,7 @@ pub(crate) struct S3Store {
     pub(super) share: OnceLock<BudgetShare>,
     pub(super) capabilities: StoreCapabilities,
     pub(super) gzip_hints: GzipHints,
+    pub(super) attribute_memory: AttributeMemory,
     pub(super) probe_attempts: ProbeAttempts,
     pub(crate) locks: KeyLocks,
     /// Whether the store is known to support upload checksums.
@@ -85,6 +87,7 @@ impl S3Store {
             share: OnceLock::new(),
             capabilities,
             gzip_hints,
+            attribute_memory: AttributeMemory::default(),
             probe_attempts: ProbeAttempts::default(),
             locks: KeyLocks::default(),
             // Assume that AWS supports checksums. For a custom endpoint, support must be detected

@@ -58,12 +58,7 @@ pub fn requests_to_write(length: u64) -> u64 {
 /// `given`. The version id and checksums are dropped, because `given` may have been copied from an
 /// earlier object.
 pub(super) fn attributes_after_write(given: Attributes) -> Box<Attributes> {
-    Box::new(Attributes {
-        version_id: None,
-        passed_on: Vec::new(),
-        missing: MissingAttributes::All,
-        ..given
-    })
+    Box::new(Attributes { missing: MissingAttributes::All, ..given.writable() })
 }
 
 impl S3Store {
@@ -72,7 +67,7 @@ impl S3Store {
         let name = self.client.endpoint.name_to_write(key)?;
         let what = self.client.endpoint.uri(key);
         let attributes = &with_content_type(attributes, key);
-        let headers = attribute_headers(attributes)?;
+        let headers = self.attribute_headers(attributes).await?;
         let source = UploadSource::new(body, length);
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
         let version = if length <= SINGLE_PUT_MAX {
@@ -80,8 +75,11 @@ impl S3Store {
             let version = headers::version(&etag(&response));
             if let (Some(version), Some(modified)) = (&version, headers::response_date(&response)) {
                 let version = version.clone();
-                let attributes = Some(attributes_after_write(attributes.clone()));
-                return Ok(FileStatus { length, version, modified, attributes, execute_bits: 0 });
+                let given = Some(attributes_after_write(attributes.clone()));
+                let status =
+                    FileStatus { length, version, modified, attributes: given, execute_bits: 0 };
+                self.record_written(key, &status, attributes);
+                return Ok(status);
             }
             version
         } else {
@@ -91,6 +89,13 @@ impl S3Store {
             )
         };
         self.status_after_write(key, length, version).await
+    }
+
+    /// Returns the headers that give a new object `attributes`.
+    pub(super) async fn attribute_headers(&self, attributes: &Attributes) -> Result<HeaderMap> {
+        let mut headers = metadata_headers(attributes)?;
+        headers.extend(self.protection_headers(attributes).await?);
+        Ok(headers)
     }
 
     /// Fetches the metadata of an object that was just written as `version`.
@@ -204,7 +209,7 @@ pub(super) fn with_content_type(attributes: &Attributes, key: &Key) -> Attribute
     }
 }
 
-pub(super) fn attribute_headers(attributes: &Attributes) -> Result<HeaderMap> {
+fn metadata_headers(attributes: &Attributes) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     let named = [
         (CONTENT_TYPE, &attributes.content_type),

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::try_unfold};
-use larder_core::{ByteRange, Error, ErrorKind, FileStatus, Path, RangeSpec, Result};
+use larder_core::{ByteRange, Error, ErrorKind, FileStatus, MountName, Path, RangeSpec, Result};
 use larder_protocol::wire::write::{ByteStream, FetchReply, FetchRequest};
 use larder_ufs::{
     Condition, Content, ReadOutcome,
+    mount::MountedStore,
     priority::{Priority, Urgency},
 };
 
@@ -50,8 +51,9 @@ impl UncachedReader {
         )
     }
 
-    pub(crate) async fn handle_bulk_tags(&self, path: Path) -> Result<Option<String>> {
-        self.mounts.get(&path.mount)?.storage.tags(&path.key).await
+    /// Returns a mount's store, for a request whose result is not cached.
+    pub(crate) fn storage(&self, mount: &MountName) -> Result<MountedStore> {
+        Ok(self.mounts.get(mount)?.storage.clone())
     }
 
     pub(crate) async fn handle_fetch(&self, request: FetchRequest) -> Result<FetchReply> {

@@ -6,6 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 use async_trait::async_trait;
 use larder_core::{
     Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis, Version,
+    attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -191,8 +192,21 @@ impl Service for Worker {
         mount.record_result(mount.storage.list_tree(request).await)
     }
 
-    async fn bulk_tags(&self, path: Path) -> Result<Option<String>> {
-        self.uncached.handle_bulk_tags(path).await
+    async fn look_up_attributes(
+        &self,
+        path: Path,
+        known: Option<&FileStatus>,
+        lookups: Lookups,
+    ) -> Result<Attributes> {
+        self.uncached.storage(&path.mount)?.look_up_attributes(&path.key, known, lookups).await
+    }
+
+    async fn store_defaults(
+        &self,
+        mount: &MountName,
+        source: &Attributes,
+    ) -> Result<StoreDefaults> {
+        self.uncached.storage(mount)?.defaults(source).await
     }
 
     async fn bulk_copy(&self, request: BulkCopy) -> Result<FileStatus> {

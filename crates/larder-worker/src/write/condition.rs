@@ -56,7 +56,7 @@ pub(super) fn store_precondition(
 #[derive(Debug)]
 pub(crate) struct PreconditionChecker {
     clock: Clock,
-    metadata: Arc<MetadataCache>,
+    pub(super) metadata: Arc<MetadataCache>,
 }
 
 impl PreconditionChecker {

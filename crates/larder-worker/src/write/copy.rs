@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{ErrorKind, FileStatus, Path, Result, StoreKind};
+use larder_core::{Attributes, ErrorKind, FileStatus, Path, Result, StoreKind, attribute::Lookups};
 use larder_protocol::wire::write::{CopyRequest, Precondition};
 use larder_ufs::{
     WritePrecondition,
@@ -22,7 +22,35 @@ impl Writer {
     pub(crate) async fn handle_copy(self: &Arc<Self>, request: CopyRequest) -> Result<FileStatus> {
         let mount = self.mounts.writable_mount(&request.from.mount)?;
         let this = Arc::clone(self);
+        let request = Box::pin(self.complete_request(&mount, request)).await?;
         run_to_completion(async move { this.copy(&mount, &request).await }).await
+    }
+
+    /// Adds what an S3 store leaves out of a copy and a stat does not show, above all the ACL.
+    async fn complete_request(&self, mount: &Mount, request: CopyRequest) -> Result<CopyRequest> {
+        if !mount.storage.is_s3() {
+            return Ok(request);
+        }
+        let CopyRequest { from, source, attributes, .. } = &request;
+        // Without `source` the store is asked for the attributes anyway.
+        let cached = || {
+            let status = self.preconditions.metadata.last_status(from)?;
+            Some(FileStatus { attributes: None, ..status })
+        };
+        let (known, lookups) =
+            (source.clone().or_else(cached), Lookups { acl: true, ..Lookups::default() });
+        let found = mount.storage.look_up_attributes(&from.key, known.as_ref(), lookups).await?;
+        if found == Attributes::default() {
+            return Ok(request);
+        }
+        let source = match source {
+            Some(source) => source.clone(),
+            None => mount.storage.foreground().stat(&from.key).await?,
+        };
+        let own = source.attributes.as_deref();
+        let mut attributes = attributes.as_ref().or(own).cloned().unwrap_or_default();
+        attributes.absorb(&found);
+        Ok(CopyRequest { attributes: Some(attributes), source: Some(source), ..request })
     }
 
     async fn copy(&self, mount: &Arc<Mount>, request: &CopyRequest) -> Result<FileStatus> {

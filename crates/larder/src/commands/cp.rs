@@ -9,10 +9,10 @@ use std::{
 
 use futures::stream;
 use larder_control::{
-    ControlClient, CopyBody, RemoveBody, StatResponse,
+    ControlClient, CopyBody, CopyResponse, RemoveBody, StatResponse,
     job::{CopySpec as CopyAll, JobKind},
 };
-use larder_core::{ByteSize, FileStatus, Key, Path};
+use larder_core::{ByteSize, Key, Path};
 
 use super::{
     batch::{run_batch, target},
@@ -98,7 +98,11 @@ pub(super) async fn copy(
                 };
                 let body = CopyBody { from, to: to.clone() };
                 let copy = ControlClient::connect(state).await?.post_long_running(route, &body);
-                let _: FileStatus = bar.follow(|report| report.moved_bytes, copy).await?;
+                let copy: CopyResponse = bar.follow(|report| report.moved_bytes, copy).await?;
+                if !copy.dropped_attributes.is_empty() {
+                    let dropped = copy.dropped_attributes.join(", ");
+                    output::message(&format!("larder: warning: not kept in {to}: {dropped}"));
+                }
                 Ok(length)
             };
             let copied = copied.await;
@@ -108,13 +112,13 @@ pub(super) async fn copy(
     .await
 }
 
-/// Returns whether the source or the destination is a local path.
-pub(super) fn has_local_path(options: &Copy) -> bool {
-    is_explicitly_local(&options.from) || is_explicitly_local(&options.to)
+/// Returns whether even a single file needs a job: for a local path, or for `--drop-protection`.
+pub(super) fn needs_job(Copy { from, to, recursive, choose, .. }: &Copy) -> bool {
+    is_explicitly_local(from) || is_explicitly_local(to) || (choose.drop_protection && !recursive)
 }
 
-/// Copies to or from a local path. This always runs as a job, even for a single file.
-pub(super) async fn copy_with_local(
+/// Copies with a job, even if the source is a single file.
+pub(super) async fn copy_by_job(
     state: &Directory,
     options: &Copy,
     source: SourceAction,

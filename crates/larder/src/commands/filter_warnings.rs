@@ -1,13 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Warnings about include and exclude patterns that probably did not work as intended.
+//! Warnings about what a finished job left out: by patterns that probably did not work as
+//! intended, and from the attributes of copies.
 
 use larder_control::job::{Hit, JobKind, JobReport};
 
 /// Maximum number of patterns to list; an exclude file may contain thousands.
 const NAMED_MAX: usize = 5;
 
-/// Returns the warnings about the filters of a finished job.
-pub(super) fn for_job(
+/// Returns the warnings about a finished job. `is_internal` says that a command made its patterns.
+pub(super) fn for_job(report: &JobReport, is_internal: bool) -> Vec<String> {
+    let mut warnings = if is_internal { Vec::new() } else { about_filters(report) };
+    let dropped = report.counters.dropped_attributes.iter();
+    let dropped: Vec<_> = dropped
+        .map(|(name, files)| format!("{name} ({})", super::display::count(*files, "file")))
+        .collect();
+    if !dropped.is_empty() {
+        warnings.push(format!("not kept at the destination: {}", dropped.join(", ")));
+    }
+    warnings
+}
+
+fn about_filters(
     JobReport { job, counters: tally, is_listed, files_found, .. }: &JobReport,
 ) -> Vec<String> {
     let is_complete = *is_listed && tally.files_done() + tally.deferred_files >= *files_found;

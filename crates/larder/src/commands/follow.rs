@@ -149,7 +149,7 @@ impl JobSubmission<'_> {
         if self.choose.dry_run && format == Format::Json {
             printer.json(&last);
         }
-        for warning in filter_warnings::for_job(&last).iter().filter(|_| !self.choose.is_internal) {
+        for warning in filter_warnings::for_job(&last, self.choose.is_internal) {
             output::message(&format!("larder: warning: {warning}"));
         }
         report_outcome(&last, missing, format)?;

@@ -195,8 +195,8 @@ fn copy(
     format: Format,
 ) -> Result<(), CliError> {
     let options = &block_on(cp::resolve_destination(state, options))?;
-    if cp::has_local_path(options) {
-        return block_on(cp::copy_with_local(state, options, source, format));
+    if cp::needs_job(options) {
+        return block_on(cp::copy_by_job(state, options, source, format));
     }
     let copy = async || cp::copy(state, options, source, format).await;
     if options.recursive {

@@ -1,0 +1,385 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The kinds of attribute, and the fields of [`Attributes`] that belong to each.
+
+use std::fmt;
+
+use crate::{Attributes, UnixMillis};
+
+/// Names and name prefixes in [`Attributes::passed_on`]. Stores' headers keep their own names.
+pub mod field {
+    /// S3's encryption algorithm, and the prefix of its other encryption headers.
+    pub const S3_ENCRYPTION: &str = "x-amz-server-side-encryption";
+    /// The id of an S3 object's KMS key.
+    pub const S3_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
+    /// The prefix of S3's Object Lock headers.
+    pub const S3_LOCK: &str = "x-amz-object-lock-";
+    /// The retention mode of an S3 object.
+    pub const S3_LOCK_MODE: &str = "x-amz-object-lock-mode";
+    /// The end of an S3 object's retention, in RFC 3339 format.
+    pub const S3_RETAIN_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+    /// The prefix of the headers that give an S3 object's ACL.
+    pub const S3_GRANT: &str = "x-amz-grant-";
+    /// The number of an S3 object's tags.
+    pub const S3_TAG_COUNT: &str = "x-amz-tagging-count";
+    /// The encryption scope of an Azure blob.
+    pub const AZURE_SCOPE: &str = "x-ms-encryption-scope";
+    /// The access tier that was set on an Azure blob.
+    pub const AZURE_TIER: &str = "x-ms-access-tier";
+    /// The prefix of the headers of an Azure blob's immutability policy.
+    pub const AZURE_POLICY: &str = "x-ms-immutability-policy-";
+    /// The end of that policy, as an HTTP date.
+    pub const AZURE_RETAIN_UNTIL: &str = "x-ms-immutability-policy-until-date";
+    /// Whether an Azure blob has a legal hold.
+    pub const AZURE_HOLD: &str = "x-ms-legal-hold";
+    /// The number of an Azure blob's index tags.
+    pub const AZURE_TAG_COUNT: &str = "x-ms-tag-count";
+    /// The Cloud KMS key of a Google object, without the key's version.
+    pub const GOOGLE_KEY: &str = "x-goog-encryption-kms-key-name";
+    /// The storage class of a Google object.
+    pub const GOOGLE_CLASS: &str = "x-goog-storage-class";
+    /// The owner of a local file: `UID:GID`.
+    pub const OWNER: &str = "posix-owner";
+    /// The mode of a local directory, in octal.
+    pub const DIRECTORY_MODE: &str = "posix-directory-mode";
+    /// The prefix of an extended attribute that holds an ACL. The value is in Base64.
+    pub const ACL: &str = "posix-acl:";
+    /// The prefix of any other extended attribute. The value is in Base64.
+    pub const XATTR: &str = "posix-xattr:";
+    /// The prefix of `DEPTH:FIELD`, by which a snapshot records a field of a file's parent.
+    pub const PARENT: &str = "posix-parent:";
+    /// Present if a local file is setuid or setgid, or has capabilities.
+    pub const PRIVILEGES: &str = "posix-privileges";
+}
+
+/// The kind of each name prefix in [`Attributes::passed_on`]. Other names, such as checksums,
+/// describe one stored object and are never written.
+const FIELDS: [(&str, Attribute); 16] = [
+    (field::S3_ENCRYPTION, Attribute::Encryption),
+    (field::AZURE_SCOPE, Attribute::Encryption),
+    (field::GOOGLE_KEY, Attribute::Encryption),
+    (field::S3_LOCK, Attribute::Lock),
+    (field::AZURE_POLICY, Attribute::Lock),
+    (field::AZURE_HOLD, Attribute::Lock),
+    (field::S3_GRANT, Attribute::Acl),
+    (field::ACL, Attribute::Acl),
+    (field::S3_TAG_COUNT, Attribute::Tags),
+    (field::AZURE_TAG_COUNT, Attribute::Tags),
+    (field::AZURE_TIER, Attribute::StorageClass),
+    (field::GOOGLE_CLASS, Attribute::StorageClass),
+    (field::OWNER, Attribute::Owner),
+    (field::DIRECTORY_MODE, Attribute::Permissions),
+    (field::XATTR, Attribute::ExtendedAttributes),
+    (field::PRIVILEGES, Attribute::Privileges),
+];
+/// The values with which stores say that a hold or a count is absent.
+const UNSET: [&str; 3] = ["OFF", "false", "0"];
+
+/// A kind of attribute. A copy keeps or loses each kind as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Attribute {
+    /// `Content-Type`, `-Encoding`, `-Language`, `-Disposition` and `Cache-Control`.
+    ContentHeaders,
+    /// The `Expires` header.
+    Expires,
+    /// User metadata, apart from the mode and the modification time that it may hold.
+    UserMetadata,
+    /// The mode of a file or directory.
+    Permissions,
+    /// The modification time that a user sees.
+    ModificationTime,
+    /// S3's website redirect.
+    Redirect,
+    /// The storage class or access tier.
+    StorageClass,
+    /// Object tags or blob index tags.
+    Tags,
+    /// Server-side encryption, with its key and context.
+    Encryption,
+    /// Retention and legal hold.
+    Lock,
+    /// The access control list of an object, a file or a directory.
+    Acl,
+    /// The user and group that own a local file.
+    Owner,
+    /// The extended attributes of a local file.
+    ExtendedAttributes,
+    /// The setuid and setgid bits and the capabilities of a local file.
+    Privileges,
+}
+
+/// How a file is encrypted in its store, from weakest to strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Encryption {
+    /// The store reports no encryption.
+    #[default]
+    None,
+    /// With a key that the store manages, as by SSE-S3.
+    StoreKey,
+    /// With a key that has its own access rules, as by SSE-KMS.
+    ManagedKey,
+}
+
+/// Selects the attributes that cost a request of their own. The owner and the extended attributes
+/// of a local file are always included.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Lookups {
+    /// Whether to fetch the tags.
+    pub tags: bool,
+    /// Whether to fetch an object's ACL.
+    pub acl: bool,
+    /// Whether a job asks, so that readers go first.
+    pub is_bulk: bool,
+}
+
+impl Attribute {
+    /// Every kind.
+    pub const ALL: [Self; 14] = [
+        Self::ContentHeaders,
+        Self::Expires,
+        Self::UserMetadata,
+        Self::Permissions,
+        Self::ModificationTime,
+        Self::Redirect,
+        Self::StorageClass,
+        Self::Tags,
+        Self::Encryption,
+        Self::Lock,
+        Self::Acl,
+        Self::Owner,
+        Self::ExtendedAttributes,
+        Self::Privileges,
+    ];
+
+    /// Returns whether the attribute protects a file, so that a copy without it is refused.
+    #[must_use]
+    pub fn is_protection(self) -> bool {
+        matches!(self, Self::Encryption | Self::Lock)
+    }
+
+    /// Joins the names of `attributes` for a message.
+    #[must_use]
+    pub fn list(attributes: &[Self]) -> String {
+        attributes.iter().map(Self::to_string).collect::<Vec<_>>().join(", ")
+    }
+
+    fn of_field(name: &str) -> Option<Self> {
+        FIELDS.iter().find(|(prefix, _)| name.starts_with(prefix)).map(|(_, kind)| *kind)
+    }
+
+    fn of_user_metadata(name: &str) -> Self {
+        match name.to_ascii_lowercase().as_str() {
+            "mode" => Self::Permissions,
+            "mtime" => Self::ModificationTime,
+            _ => Self::UserMetadata,
+        }
+    }
+}
+
+impl fmt::Display for Attribute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ContentHeaders => "content headers",
+            Self::Expires => "Expires header",
+            Self::UserMetadata => "user metadata",
+            Self::Permissions => "permissions",
+            Self::ModificationTime => "modification time",
+            Self::Redirect => "website redirect",
+            Self::StorageClass => "storage class",
+            Self::Tags => "tags",
+            Self::Encryption => "encryption",
+            Self::Lock => "object lock",
+            Self::Acl => "ACL",
+            Self::Owner => "owner",
+            Self::ExtendedAttributes => "extended attributes",
+            Self::Privileges => "setuid, setgid or capabilities",
+        })
+    }
+}
+
+impl Attributes {
+    /// Returns the value of a store-specific field.
+    #[must_use]
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.passed_on.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+    }
+
+    /// Returns the store-specific fields of one kind that are set.
+    pub fn fields(&self, kind: Attribute) -> impl Iterator<Item = (&str, &str)> {
+        let fields = self.passed_on.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        fields.filter(move |(name, value)| {
+            Attribute::of_field(name) == Some(kind) && !UNSET.contains(value)
+        })
+    }
+
+    /// Returns the user metadata of one kind.
+    pub fn user_metadata(&self, kind: Attribute) -> impl Iterator<Item = &(String, String)> {
+        self.user.iter().filter(move |(name, _)| Attribute::of_user_metadata(name) == kind)
+    }
+
+    /// Returns what a snapshot has recorded about the file's parent with `depth` segments.
+    #[must_use]
+    pub fn parent(&self, depth: usize) -> Option<Self> {
+        let prefix = format!("{}{depth}:", field::PARENT);
+        let fields = self.passed_on.iter();
+        let passed_on: Vec<_> = fields
+            .filter_map(|(name, value)| Some((name.strip_prefix(&prefix)?.into(), value.clone())))
+            .collect();
+        (!passed_on.is_empty()).then(|| Self { passed_on, ..Self::default() })
+    }
+
+    /// Returns the mode of a local directory.
+    #[must_use]
+    pub fn directory_mode(&self) -> Option<u16> {
+        u16::from_str_radix(self.field(field::DIRECTORY_MODE)?, 8).ok()
+    }
+
+    /// Returns whether this is a local directory that not everybody may list and enter.
+    #[must_use]
+    pub fn is_private_directory(&self) -> bool {
+        self.directory_mode().is_some_and(|mode| mode & 0o055 != 0o055)
+    }
+
+    /// Returns whether the file has an attribute. Its tags may be only counted, and not yet known.
+    #[must_use]
+    pub fn has(&self, kind: Attribute) -> bool {
+        let is_named = match kind {
+            Attribute::ContentHeaders => {
+                self.content_type.as_ref().is_some_and(|it| !it.ends_with("/octet-stream"))
+                    || self.content_encoding.is_some()
+                    || self.content_language.is_some()
+                    || self.content_disposition.is_some()
+                    || self.cache_control.is_some()
+            }
+            Attribute::Expires => self.expires.is_some(),
+            Attribute::Redirect => self.website_redirect.is_some(),
+            Attribute::StorageClass => {
+                self.storage_class.as_ref().is_some_and(|it| it != "STANDARD")
+            }
+            Attribute::Tags => self.tags.is_some(),
+            _ => self.user_metadata(kind).next().is_some(),
+        };
+        is_named || self.fields(kind).next().is_some()
+    }
+
+    /// Removes an attribute.
+    pub fn remove(&mut self, kind: Attribute) {
+        self.passed_on.retain(|(name, _)| Attribute::of_field(name) != Some(kind));
+        self.user.retain(|(name, _)| Attribute::of_user_metadata(name) != kind);
+        match kind {
+            Attribute::ContentHeaders => {
+                let headers = self.headers_mut().into_iter();
+                headers.filter(|(name, _)| *name != "expires").for_each(|(_, it)| *it = None);
+            }
+            Attribute::Expires => self.expires = None,
+            Attribute::Redirect => self.website_redirect = None,
+            Attribute::StorageClass => self.storage_class = None,
+            Attribute::Tags => self.tags = None,
+            _ => {}
+        }
+    }
+
+    /// Replaces the store-specific fields of one kind with those of `other`.
+    pub fn take_fields(&mut self, kind: Attribute, other: &Self) {
+        self.passed_on.retain(|(name, _)| Attribute::of_field(name) != Some(kind));
+        self.passed_on.extend(other.fields(kind).map(|(name, it)| (name.into(), it.into())));
+    }
+
+    /// Adds the tags and store-specific fields that a separate lookup has found.
+    pub fn absorb(&mut self, found: &Self) {
+        for kind in Attribute::ALL.into_iter().filter(|it| found.fields(*it).next().is_some()) {
+            self.take_fields(kind, found);
+        }
+        self.tags = found.tags.clone().or(self.tags.take());
+    }
+
+    /// Takes the encryption of `other` if that is stronger. Returns whether it was.
+    pub fn inherit_encryption(&mut self, other: &Self) -> bool {
+        let is_stronger = other.encryption() > self.encryption();
+        if is_stronger {
+            self.take_fields(Attribute::Encryption, other);
+        }
+        is_stronger
+    }
+
+    /// Returns the attributes without those that describe one stored object: its version id,
+    /// checksums, and expiration, restore and replication status.
+    #[must_use]
+    pub fn writable(mut self) -> Self {
+        self.passed_on.retain(|(name, _)| Attribute::of_field(name).is_some());
+        Self { version_id: None, ..self }
+    }
+
+    /// Returns how the file is encrypted.
+    #[must_use]
+    pub fn encryption(&self) -> Encryption {
+        match self.field(field::S3_ENCRYPTION) {
+            Some("AES256") => Encryption::StoreKey,
+            _ if self.has(Attribute::Encryption) => Encryption::ManagedKey,
+            _ => Encryption::None,
+        }
+    }
+
+    /// Returns whether `copy` lacks the file's store-specific value of one kind. Stronger
+    /// encryption and longer retention will do.
+    #[must_use]
+    pub fn is_missing_in(&self, kind: Attribute, copy: &Self) -> bool {
+        let differs = |name| self.field(name).is_some_and(|it| copy.field(name) != Some(it));
+        match kind {
+            Attribute::Encryption => {
+                copy.encryption() < self.encryption()
+                    || [field::S3_KEY, field::AZURE_SCOPE, field::GOOGLE_KEY]
+                        .into_iter()
+                        .any(differs)
+            }
+            Attribute::Lock => {
+                self.fields(kind).any(|(name, own)| match (name, copy.field(name)) {
+                    (_, None) => true,
+                    (field::S3_RETAIN_UNTIL, _) => copy.retained_until() < self.retained_until(),
+                    (_, Some(other)) => other != own && other != "COMPLIANCE",
+                })
+            }
+            Attribute::Tags => self.tags.is_some() && self.sorted_tags() != copy.sorted_tags(),
+            Attribute::StorageClass if self.storage_class.is_some() => {
+                self.has(kind) && self.storage_class != copy.storage_class
+            }
+            _ => self.fields(kind).any(|(name, _)| differs(name)),
+        }
+    }
+
+    /// Returns the end of an S3 object's retention.
+    #[must_use]
+    pub fn retained_until(&self) -> Option<UnixMillis> {
+        parse_time(self.field(field::S3_RETAIN_UNTIL)?)
+    }
+
+    /// Removes a retention that has ended. It protects nothing, and S3 rejects it on a write.
+    pub fn remove_expired_retention(&mut self, now: UnixMillis) {
+        if self.retained_until().is_some_and(|until| until <= now) {
+            self.remove_retention();
+        }
+    }
+
+    /// Removes an S3 object's retention, but not its legal hold.
+    pub fn remove_retention(&mut self) {
+        let retention = [field::S3_LOCK_MODE, field::S3_RETAIN_UNTIL];
+        self.passed_on.retain(|(name, _)| !retention.contains(&name.as_str()));
+    }
+
+    fn sorted_tags(&self) -> Vec<&str> {
+        let mut tags: Vec<_> = self.tags.iter().flat_map(|it| it.split('&')).collect();
+        tags.sort_unstable();
+        tags
+    }
+}
+
+/// Parses `YYYY-MM-DDThh:mm:ss` in UTC. Stores differ in the fraction of a second that follows.
+fn parse_time(text: &str) -> Option<UnixMillis> {
+    let number = |range| text.get(range).and_then(|it: &str| it.parse::<i64>().ok());
+    let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
+    // In a year that starts in March, the leap day is the last.
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let leap_days = year / 4 - year / 100 + year / 400;
+    let days = year * 365 + leap_days + (153 * month + 2) / 5 + day - 719_469;
+    let seconds = ((days * 24 + number(11..13)?) * 60 + number(14..16)?) * 60 + number(17..19)?;
+    Some(UnixMillis(seconds * 1_000))
+}

@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Adds to a manifest entry the attributes that a stat omits: tags, ACL, owner and extended
+//! attributes. A local directory that has files has no entry, so they record its attributes.
+
+use larder_core::{
+    Attribute, Attributes, ErrorKind, Key, Result,
+    attribute::{Lookups, field},
+};
+use larder_ufs::mount::MountedStore;
+use quick_cache::sync::Cache;
+
+use crate::manifest::ManifestEntry;
+
+/// Maximum number of directories whose attributes are remembered.
+const DIRECTORIES_MAX: usize = 1_024;
+
+pub(crate) struct AttributeRecorder<'a> {
+    store: &'a MountedStore,
+    /// The prefix under which the store has the files.
+    root: &'a str,
+    /// An object's ACL costs a request even if it is private, so only `--keep` records it.
+    records_acl: bool,
+    directories: Cache<String, Attributes>,
+}
+
+impl<'a> AttributeRecorder<'a> {
+    pub(crate) fn new(store: &'a MountedStore, root: &'a str, records_acl: bool) -> Self {
+        Self { store, root, records_acl, directories: Cache::new(DIRECTORIES_MAX) }
+    }
+
+    pub(crate) async fn complete(&self, entry: &mut ManifestEntry) -> Result<()> {
+        let Some(mut attributes) = entry.status.attributes.clone() else { return Ok(()) };
+        let (key, tags) = (entry.key.as_str(), attributes.has(Attribute::Tags));
+        if !(self.store.is_directory() && key.ends_with('/')) {
+            let lookups = Lookups { tags, acl: self.records_acl, is_bulk: true };
+            attributes.absorb(&self.look_up(key, lookups).await?);
+        }
+        let parents = key.match_indices('/').filter(|_| self.store.is_directory());
+        for (depth, (slash, _)) in (1..).zip(parents) {
+            let look_up = self.look_up(&key[..=slash], Lookups::default());
+            let parent = self.directories.get_or_insert_async(&key[..=slash], look_up).await?;
+            let name = |name| format!("{}{depth}:{name}", field::PARENT);
+            attributes.passed_on.extend(parent.passed_on.into_iter().map(|it| (name(it.0), it.1)));
+        }
+        entry.status.attributes = Some(attributes);
+        Ok(())
+    }
+
+    async fn look_up(&self, key: &str, lookups: Lookups) -> Result<Attributes> {
+        let key = Key::new(&format!("{}{key}", self.root))?;
+        match self.store.look_up_attributes(&key, None, lookups).await {
+            // A file that is gone by now is reported as changed.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Attributes::default()),
+            found => found,
+        }
+    }
+}
+
+/// Returns whether a local file is protected by one of its parents, which its copy does not share.
+pub(crate) fn has_private_parent(entry: &ManifestEntry) -> bool {
+    let parent = |depth| entry.status.attributes.as_ref()?.parent(depth);
+    (1..).map_while(parent).any(|it| it.is_private_directory())
+}

@@ -1,0 +1,324 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The attributes of S3 objects that depend on the bucket or cost a request: encryption, Object
+//! Lock, tags and the ACL.
+//!
+//! A new object has only the encryption, lock and ACL that its request names or its bucket adds,
+//! even if it is a copy. So every write sends those of its [`Attributes`].
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use http::{HeaderMap, HeaderName, Method, StatusCode, header::RANGE};
+use larder_core::{
+    Attribute, Attributes, Error, FileStatus, Key, MissingAttributes, Result, UnixMillis, Version,
+    attribute::{Encryption, Lookups, StoreDefaults, field},
+};
+use larder_xml::Element;
+use quick_cache::sync::Cache;
+
+use crate::metadata::encode_tags;
+
+use super::{
+    client::{S3Call, ServerKind},
+    store::S3Store,
+    write::value,
+    xml,
+};
+
+/// How long a bucket's setting, or the ACL of an object that this mount wrote, is trusted.
+const TRUSTED_FOR: Duration = Duration::from_secs(60);
+/// Maximum number of written objects that are remembered.
+const WRITTEN_MAX: usize = 4_096;
+/// The bucket settings that are read: encryption, Object Lock and object ownership.
+const SETTINGS: usize = 3;
+/// Limits the response of a store that ignores `?acl` and sends the object.
+const ACL_RANGE: &str = "bytes=0-65535";
+const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
+
+/// What a store has recently learned, so that it can skip requests.
+#[derive(Debug)]
+pub(super) struct AttributeMemory {
+    /// The objects that were written without grants: version, the store's time, and when.
+    written: Cache<String, (Version, UnixMillis, Duration)>,
+    settings: Cache<&'static str, (BucketSetting, Duration)>,
+    /// Whether the store has no ACLs.
+    lacks_acls: AtomicBool,
+    has_warned: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+enum BucketSetting {
+    Set(Element),
+    Unset,
+    /// The mount's credentials may not read the setting.
+    Unknown,
+}
+
+impl Default for AttributeMemory {
+    fn default() -> Self {
+        Self {
+            written: Cache::new(WRITTEN_MAX),
+            settings: Cache::new(4 * SETTINGS),
+            lacks_acls: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+}
+
+impl S3Store {
+    /// Returns the headers that give a new object the encryption, lock and ACL in `attributes`.
+    pub(super) async fn protection_headers(&self, attributes: &Attributes) -> Result<HeaderMap> {
+        let mut wanted =
+            Attributes { passed_on: attributes.passed_on.clone(), ..Default::default() };
+        // Amazon reports its own key for every object that has no other. Naming that key would
+        // override a stronger default, and a bucket policy may forbid it.
+        let has_default = self.is_amazon() || self.write_header(field::S3_ENCRYPTION).is_some();
+        if wanted.encryption() == Encryption::StoreKey && has_default {
+            wanted.remove(Attribute::Encryption);
+        }
+        wanted.remove_expired_retention(self.client.http.clock().now());
+        if Box::pin(self.is_retained_by_default(&wanted)).await? {
+            wanted.remove_retention();
+        }
+        let kinds = [Attribute::Encryption, Attribute::Lock, Attribute::Acl];
+        let fields = kinds.into_iter().flat_map(|kind| wanted.fields(kind));
+        let header = |(name, text): (&str, &str)| {
+            let name = HeaderName::try_from(name)
+                .map_err(|_| Error::invalid(format!("{name:?} is not a valid header name")))?;
+            Ok((name, value(text)?))
+        };
+        fields.filter(|(name, _)| name.starts_with("x-amz-")).map(header).collect()
+    }
+
+    /// Returns whether [`S3Store::look_up`] may have to send a request.
+    pub(crate) fn needs_lookup(
+        &self,
+        key: &Key,
+        known: Option<&FileStatus>,
+        lookups: Lookups,
+    ) -> bool {
+        let is_unknown = is_from_write(known) || (lookups.acl && self.may_have_acls());
+        lookups.tags || (is_unknown && !self.has_written(key, known))
+    }
+
+    /// Fetches what `known`, the object's metadata if any, does not include.
+    pub(crate) async fn look_up(
+        &self,
+        key: &Key,
+        known: Option<&FileStatus>,
+        lookups: Lookups,
+    ) -> Result<Attributes> {
+        let (mut found, is_own) = (Attributes::default(), self.has_written(key, known));
+        if !is_own && is_from_write(known) {
+            let status = self.meter.count("stat", self.head(key)).await?;
+            found.absorb(&status.attributes.unwrap_or_default());
+        }
+        if lookups.tags {
+            found.tags = self.tags(key).await?;
+        }
+        if lookups.acl && !is_own && self.may_have_acls() && !self.has_disabled_acls().await? {
+            found.passed_on.extend(self.grants(key).await?);
+        }
+        Ok(found)
+    }
+
+    /// Returns the defaults of the mount and its bucket that matter for a copy of `source`.
+    pub(crate) async fn defaults(&self, source: &Attributes) -> Result<StoreDefaults> {
+        let cache_control = self.write_header("cache-control").map(str::to_owned);
+        let mut defaults = StoreDefaults { cache_control, ..StoreDefaults::default() };
+        if source.has(Attribute::Encryption) {
+            let algorithm = match self.write_header(field::S3_ENCRYPTION) {
+                Some(algorithm) => Some(algorithm.to_owned()),
+                None => self.setting_text("encryption", "SSEAlgorithm").await?,
+            };
+            defaults.encryption = match algorithm.as_deref() {
+                None => Encryption::None,
+                Some("AES256") => Encryption::StoreKey,
+                Some(_) => Encryption::ManagedKey,
+            };
+        }
+        if source.has(Attribute::Lock) {
+            defaults.supports_lock = match self.setting("object-lock").await? {
+                BucketSetting::Set(root) => Some(root.text("ObjectLockEnabled") == Some("Enabled")),
+                BucketSetting::Unset => Some(false),
+                BucketSetting::Unknown => None,
+            };
+        }
+        Ok(defaults)
+    }
+
+    /// Records that `key` was just written with `attributes`. Programs often rename a new file or
+    /// set its mode, which then needs no request for its ACL.
+    pub(super) fn record_written(&self, key: &Key, status: &FileStatus, attributes: &Attributes) {
+        let Ok(name) = self.client.endpoint.name_to_find(key) else { return };
+        if attributes.has(Attribute::Acl) {
+            return self.forget_written(&name);
+        }
+        let entry = (status.version.clone(), status.modified, self.client.http.clock().elapsed());
+        self.attribute_memory.written.insert(name.to_string(), entry);
+    }
+
+    /// Records that the object `name` may be changed by a request that Larder only forwards.
+    pub(crate) fn forget_written(&self, name: &str) {
+        self.attribute_memory.written.remove(name);
+    }
+
+    /// Returns an object's tags in `x-amz-tagging` format. Some stores do not support tags.
+    pub(super) async fn tags(&self, key: &Key) -> Result<Option<String>> {
+        let name = self.client.endpoint.name_to_find(key)?;
+        let call = S3Call::new(Method::GET, Some(&name)).query(&[("tagging", "")]);
+        let reply = self.meter.count("stat", self.client.send(call)).await?;
+        if is_failure(reply.status()) || reply.status() == StatusCode::FORBIDDEN {
+            return Err(self.client.response_error(reply, &self.client.endpoint.uri(key)).await);
+        }
+        if reply.status() != StatusCode::OK {
+            return Ok(None);
+        }
+        Ok(encode_tags(&xml::parse(&self.document(reply).await?)?))
+    }
+
+    fn has_written(&self, key: &Key, known: Option<&FileStatus>) -> bool {
+        let name = self.client.endpoint.name_to_find(key).ok();
+        let written = name.and_then(|name| self.attribute_memory.written.get(&*name));
+        written.zip(known).is_some_and(|((version, modified, at), known)| {
+            known.version == version
+                && known.modified.0 / 1_000 <= modified.0 / 1_000
+                && self.client.http.clock().elapsed() < at + TRUSTED_FOR
+        })
+    }
+
+    /// Returns whether objects may have grants that a write has to repeat.
+    fn may_have_acls(&self) -> bool {
+        let mut names = self.opened_with.0.write_headers.keys().map(|it| it.to_ascii_lowercase());
+        // MinIO reports one fixed ACL, and Google accepts no grants in S3's format.
+        !(self.attribute_memory.lacks_acls.load(Ordering::Relaxed)
+            || self.client.server() == ServerKind::Minio
+            || self.authority().ends_with("storage.googleapis.com")
+            || names.any(|name| name == "x-amz-acl" || name.starts_with(field::S3_GRANT)))
+    }
+
+    async fn has_disabled_acls(&self) -> Result<bool> {
+        if !self.is_amazon() {
+            return Ok(false);
+        }
+        let ownership = self.setting_text("ownershipControls", "ObjectOwnership").await?;
+        Ok(ownership.as_deref() == Some("BucketOwnerEnforced"))
+    }
+
+    /// Returns the headers that repeat an object's ACL; none if it is private.
+    async fn grants(&self, key: &Key) -> Result<Vec<(String, String)>> {
+        let (name, uri) = (self.client.endpoint.name_to_find(key)?, self.client.endpoint.uri(key));
+        let mut call = S3Call::new(Method::GET, Some(&name)).query(&[("acl", "")]);
+        call.headers.insert(RANGE, value(ACL_RANGE)?);
+        let reply = self.meter.count("stat", self.client.send(call)).await?;
+        let (status, memory) = (reply.status(), &self.attribute_memory);
+        if is_failure(status) {
+            return Err(self.client.response_error(reply, &uri).await);
+        }
+        match status {
+            StatusCode::OK => {
+                let root = xml::parse(&self.document(reply).await?);
+                return Ok(root.map(|root| grant_headers(&root)).unwrap_or_default());
+            }
+            StatusCode::FORBIDDEN if !memory.has_warned.swap(true, Ordering::Relaxed) => {
+                tracing::warn!(
+                    uri,
+                    "cannot read ACLs, so an object that is rewritten or renamed becomes private; \
+                     allow s3:GetObjectAcl if objects have ACLs"
+                );
+            }
+            StatusCode::NOT_IMPLEMENTED
+            | StatusCode::METHOD_NOT_ALLOWED
+            | StatusCode::PARTIAL_CONTENT => memory.lacks_acls.store(true, Ordering::Relaxed),
+            _ => {}
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns whether the bucket retains a new object at least as `wanted` asks. Naming the
+    /// retention would then shorten it, and needs a further permission.
+    async fn is_retained_by_default(&self, wanted: &Attributes) -> Result<bool> {
+        let Some(until) = wanted.retained_until() else { return Ok(false) };
+        let BucketSetting::Set(root) = self.setting("object-lock").await? else { return Ok(false) };
+        let number = |name| root.find_text(name).and_then(|it| it.parse::<u16>().ok());
+        let days = [("Days", 1), ("Years", 366)]
+            .map(|(name, days)| i64::from(number(name).unwrap_or(0)) * days);
+        let end = self.client.http.clock().now().0 + (days[0] + days[1]) * DAY_MS;
+        let mode = root.find_text("Mode");
+        let modes = [Some("COMPLIANCE"), wanted.field(field::S3_LOCK_MODE)];
+        Ok(mode.is_some() && modes.contains(&mode.as_deref()) && until.0 <= end)
+    }
+
+    async fn setting_text(&self, name: &'static str, element: &str) -> Result<Option<String>> {
+        Ok(match self.setting(name).await? {
+            BucketSetting::Set(root) => root.find_text(element),
+            BucketSetting::Unset | BucketSetting::Unknown => None,
+        })
+    }
+
+    async fn setting(&self, name: &'static str) -> Result<BucketSetting> {
+        let (settings, now) = (&self.attribute_memory.settings, self.client.http.clock().elapsed());
+        settings.remove_if(name, |(_, at)| *at + TRUSTED_FOR <= now);
+        let fetch = async {
+            let query = [(name, "")];
+            let call = S3Call::new(Method::GET, None).query(&query);
+            let reply = self.meter.count("stat", self.client.send(call)).await?;
+            let setting = match reply.status() {
+                status if is_failure(status) => {
+                    let what = format!("the bucket's {name} setting");
+                    return Err(self.client.response_error(reply, &what).await);
+                }
+                StatusCode::OK => xml::parse(&self.document(reply).await?)
+                    .map_or(BucketSetting::Unknown, BucketSetting::Set),
+                StatusCode::FORBIDDEN => BucketSetting::Unknown,
+                _ => BucketSetting::Unset,
+            };
+            Ok((setting, now))
+        };
+        Ok(settings.get_or_insert_async(&name, fetch).await?.0)
+    }
+
+    fn write_header(&self, name: &str) -> Option<&str> {
+        let mut headers = self.opened_with.0.write_headers.iter();
+        headers.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.as_str())
+    }
+}
+
+/// Returns whether `known` comes from the response to a write, which shows no protection.
+fn is_from_write(known: Option<&FileStatus>) -> bool {
+    let attributes = known.and_then(|it| it.attributes.as_deref());
+    attributes.is_some_and(|it| it.missing == MissingAttributes::All)
+}
+
+/// Returns whether a response says nothing about the attribute, because the store has a problem.
+fn is_failure(status: StatusCode) -> bool {
+    (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED)
+        || status == StatusCode::TOO_MANY_REQUESTS
+}
+
+/// Converts an `AccessControlPolicy` to one header for each permission.
+fn grant_headers(policy: &Element) -> Vec<(String, String)> {
+    let owner = policy.child("Owner").and_then(|owner| owner.text("ID"));
+    let (mut headers, mut is_private) = (Vec::<(String, String)>::new(), true);
+    for grant in policy.all("AccessControlList").flat_map(|list| list.all("Grant")) {
+        let Some((grantee, permission)) = grant.child("Grantee").zip(grant.text("Permission"))
+        else {
+            continue;
+        };
+        let kinds = [("URI", "uri"), ("ID", "id"), ("EmailAddress", "emailAddress")];
+        let Some((kind, who)) = kinds.into_iter().find_map(|(element, kind)| {
+            Some((kind, grantee.text(element).filter(|it| !it.is_empty())?))
+        }) else {
+            continue;
+        };
+        is_private &= kind == "id" && owner.is_none_or(|owner| owner == who);
+        let name = format!("{}{}", field::S3_GRANT, permission.to_lowercase().replace('_', "-"));
+        match headers.iter_mut().find(|it| it.0 == name) {
+            Some((_, all)) => all.push_str(&format!(", {kind}=\"{who}\"")),
+            None => headers.push((name, format!("{kind}=\"{who}\""))),
+        }
+    }
+    if is_private { Vec::new() } else { headers }
+}
