@@ -162,6 +162,8 @@ pub(crate) fn reject_copy_options(options: &JobOptions) -> Result<()> {
         "--max-delete only applies to sync --delete"
     } else if options.backup_dir.is_some() {
         "--backup-dir only applies to copies"
+    } else if options.drops_protection {
+        "--drop-protection only applies to copies"
     } else if options.links {
         "--links only applies to copies and to verify with two locations"
     } else if options.same_by.is_some() || options.with_tags || options.with_storage_class {

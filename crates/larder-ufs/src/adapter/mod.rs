@@ -14,8 +14,8 @@ mod walk;
 
 pub(crate) use key_form::{KeyForm, has_dot_segment};
 pub(crate) use prefixed::{
-    Adapter, AdapterPage, PrefixedStore, SeenTokens, copy_through, listing_status,
-    split_version, with_class,
+    Adapter, AdapterPage, PrefixedStore, SeenTokens, copy_through, listing_status, split_version,
+    with_class,
 };
 pub use signer::CredentialsPending;
 pub(crate) use signer::{ReloadingSigner, from_metadata_service, starting_up};

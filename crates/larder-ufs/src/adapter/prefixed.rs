@@ -9,6 +9,7 @@ use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, UnixMillis, Version,
 };
 
+use super::has_dot_segment;
 use crate::{
     Condition, ListEntry, ListPage, ListRequest, ListStart, NewFile, PartInfo, ReadOutcome,
     UnderStorage, WritePrecondition,
@@ -153,12 +154,6 @@ pub(crate) async fn copy_through(
 
 fn read_only() -> Error {
     Error::unsupported("this store is read-only")
-}
-
-/// Returns whether `key` has a `.` or `..` segment. Intermediate servers resolve these, which could
-/// escape the mount.
-pub(crate) fn has_dot_segment(key: &str) -> bool {
-    key.split(['/', '\\']).any(|segment| segment == "." || segment == "..")
 }
 
 impl PrefixedStore {

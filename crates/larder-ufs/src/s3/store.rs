@@ -117,8 +117,7 @@ impl S3Store {
 
     /// Returns whether the store is AWS S3, whose behaviour needs no probing.
     pub(super) fn is_amazon(&self) -> bool {
-        let host = self.authority();
-        host.ends_with(".amazonaws.com") && (host.contains("//s3.") || host.contains(".s3."))
+        self.client.endpoint.is_amazon()
     }
 
     /// Returns the scheme and authority of the endpoint.
