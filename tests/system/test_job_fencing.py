@@ -74,7 +74,8 @@ def test_a_stop_waits_for_the_requests_in_flight(make_nodes, remote):
     job = first.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
     until(lambda: remote.keys() and remote.stats()["in_flight"] and report(second, job))
     assert "stopped" in second.cli("jobs", "stop", job).stdout
-    assert remote.stats()["in_flight"] == 0 and len(remote.keys()) < FILES
+    assert remote.stats()["in_flight"] == 0
+    assert report(second, job)["tally"]["files"] == len(remote.keys()) < FILES
     assert "stopped" in first.cli("jobs", "stop", job).stdout, "a stop can be repeated"
 
 
@@ -163,14 +164,15 @@ def far_nodes(store, tmp_path):
 def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
     nodes, machines = far_nodes
     job = begin_removal(nodes, store)
-    machines.cut(0, 1)
-    machines.cut(0, 2)
+    for link in [(0, 1), (0, 2), (1, 0), (2, 0)]:
+        machines.cut(*link)
     for order in ("pause", "stop"):
         said = nodes[1].cli("jobs", order, job, check=False)
         assert said.returncode == 1 and machines.address(0) in said.stderr, said.stderr
     until(lambda: report(nodes[1], job)["state"] == "stopped")
     count = left(store)
     assert count and "majority" in report(nodes[0], job)["waiting"]
-    run(f"ip -n {machines.of(0)} route flush type blackhole")
+    for number in range(3):
+        run(f"ip -n {machines.of(number)} route flush type blackhole")
     until(lambda: nodes[1].cli("jobs", "stop", job, check=False).returncode == 0)
     assert left(store) == count and report(nodes[0], job)["state"] == "stopped"

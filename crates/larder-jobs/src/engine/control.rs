@@ -7,11 +7,12 @@ use std::time::Duration;
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::{Job, JobReport, JobState};
 use larder_replication::describe_unconfirmed;
+use serde_json::Value;
 
 use crate::{
     engine::{jobs::Jobs, scheduler::Scheduler},
     kinds,
-    state::{lease::GRANT_DURATION, tracked::TrackedJob},
+    state::{lease::GRANT_DURATION, rounds::LEASE_REVISION, tracked::TrackedJob},
 };
 
 /// How long a stop waits for the answers to a node's requests, and then for the job's end.
@@ -60,6 +61,19 @@ impl Scheduler {
             self.registry.with_job(id, check_uncommitted).transpose()?;
         }
         confirmation.peers.retain(|(peer, _)| !job.is_local || peer.id == job.node.to_string());
+        // A release without leases runs only the jobs that such a release has started.
+        if state == JobState::Stopped
+            && kinds::needs_lease(job)
+            && job.options.revision < Some(LEASE_REVISION)
+        {
+            for (_, receipt) in &mut confirmation.peers {
+                if receipt.as_ref().is_ok_and(Value::is_null) {
+                    *receipt = Err(Error::unsupported(
+                        "its release can't tell whether requests are still in flight, so upgrade it",
+                    ));
+                }
+            }
+        }
         let unconfirmed = confirmation.unconfirmed();
         if !unconfirmed.is_empty() {
             let nodes = describe_unconfirmed(&unconfirmed);

@@ -72,7 +72,9 @@ impl JobRunner {
         }
         let (mut is_listed, mut removals) = (false, range.removes_max);
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
-        while !is_listed || !steps.is_empty() || self.awaits_earlier_ranges(&range) {
+        while fence::check().is_ok()
+            && (!is_listed || !steps.is_empty() || self.awaits_earlier_ranges(&range))
+        {
             tokio::select! {
                 biased;
                 () = &mut progress_timer => {
@@ -85,12 +87,9 @@ impl JobRunner {
                 }
                 Some(done) = steps.join_next() => {
                     let done = done?;
-                    // A change that the fence refused is no failure of the file.
-                    fence::check()?;
                     self.work.check_fatal()?;
                     permits.record(&done.counters);
-                    range.counters.add(&done.counters);
-                    self.gather(done, &mut pending);
+                    self.count(done, &mut range, &mut pending);
                 }
                 item = items.next(), if !is_listed => {
                     let Some((mut item, permit)) = item.transpose()? else {
@@ -117,8 +116,42 @@ impl JobRunner {
                 }
             }
         }
+        if fence::check().is_err() {
+            return self.wind_down(range, steps, pending).await;
+        }
         self.persist(pending).await;
         self.finish(range, present, &uploads, evicted).await;
+        Ok(())
+    }
+
+    /// Counts a step's outcome. A failure after the end of the lease says nothing about the file.
+    fn count(&self, done: StepOutcome, range: &mut KeyRange, pending: &mut PendingRecords) {
+        if done.counters.failed_files == 0 || fence::check().is_ok() {
+            range.counters.add(&done.counters);
+            self.gather(done, pending);
+        }
+    }
+
+    /// Leaves a range unfinished because the lease has ended. Changes that had already left are
+    /// still counted, so that a stopped job reports what it has done.
+    async fn wind_down(
+        &self,
+        mut range: KeyRange,
+        mut steps: RunningSteps,
+        mut pending: PendingRecords,
+    ) -> Result<()> {
+        let counting = async {
+            while let Some(Ok(done)) = steps.join_next().await {
+                self.count(done, &mut range, &mut pending);
+            }
+        };
+        tokio::select! {
+            () = counting => {}
+            () = self.scheduler.clock().sleep(fence::REQUEST_DEADLINE) => {}
+        }
+        self.persist(pending).await;
+        range.counters.moving_bytes = 0;
+        self.publish_progress(&mut range);
         Ok(())
     }
 

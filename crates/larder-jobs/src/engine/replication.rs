@@ -53,7 +53,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Receipt {
     /// A `LeaseReport`, and a lease for the instance `applicant`.
     Poll { id: String, applicant: Option<u64> },
-    /// No reply until the peer has nothing in flight for a job that is over.
+    /// `true`, once the peer has nothing in flight for a job that is over.
     Idle { id: String },
 }
 
@@ -205,15 +205,14 @@ impl Replica for Scheduler {
         let unknown = |_| Error::unsupported("the request needs a newer release");
         match receipt.map(serde_json::from_str).transpose().map_err(unknown)? {
             Some(Receipt::Poll { id, applicant }) => {
-                return Ok(json!(self.answer_poll(&id, applicant).await?));
+                Ok(json!(self.answer_poll(&id, applicant).await?))
             }
             Some(Receipt::Idle { id }) => {
                 self.save().await?;
-                self.wait_until_idle(&id).await?;
+                self.wait_until_idle(&id).await.map(|()| json!(true))
             }
-            None => self.save().await?,
+            None => self.save().await.map(|()| Value::Null),
         }
-        Ok(Value::Null)
     }
 
     fn legacy(&self) -> Option<&dyn LegacyProtocol> {

@@ -146,10 +146,10 @@ impl JobRunner {
             let NextAction { state, round, is_listed, range, blocker, .. } = next;
             match state {
                 JobState::Stopped | JobState::Done => {
-                    tasks.shutdown().await;
+                    run.end_subtasks(tasks, mine).await;
                     return run.abort_own_uploads(&nodes).await;
                 }
-                _ if run.has_lost_lease() => return tasks.shutdown().await,
+                _ if run.has_lost_lease() => return run.end_subtasks(tasks, mine).await,
                 JobState::Running if blocker.is_some() => return scheduler.end(id, blocker),
                 JobState::Running if round.is_none() && tasks.is_empty() => {
                     return scheduler.end(id, None);
@@ -202,6 +202,18 @@ impl JobRunner {
             Some(lease) => lease.guard(work).await,
             None => work.await,
         }
+    }
+
+    /// Cancels the subtasks. Those of the ranges `mine` end by themselves if they had a lease.
+    async fn end_subtasks(&self, mut tasks: JoinSet<SubtaskResult>, mut mine: BTreeSet<RangeId>) {
+        while self.has_lost_lease()
+            && !mine.is_empty()
+            && let Some(ended) = tasks.join_next().await
+        {
+            // The job is over, or a new run takes up the range.
+            let _ = record_end(ended, &mut false, &mut mine);
+        }
+        tasks.shutdown().await;
     }
 
     fn has_lost_lease(&self) -> bool {

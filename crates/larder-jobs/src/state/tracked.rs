@@ -223,7 +223,7 @@ impl TrackedJob {
             counters,
         };
         report.outcome = JobOutcome::from_report(&report);
-        report.rate = self.rate_estimator.rate(&report);
+        report.rate = self.rate_estimator.rate(&report).filter(|_| ending.is_none());
         report
     }
 }

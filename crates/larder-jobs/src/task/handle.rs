@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{Clock, Result};
+use larder_core::{Clock, Result, fence};
 use larder_protocol::wire::job::JobState;
 
 use crate::{
@@ -35,9 +35,10 @@ impl JobHandle {
     }
 
     /// Waits until the job is running and within its time window. If the job finishes instead, the
-    /// waiting task is dropped.
+    /// waiting task is dropped, or returns to be refused by its fence.
     pub(crate) async fn wait_until_running(&self, window: Option<TimeWindow>) {
-        while !(self.state() == Some(JobState::Running) && self.is_in_window(window)) {
+        let may_run = || self.state() == Some(JobState::Running) && self.is_in_window(window);
+        while !may_run() && fence::check().is_ok() {
             self.clock.sleep(POLL_INTERVAL).await;
         }
     }
