@@ -89,6 +89,7 @@ OPERATIONS = {
         "append, then touch": on_mount("echo more >>from/$1; touch -d @1000000000 from/$1; mv from/$1 from/new; mv from/new from/$1"),
         "truncate": on_mount("echo other >from/$1"),
         "rename": on_mount("mkdir -p to; mv from/$1 to/$1", "to"),
+        "link": on_mount("mkdir -p to; ln from/$1 to/$1", "to"),
         "rename a directory": Site.rename_directory,
     },
     "within a mount": commands("own"),

@@ -97,6 +97,7 @@ impl Tree {
             let found = self.namespace.filesystem().stat(&current_grant(), request).await?;
             status.attributes = found.status.attributes;
         }
+        Box::pin(self.complete_attributes(from, &mut status)).await?;
         let own = status.attributes.as_deref().cloned().unwrap_or_default();
         let attributes = match status.is_link() {
             true => own,

@@ -210,11 +210,11 @@ impl Tree {
         renamer: Option<ProcessTask>,
     ) -> Result<()> {
         let _lock = draft.operation_lock.lock().await;
+        let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
             return Ok(());
         }
         let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
-        let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         let mut request = self.copy_request(from, to, draft.copy_source()).await;
         if draft.is_active() && !draft.has_only_metadata_changes() && !inherits {
             // Do not pass the source's metadata to the copy, because the draft's next upload will

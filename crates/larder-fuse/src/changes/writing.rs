@@ -160,7 +160,11 @@ impl Tree {
     }
 
     /// Adds an object's tags and ACL to `status`, because an upload replaces them too.
-    async fn complete_attributes(&self, path: &Path, status: &mut FileStatus) -> Result<()> {
+    pub(super) async fn complete_attributes(
+        &self,
+        path: &Path,
+        status: &mut FileStatus,
+    ) -> Result<()> {
         if !self.is_object_store(path) {
             return Ok(());
         }
