@@ -10,10 +10,11 @@ import subprocess
 
 import pytest
 from conftest import FULL, Larder, call, stop_all, until
+from forwarding import running, send
 from named_keys import allow, give
 from nodes import Cluster, report
 from overviews import api
-from stores import mount
+from stores import mount, serving
 
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="mounts other file systems")
 
@@ -150,3 +151,14 @@ def test_one_twin_does_not_confirm_for_the_other(twins):
     finally:
         copy.process.send_signal(signal.SIGCONT)
     assert done.returncode == 1 and address in done.stderr
+
+
+def test_a_store_that_fails_every_write_is_reported(tmp_path):
+    def answer(request):
+        if request.command == "GET":
+            return 200, {}, b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"
+        return (404, {}, b"") if request.command == "HEAD" else (507, {}, b"<Error><Code>StorageFull</Code></Error>")
+
+    keys = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_REGION": "us-east-1"}
+    with serving(answer) as url, running(tmp_path, {"lake": "s3://bucket"}, {"AWS_ENDPOINT_URL": url, **keys}) as larder:
+        until(lambda: send(larder, "PUT", "/lake/a", body=b"x").status >= 500 and "507" in larder.cli("status").stdout)

@@ -122,6 +122,12 @@ impl Forwarder {
                 return Err(error);
             }
         };
+        // Other statuses may be about this one request, such as a failed precondition.
+        if response.status.is_server_error() && response.status != StatusCode::NOT_IMPLEMENTED {
+            let message =
+                format!("the store answered a forwarded request with {}", response.status);
+            let _ = mount.record_result::<()>(Err(Error::unavailable(message)));
+        }
         if response.status.is_client_error() {
             self.expire_after_conflict(&mount, &effect, response.status);
             return Ok(self.deferred_reply((mount, started), response, Effect::None, None));
