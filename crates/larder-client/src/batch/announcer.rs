@@ -20,7 +20,7 @@ use larder_protocol::wire::{
 };
 use larder_rights::{AccessRequest, Scope, action};
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     task::{JoinSet, coop},
 };
 
@@ -86,6 +86,8 @@ pub(crate) struct Announcer {
 #[derive(Debug)]
 struct AnnouncerState {
     queues: Queues<AnnouncedFile>,
+    /// The prefetches in flight, each with the sender that cancels it.
+    running: Vec<(Path, watch::Sender<()>)>,
     is_dispatching: bool,
 }
 
@@ -112,7 +114,11 @@ impl Announcer {
     ) -> Arc<Self> {
         let queues = Queues::new(resources.budget.total() / MEMORY_DIVISOR);
         Arc::new(Self {
-            state: Mutex::new(AnnouncerState { queues, is_dispatching: false }),
+            state: Mutex::new(AnnouncerState {
+                queues,
+                running: Vec::new(),
+                is_dispatching: false,
+            }),
             announced: Notify::new(),
             worker: Arc::clone(&resources.worker),
             mounts: Arc::clone(&resources.mounts),
@@ -169,9 +175,18 @@ impl Announcer {
         AnnouncementReply { rejected, overflow, queued, expired }
     }
 
-    /// Drops the waiting entries of the files that `path` covers.
-    pub(crate) fn cancel(&self, path: &Path) {
-        self.state().queues.remove(|file| path.covers(&file.path));
+    /// Drops the entries of the files that `path` covers, and waits until those that have started
+    /// have ended.
+    pub(crate) async fn cancel(&self, path: &Path) {
+        let running: Vec<_> = {
+            let mut state = self.state();
+            state.queues.remove(|file| path.covers(&file.path));
+            state.running.extract_if(.., |(file, _)| path.covers(file)).collect()
+        };
+        for (_, cancel) in running {
+            cancel.send_replace(());
+            cancel.closed().await;
+        }
     }
 
     /// Checks what a read would check before it looks for the file. `mounts` holds the results of
@@ -212,9 +227,9 @@ impl Announcer {
                     (Some(now), if has_freed { SWEEP_INTERVAL_MIN } else { longer });
             }
             while running.len() < IN_FLIGHT_MAX {
-                let Some((ticket, file)) = self.state().queues.start_next() else { break };
+                let Some((ticket, file, cancelled)) = self.start_next() else { break };
                 let in_flight = InFlight { announcer: Arc::clone(&self), ticket, fetched: None };
-                running.spawn(in_flight.run(file));
+                running.spawn(in_flight.run(file, cancelled));
             }
             let next_sweep = (swept_at.unwrap_or(now) + interval).saturating_sub(now);
             tokio::select! {
@@ -223,6 +238,16 @@ impl Announcer {
                 () = self.clock.sleep(next_sweep) => {}
             }
         }
+    }
+
+    /// Takes the next entry, with the receiver that tells when it is cancelled.
+    fn start_next(&self) -> Option<(Ticket, AnnouncedFile, watch::Receiver<()>)> {
+        let mut state = self.state();
+        let ((ticket, file), (cancel, cancelled)) =
+            (state.queues.start_next()?, watch::channel(()));
+        state.running.retain(|(_, cancel)| !cancel.is_closed());
+        state.running.push((file.path.clone(), cancel));
+        Some((ticket, file, cancelled))
     }
 
     async fn prefetch(
@@ -248,9 +273,11 @@ impl Announcer {
 }
 
 impl InFlight {
-    async fn run(mut self, file: AnnouncedFile) {
+    async fn run(mut self, file: AnnouncedFile, mut cancelled: watch::Receiver<()>) {
         let (announcer, path) = (Arc::clone(&self.announcer), file.path.clone());
         tokio::select! {
+            biased;
+            _ = cancelled.changed() => {}
             result = Arc::clone(&announcer).prefetch(self.ticket.clone(), file) => match result {
                 Ok(fetched) => self.fetched = fetched,
                 // The read of this file will report the error.

@@ -39,8 +39,8 @@ impl Filesystem {
         Box::pin(self.announcer.announce(caller, announcement))
     }
 
-    /// Cancels the queued prefetches of all callers for the files that `path` covers.
-    pub fn cancel_prefetches(&self, path: &Path) {
-        self.announcer.cancel(path);
+    /// Cancels the announced prefetches of all callers for the files that `path` covers.
+    pub async fn cancel_prefetches(&self, path: &Path) {
+        self.announcer.cancel(path).await;
     }
 }

@@ -93,7 +93,7 @@ impl PurgeTarget for PurgeTargets {
         let scope = PurgeScope { aliases: worker.aliases(path), mounts: filesystem.mounts() };
         let mut purged = PurgeResult::default();
         for alias in &scope.aliases {
-            filesystem.cancel_prefetches(alias);
+            filesystem.cancel_prefetches(alias).await;
             let freed = worker.purge(alias.clone()).await?;
             purged.files += freed.files;
             purged.bytes += freed.bytes;
