@@ -145,7 +145,8 @@ impl S3ErrorResponse {
         let error = match self.code.as_str() {
             NO_BUCKET => Error::not_found(endpoint.missing_bucket_message()),
             "NoSuchKey" | "NoSuchVersion" => Error::not_found(format!("{what} does not exist")),
-            "AccessDenied" if self.status == StatusCode::FORBIDDEN => {
+            // Ceph uses this code for a wrong secret too, and then sends no message.
+            "AccessDenied" if self.status == StatusCode::FORBIDDEN && !self.message.is_empty() => {
                 self.by_status(what).by_store_policy()
             }
             "RequestTimeTooSkewed" => Error::denied(format!(
