@@ -74,6 +74,7 @@ def test_each_pod_has_the_rights_of_its_key(node):
         assert errno_of(late.write, b"x") == errno.EACCES
         assert errno_of(os.listdir, own) == errno.EACCES
         node.add_key("ana")
+        assert errno_of(late.close) == errno.EACCES, "the file lacks the refused write"
     assert "eyJ" not in node.plugin_log() + node.server.log.read_text(), "a token was logged"
 
 

@@ -45,6 +45,7 @@ def rewind(larder, job, change=lambda record: None):
     record["ranges"][0].update(is_done=False, end="")
     change(record)
     path.write_text(json.dumps(record))
+    (larder.state / "job-tombstones").unlink()
     larder.start()
 
 
@@ -177,6 +178,7 @@ def test_a_late_stop_is_refused_and_a_late_crash_releases_the_lease(writable, or
     assert [it["name"] for it in lines(writable, "snapshot", "list", "lake")] == ["v"]
     writable.stop()
     path.write_text(record)
+    (writable.state / "job-tombstones").unlink()
     origin.s3.put_object(Bucket=bucket, Key=f"{PLACE}/busy/{marker.rpartition('/')[2]}")
     writable.start()
     until(lambda: jobs(writable)[0]["state"] == "done")

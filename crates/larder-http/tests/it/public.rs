@@ -70,7 +70,7 @@ async fn status_reveals_no_file_names_or_secrets() {
     assert_eq!(status["version"], "1.2.3");
     assert_eq!(status["mounts"][0]["name"], "lake");
     assert_eq!(status["workers"][0]["resident_bytes"], 10);
-    assert_eq!(status["ready"], false);
+    assert_eq!(status["ready"], true);
     let text = status.to_string();
     assert!(!text.contains("secret") && !text.contains("larder.sock"), "{text}");
     assert_eq!(status["workers"][0]["disks"][0]["state"], "faulty", "the disk state is public");

@@ -327,7 +327,17 @@ async fn garbage_listings_are_errors() {
 
 #[tokio::test]
 async fn raw_keys_are_not_normalized() {
-    let server = Server::start(vec![Reply::new("200 OK", EMPTY, "")]).await;
+    // The probes find one object, and none under its aliases.
+    const LISTING: &str = "<ListBucketResult><IsTruncated>true</IsTruncated>\
+                           <Contents><Key>witness</Key></Contents></ListBucketResult>";
+    let server = Server::with_responder(|head| match head {
+        _ if head.starts_with("GET") => Reply::new("200 OK", "", LISTING),
+        _ if head.contains("witness") && !head.contains(" /lake/witness ") => {
+            Reply::new("404 Not Found", "", "")
+        }
+        _ => Reply::new("200 OK", EMPTY, ""),
+    })
+    .await;
     let store = open(&server);
     let cases = [
         ("a//b", "HEAD /lake/a//b HTTP/1.1"),
@@ -340,8 +350,9 @@ async fn raw_keys_are_not_normalized() {
     for (name, _) in cases {
         store.stat(&key(name)).await.expect("a status");
     }
-    let lines: Vec<_> =
+    let mut lines: Vec<_> =
         server.heads().iter().map(|head| head.lines().next().unwrap_or("").to_owned()).collect();
+    lines.retain(|line| line.starts_with("HEAD") && !line.contains("witness"));
     let expected: Vec<_> = cases.iter().map(|(_, line)| (*line).to_owned()).collect();
     assert_eq!(lines, expected);
 }
