@@ -90,3 +90,18 @@ def test_the_staged_file_of_a_volume_is_recovered(tmp_path):
         assert "/lake/ana/half" in larder.cli("--json", "status", check=False).stdout
     finally:
         larder.stop()
+
+
+def test_a_tombstone_and_a_job_that_is_ending_keep_their_removals_stopped(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/jobs-3.tar.gz", "-C", tmp_path], check=True)
+    for file in (files := [tmp_path / "lake/a/0", tmp_path / "lake/b/0"]):
+        file.parent.mkdir(parents=True)
+        file.write_text("x")
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {}, writable=["lake"])
+    try:
+        larder.start()
+        assert json.loads(larder.cli("--json", "jobs", "hgfjyv").stdout)["outcome"] == "stopped"
+        until(lambda: "the job ends within" in larder.cli("jobs", "6zmnun").stdout)
+        assert all(file.exists() for file in files)
+    finally:
+        larder.stop()
