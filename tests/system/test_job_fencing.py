@@ -32,7 +32,7 @@ def remote(minio, tmp_path):
     """A proxy in front of MinIO, with a bucket."""
     proxy = Proxy(minio.url, tmp_path / "requests.log")
     proxy.bucket = minio.bucket()
-    proxy.keys = lambda: [it["Key"] for it in minio.s3.list_objects_v2(Bucket=proxy.bucket).get("Contents", [])]
+    proxy.stored = lambda: [it["Key"] for it in minio.s3.list_objects_v2(Bucket=proxy.bucket).get("Contents", [])]
     yield proxy
     proxy.stop()
 
@@ -72,10 +72,10 @@ def test_a_stop_waits_for_the_requests_in_flight(make_nodes, remote):
     first, second = make_nodes(2)
     remote.faults({"match": {"method": "PUT", "path_contains": "/copy/"}, "action": {"delay": {"ms": 2_000}}})
     job = first.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
-    until(lambda: remote.keys() and remote.stats()["in_flight"] and report(second, job))
+    until(lambda: remote.stored() and remote.stats()["in_flight"] and report(second, job))
     assert "stopped" in second.cli("jobs", "stop", job).stdout
     assert remote.stats()["in_flight"] == 0
-    assert report(second, job)["tally"]["files"] == len(remote.keys()) < FILES
+    assert report(second, job)["tally"]["files"] == len(remote.stored()) < FILES
     assert "stopped" in first.cli("jobs", "stop", job).stdout, "a stop can be repeated"
 
 
@@ -83,13 +83,13 @@ def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
     frozen, other, _ = make_nodes(3)
     remote.delay(delay_ms=300)
     job = frozen.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
-    until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.keys()))
+    until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.stored()))
     frozen.process.send_signal(signal.SIGSTOP)
     try:
-        assert len(remote.keys()) < FILES
+        assert len(remote.stored()) < FILES
         remote.delay(delay_ms=0)
         other.cli("jobs", job, "--follow")
-        assert len(remote.keys()) == FILES
+        assert len(remote.stored()) == FILES
         minio.empty(remote.bucket)
         before = len(remote.log.read_text().splitlines())
     finally:
@@ -171,8 +171,8 @@ def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
         assert said.returncode == 1 and machines.address(0) in said.stderr, said.stderr
     until(lambda: report(nodes[1], job)["state"] == "stopped")
     count = left(store)
-    assert count and "majority" in report(nodes[0], job)["waiting"]
+    until(lambda: "majority" in report(nodes[0], job).get("waiting", ""))
     for number in range(3):
         run(f"ip -n {machines.of(number)} route flush type blackhole")
     until(lambda: nodes[1].cli("jobs", "stop", job, check=False).returncode == 0)
-    assert left(store) == count and report(nodes[0], job)["state"] == "stopped"
+    assert left(store) == count > 0 and report(nodes[0], job)["state"] == "stopped"

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::{Job, JobReport, JobState};
-use larder_replication::describe_unconfirmed;
+use larder_replication::{Confirmation, describe_unconfirmed};
 use serde_json::Value;
 
 use crate::{
@@ -17,6 +17,9 @@ use crate::{
 
 /// How long a stop waits for the answers to a node's requests, and then for the job's end.
 const STOP_WAIT_MAX: Duration = GRANT_DURATION.saturating_add(Duration::from_secs(10));
+/// For how long, and how often, a change is sent again before nodes are named as unconfirmed.
+const CONFIRM_PATIENCE: Duration = Duration::from_secs(4);
+const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a stop checks whether this node is idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -55,7 +58,7 @@ impl Scheduler {
     /// Waits until a pause or a stop is in effect on every node that can run the job.
     async fn confirm_change(&self, job: &Job, state: JobState) -> Result<()> {
         let (id, verb) = (&job.id, if state == JobState::Paused { "paused" } else { "stopped" });
-        let mut confirmation = self.confirm(id).await;
+        let mut confirmation = self.confirm_patiently(id).await;
         if kinds::of(&job.work).properties().has_commit {
             // The job's node may have passed its commit point before it received the change.
             self.registry.with_job(id, check_uncommitted).transpose()?;
@@ -69,7 +72,7 @@ impl Scheduler {
             for (_, receipt) in &mut confirmation.peers {
                 if receipt.as_ref().is_ok_and(Value::is_null) {
                     *receipt = Err(Error::unsupported(
-                        "its release can't tell whether requests are still in flight, so upgrade it",
+                        "its release can't tell whether requests are in flight, so upgrade it",
                     ));
                 }
             }
@@ -97,6 +100,18 @@ impl Scheduler {
         };
         self.registry.with_job(id, outcome).transpose()?;
         self.handle(id).persist().await
+    }
+
+    /// Asks again for a while, because a busy node can seem unreachable for a moment.
+    async fn confirm_patiently(&self, id: &str) -> Confirmation {
+        let deadline = self.clock().elapsed() + CONFIRM_PATIENCE;
+        loop {
+            let confirmation = self.confirm(id).await;
+            if confirmation.unconfirmed().is_empty() || self.clock().elapsed() >= deadline {
+                return confirmation;
+            }
+            self.clock().sleep(CONFIRM_RETRY_DELAY).await;
+        }
     }
 
     /// Waits until this node has nothing in flight for a job, if the job is over.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use larder_core::{Error, Result, fence};
+use larder_core::{Error, Fence, Result, fence};
 use larder_protocol::wire::job::{JobCounters, JobError, KeyRange};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
@@ -66,15 +66,10 @@ impl JobRunner {
         let failed = self.failed_before(range.round);
         let items = self.work.task().items(&range, files);
         let mut items = pin!(items.and_then(|item| self.admit(item, permits)));
-        let (mut steps, mut pending) = (RunningSteps::default(), PendingRecords::default());
-        for fault in &range.omitted {
-            self.gather(StepOutcome::failed(fault.clone()), &mut pending);
-        }
+        let (mut steps, mut pending) = (RunningSteps::default(), self.omitted_records(&range));
         let (mut is_listed, mut removals) = (false, range.removes_max);
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
-        while fence::check().is_ok()
-            && (!is_listed || !steps.is_empty() || self.awaits_earlier_ranges(&range))
-        {
+        while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
             tokio::select! {
                 biased;
                 () = &mut progress_timer => {
@@ -140,6 +135,8 @@ impl JobRunner {
         mut steps: RunningSteps,
         mut pending: PendingRecords,
     ) -> Result<()> {
+        // An expiry alone does not wake the requests that wait for their turn.
+        Fence::current().inspect(Fence::revoke);
         let counting = async {
             while let Some(Ok(done)) = steps.join_next().await {
                 self.count(done, &mut range, &mut pending);
@@ -255,6 +252,15 @@ impl JobRunner {
         })
     }
 
+    /// Returns the report lines of the names in a range that the store could not list.
+    fn omitted_records(&self, range: &KeyRange) -> PendingRecords {
+        let mut pending = PendingRecords::default();
+        for fault in &range.omitted {
+            self.gather(StepOutcome::failed(fault.clone()), &mut pending);
+        }
+        pending
+    }
+
     fn gather(&self, done: StepOutcome, pending: &mut PendingRecords) {
         pending.same.extend(done.ledger_entry);
         if let Some(line) = done.line.filter(|_| self.job.names_files) {
@@ -312,6 +318,10 @@ impl JobRunner {
             *batch = Some((known, last.map_or(Coverage::End, Coverage::Key)));
         }
         batch.as_mut()?.0.remove(key)
+    }
+
+    fn may_finish(&self, range: &KeyRange, steps: &RunningSteps) -> bool {
+        steps.is_empty() && !self.awaits_earlier_ranges(range)
     }
 
     /// Returns whether `range` must stay open because earlier ranges are unfinished.
