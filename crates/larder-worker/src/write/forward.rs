@@ -122,12 +122,7 @@ impl Forwarder {
                 return Err(error);
             }
         };
-        // Other statuses may be about this one request, such as a failed precondition.
-        if response.status.is_server_error() && response.status != StatusCode::NOT_IMPLEMENTED {
-            let message =
-                format!("the store answered a forwarded request with {}", response.status);
-            let _ = mount.record_result::<()>(Err(Error::unavailable(message)));
-        }
+        record_server_error(&mount, response.status);
         if response.status.is_client_error() {
             self.expire_after_conflict(&mount, &effect, response.status);
             return Ok(self.deferred_reply((mount, started), response, Effect::None, None));
@@ -373,6 +368,15 @@ fn path_of(mount: &Mount, key: &Key) -> Path {
 fn reply(response: PassthroughResponse) -> ForwardReply {
     let PassthroughResponse { status, headers, body } = response;
     ForwardReply { status, headers, body }
+}
+
+/// Records a response that shows a fault of the store. Any other status may be about this one
+/// request, such as a failed precondition.
+fn record_server_error(mount: &Mount, status: StatusCode) {
+    if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
+        let message = format!("the store answered a forwarded request with {status}");
+        let _ = mount.record_result::<()>(Err(Error::unavailable(message)));
+    }
 }
 
 /// Returns whether a response has no body.

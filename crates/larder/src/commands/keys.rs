@@ -23,6 +23,9 @@ use crate::{
     output::{self, Format},
 };
 
+const PARTLY_APPLIED: &str =
+    "the change was applied, and unreachable nodes will receive it when they are back";
+
 const ROUTE: &str = "/v1/keys";
 /// Read limit for a policy file, larger than any valid policy.
 const READ_MAX: u64 = 1 << 20;
@@ -93,12 +96,8 @@ pub(super) async fn run(
     if unconfirmed_nodes.is_empty() {
         return printed;
     }
-    let message =
-        "the change was applied, and unreachable nodes will receive it when they are back";
-    Err(CliError::new(
-        Exit::Failed,
-        format!("{message}; {}", describe_unconfirmed(&unconfirmed_nodes)),
-    ))
+    let nodes = describe_unconfirmed(&unconfirmed_nodes);
+    Err(CliError::new(Exit::Failed, format!("{PARTLY_APPLIED}; {nodes}")))
 }
 
 fn warn_of_unknown_conditions(KeyChange { name, policy, .. }: &KeyChange) {
