@@ -4,7 +4,6 @@
 //! This crate wires the library crates together and leaves all other logic to them. `up` runs the
 //! whole server in this process; the other commands are thin clients of its control socket.
 
-mod alluxio;
 mod arguments;
 mod cache_arguments;
 mod commands;

@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 27] = [
+const ALLOWED: [(&str, &[&str]); 28] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -28,6 +28,7 @@ const ALLOWED: [(&str, &[&str]); 27] = [
     ),
     ("larder-fuse", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
+    ("larder-alluxio", &["larder-core", "larder-ufs", "larder-pages"]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -92,6 +93,7 @@ const LIBRARIES: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
+    "larder-alluxio",
     "larder-tables",
     "larder-notifications",
     "larder-snapshots",

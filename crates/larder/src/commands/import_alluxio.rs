@@ -1,17 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder config import-alluxio`: writes the imported files and prints the report.
 
-use std::{fs, path::Path, process};
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    process,
+};
 
+use larder_alluxio::{Import, Input, OutputFile, Report};
 use larder_atomic_file::{AtomicFile, Durability};
+use larder_core::Result;
 use serde::Serialize;
 
-use super::display::count;
+use super::display::{count, sanitize};
 use crate::{
-    alluxio::{self, Import, OutputFile, Report},
+    config::{Config, ConfigLayers},
     exit::{CliError, Exit},
     import_arguments::ImportAlluxioArgs,
     output::{self, Format},
+    up,
 };
 
 /// The output of `config import-alluxio --json`.
@@ -23,7 +31,13 @@ struct JsonReport<'a> {
 }
 
 pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliError> {
-    let Import { files, report } = alluxio::import(&args.properties, args.mounts.as_deref())?;
+    let read = |path: &PathBuf| match path == Path::new("-") {
+        true => Input::read("stdin".to_owned(), Ok(io::stdin())),
+        false => Input::read(path.display().to_string(), File::open(path)),
+    };
+    let site = args.properties.iter().map(read).collect::<Result<Vec<_>>>()?;
+    let mounts = args.mounts.as_ref().map(read).transpose()?;
+    let Import { files, report } = larder_alluxio::import(&site, mounts.as_ref(), validate)?;
     let paths = files.iter().map(|it| args.output.join(&it.name).display().to_string());
     let paths: Vec<String> = paths.collect();
     let existing = paths.iter().filter(|it| fs::symlink_metadata(it).is_ok());
@@ -49,6 +63,12 @@ pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliErr
     }
 }
 
+fn validate(text: &str) -> Result<()> {
+    let mut layers = ConfigLayers::with_defaults();
+    layers.apply_text(Path::new("larder.toml"), text)?;
+    up::check(&Config::from_layers(&layers)?)
+}
+
 fn write(directory: &Path, file: &OutputFile) -> Result<(), CliError> {
     let path = directory.join(&file.name);
     // The default temporary name could be one of the user's files.
@@ -72,6 +92,5 @@ fn text(report: &Report, paths: &[String]) -> String {
     let skipped = report.not_imported.iter();
     lines.extend(skipped.map(|it| format!("  {}: {}: {}", it.location, it.property, it.reason)));
     lines.push(format!("Wrote {}", paths.join(", ")));
-    let printable = |line: &String| line.replace(char::is_control, "\u{fffd}");
-    lines.iter().map(printable).collect::<Vec<_>>().join("\n")
+    lines.iter().map(|line| sanitize(line)).collect::<Vec<_>>().join("\n")
 }

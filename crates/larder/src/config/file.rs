@@ -3,11 +3,12 @@
 //! error gives the file, line and key.
 
 use std::{
-    env, fmt,
+    env,
     path::{self, Path},
 };
 
-use toml::{Spanned, Value, de::DeTable, de::DeValue};
+use larder_core::{Error, Result};
+use toml::{Value, de::DeTable, de::DeValue};
 
 use super::{
     describe::{Field, Section, Shape},
@@ -15,16 +16,6 @@ use super::{
     settings::Config,
     suggest::nearest,
 };
-
-/// All errors found in a configuration file, displayed one per line.
-#[derive(Debug)]
-pub(crate) struct FileProblems(Vec<String>);
-
-impl fmt::Display for FileProblems {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.join("\n"))
-    }
-}
 
 /// Resolves the paths in a value of the configuration file `file`. `~/` is the user's home, and
 /// relative paths are relative to the file's directory, not to the working directory.
@@ -47,28 +38,30 @@ pub(crate) fn resolve_paths(file: &Path, value: &Value) -> Value {
     }
 }
 
-/// Parses `text`, the content of `path`, and applies it to `layers`.
-pub(super) fn apply(
-    layers: &mut ConfigLayers,
-    path: &Path,
-    text: &str,
-) -> Result<(), FileProblems> {
-    let mut reader = ConfigReader { path, text, problems: Vec::new() };
-    let parsed = DeTable::parse(text).and_then(|spans| Ok((spans, toml::from_str(text)?)));
-    let (spans, values) = match parsed {
-        Ok(parsed) => parsed,
-        Err(error) => {
-            for error in std::iter::once(error).chain(DeTable::parse_recoverable(text).1) {
-                reader.report(error.span().map_or(0, |span| span.start), error.message().trim());
+impl ConfigLayers {
+    /// Applies `text`, the content of `path`, on top of the current values.
+    ///
+    /// # Errors
+    /// `Invalid`, with one line for each error in the text.
+    pub(crate) fn apply_text(&mut self, path: &Path, text: &str) -> Result<()> {
+        let mut reader = ConfigReader { path, text, problems: Vec::new() };
+        let parsed = DeTable::parse(text).and_then(|spans| Ok((spans, toml::from_str(text)?)));
+        let (spans, values) = match parsed {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                for error in std::iter::once(error).chain(DeTable::parse_recoverable(text).1) {
+                    reader
+                        .report(error.span().map_or(0, |span| span.start), error.message().trim());
+                }
+                // Keep only the first error on each line; the rest are consequences of it.
+                reader.problems.sort_by_key(|(line, _)| *line);
+                reader.problems.dedup_by_key(|(line, _)| *line);
+                return Err(reader.into_error());
             }
-            // Keep only the first error on each line; the rest are consequences of it.
-            reader.problems.sort_by_key(|(line, _)| *line);
-            reader.problems.dedup_by_key(|(line, _)| *line);
-            return Err(reader.into_problems());
-        }
-    };
-    reader.root(layers, spans.get_ref(), &values);
-    if reader.problems.is_empty() { Ok(()) } else { Err(reader.into_problems()) }
+        };
+        reader.root(self, spans.get_ref(), &values);
+        if reader.problems.is_empty() { Ok(()) } else { Err(reader.into_error()) }
+    }
 }
 
 struct ConfigReader<'a> {
@@ -145,7 +138,6 @@ impl ConfigReader<'_> {
         values: &toml::Table,
     ) {
         for (key, _) in spans {
-            let key: &Spanned<_> = key;
             let (name, at) = (key.get_ref().as_ref(), key.span().start);
             match (section.field(name), values.get(name)) {
                 (Some(field), Some(value)) => {
@@ -196,11 +188,12 @@ impl ConfigReader<'_> {
     }
 
     /// Returns the errors sorted by line number.
-    fn into_problems(mut self) -> FileProblems {
+    fn into_error(mut self) -> Error {
         self.problems.sort_by_key(|(line, _)| *line);
         let path = self.path.display();
         let messages = self.problems.iter();
-        FileProblems(messages.map(|(line, message)| format!("{path}:{line}: {message}")).collect())
+        let lines: Vec<_> = messages.map(|(line, it)| format!("{path}:{line}: {it}")).collect();
+        Error::invalid(lines.join("\n"))
     }
 
     fn line(&self, at: usize) -> usize {

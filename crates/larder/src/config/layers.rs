@@ -10,7 +10,6 @@ use toml::Value;
 
 use super::{
     describe::{Section, Shape},
-    file,
     settings::Config,
 };
 
@@ -152,16 +151,7 @@ impl ConfigLayers {
             return Err(Error::invalid(format!("{shown} is too large to be a configuration file")));
         }
         let text = fs::read_to_string(path).map_err(unreadable)?;
-        self.apply_text(path, &text).map_err(|problems| Error::invalid(problems.to_string()))
-    }
-
-    /// Applies `text`, the content of `path`, on top of the current values.
-    pub(crate) fn apply_text(
-        &mut self,
-        path: &Path,
-        text: &str,
-    ) -> Result<(), super::FileProblems> {
-        file::apply(self, path, text)
+        self.apply_text(path, &text)
     }
 
     /// Sets one value in a section that appears only once.

@@ -19,7 +19,7 @@ mod tests;
 mod value;
 
 pub(crate) use changes::SettingChange;
-pub(crate) use file::{FileProblems, resolve_paths};
+pub(crate) use file::resolve_paths;
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
 pub(crate) use mount_setting::{check_mount_setting, parse_mount_setting};
 pub(crate) use reference::{reference, setting_docs};

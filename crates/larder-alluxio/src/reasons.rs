@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Explains why a property was not imported, and what takes its place.
 
-use super::{mounts::SYNC_INTERVAL, site::ROOT_OPTION};
+use crate::{mounts::SYNC_INTERVAL, site::ROOT_OPTION};
 
 const UNUSED: &str = "no imported mount uses it";
 
@@ -46,7 +46,7 @@ const REASONS: &[(&[&str], &str)] = &[
     (&["alluxio.user."], "it configures Alluxio's client, which Larder does not use"),
 ];
 
-pub(super) fn reason(key: &str) -> &'static str {
+pub(crate) fn reason(key: &str) -> &'static str {
     let key = key.strip_prefix(ROOT_OPTION).unwrap_or(key);
     let found = REASONS.iter().find(|(parts, _)| parts.iter().any(|it| key.contains(it)));
     found.map_or("Larder has no equivalent", |(_, reason)| reason)

@@ -1,39 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Translates Alluxio's mounts: their names, flags and freshness. `stores` does the rest.
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 use larder_core::{Error, Result};
 use larder_ufs::location::{canonical, redact_credentials};
 use toml::Value;
 
-use super::{
+use crate::{
+    Validator,
     mount_table::MountEntry,
     site::Site,
     stores::{self, Store},
     units::{format_millis, parse_millis},
 };
-use crate::{
-    config::{Config, ConfigLayers},
-    up,
-};
 
-pub(super) const SYNC_INTERVAL: &str = "alluxio.user.file.metadata.sync.interval";
+pub(crate) const SYNC_INTERVAL: &str = "alluxio.user.file.metadata.sync.interval";
 const ROOT_UFS: &str = "alluxio.master.mount.table.root.ufs";
 const ROOT_READ_ONLY: &str = "alluxio.master.mount.table.root.readonly";
 /// Leaves room for a suffix within the 63 characters of a mount name.
 const NAME_LENGTH_MAX: usize = 56;
 
 /// The translation of one of Alluxio's mounts.
-pub(super) struct TranslatedMount<'a> {
-    pub(super) entry: &'a MountEntry,
-    pub(super) name: String,
+pub(crate) struct TranslatedMount<'a> {
+    pub(crate) entry: &'a MountEntry,
+    pub(crate) name: String,
     /// The store, or the reason why Larder cannot mount it.
-    pub(super) store: Result<Store, String>,
+    pub(crate) store: Result<Store, String>,
 }
 
 /// Completes the root mount from the site's properties, or adds it if the table has none.
-pub(super) fn add_root(site: &Site, entries: &mut Vec<MountEntry>) -> Result<()> {
+pub(crate) fn add_root(site: &Site, entries: &mut Vec<MountEntry>) -> Result<()> {
     let scope = site.scope();
     // Before 2.2, the table shows a read-only root as writable.
     let is_read_only = scope.flag(ROOT_READ_ONLY)?;
@@ -59,9 +56,10 @@ pub(super) fn add_root(site: &Site, entries: &mut Vec<MountEntry>) -> Result<()>
     Ok(())
 }
 
-pub(super) fn translate<'a>(
+pub(crate) fn translate<'a>(
     site: &Site,
     entries: &'a [MountEntry],
+    check: Validator,
 ) -> Result<Vec<TranslatedMount<'a>>> {
     let mut names = BTreeSet::new();
     let mut mounts = Vec::new();
@@ -74,7 +72,7 @@ pub(super) fn translate<'a>(
                     store.settings.push(("writable", true.into()));
                 }
                 store.settings.extend(freshness(site, entry)?.map(|it| ("freshness", it)));
-                validate(&name, store)
+                validate(&name, store, check)
             }
             None => Err("Larder has no such store, or its endpoint or region is not set; mount \
                          it through an S3 gateway or as a directory"
@@ -118,7 +116,7 @@ fn unique_name(mount_point: &str, taken: &mut BTreeSet<String>) -> String {
 }
 
 /// Checks the mount as `larder config check` would, except for its credentials.
-fn validate(name: &str, mut store: Store) -> Result<Store, String> {
+fn validate(name: &str, mut store: Store, check: Validator) -> Result<Store, String> {
     let endpoints = store.settings.iter().filter(|it| it.0 == "endpoint");
     let is_secret = |address: &str| !store.uri.starts_with("file:") && shown(address) != address;
     if endpoints.filter_map(|it| it.1.as_str()).chain([store.uri.as_str()]).any(is_secret) {
@@ -133,7 +131,7 @@ fn validate(name: &str, mut store: Store) -> Result<Store, String> {
 }
 
 /// Formats a `[[mount]]` table.
-pub(super) fn table<'a>(
+pub(crate) fn table<'a>(
     name: &str,
     uri: &str,
     settings: impl Iterator<Item = &'a (&'static str, Value)>,
@@ -142,16 +140,8 @@ pub(super) fn table<'a>(
     format!("[[mount]]\nname = \"{name}\"\nuri = {}\n{}", Value::from(uri), lines.concat())
 }
 
-/// Validates the text of a configuration file.
-pub(super) fn check(text: &str) -> Result<()> {
-    let mut layers = ConfigLayers::with_defaults();
-    let applied = layers.apply_text(Path::new("larder.toml"), text);
-    applied.map_err(|problems| Error::invalid(problems.to_string()))?;
-    up::check(&Config::from_layers(&layers)?)
-}
-
 /// Returns an address without its password and query.
-pub(super) fn shown(address: &str) -> String {
+pub(crate) fn shown(address: &str) -> String {
     // In Azure's URIs, a container name precedes the `@`.
     let has_password = address
         .split_once("://")

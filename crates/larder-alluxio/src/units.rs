@@ -4,7 +4,7 @@
 use larder_core::ByteSize;
 
 /// Parses a size in bytes. All of Alluxio's units are binary: its `1GB` is Larder's `1GiB`.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     let (number, unit) = split(text);
     let prefix = unit.strip_suffix('b').unwrap_or(&unit);
     let binary = match prefix {
@@ -16,7 +16,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration in milliseconds, which may be negative.
-pub(super) fn parse_millis(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_millis(text: &str) -> Result<i64, String> {
     let (number, unit) = split(text);
     let scale = match unit.as_str() {
         "" | "ms" | "millisecond" => Some(1),
@@ -30,12 +30,12 @@ pub(super) fn parse_millis(text: &str) -> Result<i64, String> {
     millis.ok_or_else(|| format!("{text:?} is not a duration; expected one such as 30sec or 5min"))
 }
 
-pub(super) fn format_size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     let units = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     in_largest_unit(bytes, &units).unwrap_or_else(|| format!("{bytes}B"))
 }
 
-pub(super) fn format_millis(millis: u64) -> String {
+pub(crate) fn format_millis(millis: u64) -> String {
     let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
     in_largest_unit(millis, &units).unwrap_or_else(|| format!("{millis}ms"))
 }

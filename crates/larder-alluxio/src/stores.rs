@@ -4,28 +4,28 @@
 use larder_core::Result;
 use toml::{Table, Value};
 
-use super::site::{Scope, Secret};
+use crate::site::{Scope, Secret};
 
 /// A store as Larder addresses it.
 #[derive(Default)]
-pub(super) struct Store {
-    pub(super) uri: String,
-    pub(super) settings: Vec<(&'static str, Value)>,
-    pub(super) credentials: Option<Credentials>,
+pub(crate) struct Store {
+    pub(crate) uri: String,
+    pub(crate) settings: Vec<(&'static str, Value)>,
+    pub(crate) credentials: Option<Credentials>,
     /// Whether Larder cannot write to this kind of store.
-    pub(super) is_read_only: bool,
+    pub(crate) is_read_only: bool,
     /// What the user has to do before the mount works as it did.
-    pub(super) warning: Option<&'static str>,
+    pub(crate) warning: Option<&'static str>,
 }
 
 /// What a mount authenticates with. A secret that is `None` is hidden in the input.
-pub(super) enum Credentials {
+pub(crate) enum Credentials {
     KeyPair { access_key: Option<String>, secret_key: Option<String> },
     AzureKey { account: String, key: Option<String> },
 }
 
 /// Returns the store at `ufs`, or `None` if Larder does not support its scheme.
-pub(super) fn translate(ufs: &str, scope: &Scope<'_>) -> Result<Option<Store>> {
+pub(crate) fn translate(ufs: &str, scope: &Scope<'_>) -> Result<Option<Store>> {
     let local = ufs.strip_prefix("file://").or_else(|| ufs.strip_prefix("file:")).unwrap_or(ufs);
     if local.starts_with('/') {
         let warning = "if every node sees the same files in this directory, set shared = true";

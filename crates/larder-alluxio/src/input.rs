@@ -1,34 +1,27 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads a text file in the encodings that editors and shells save it in.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::io::{self, Read};
 
 use larder_core::{ByteSize, Error, Result};
 
 const LENGTH_MAX: ByteSize = ByteSize(4 << 20);
 
 /// A decoded file, whose lines end with `\n`.
-pub(super) struct Input {
+pub struct Input {
     /// The name of the file, for messages.
-    pub(super) name: String,
-    pub(super) text: String,
+    pub(crate) name: String,
+    text: String,
 }
 
 impl Input {
-    /// Reads `path`, or standard input if it is `-`.
-    pub(super) fn read(path: &Path) -> Result<Self> {
-        let is_stdin = path == Path::new("-");
-        let name = if is_stdin { "stdin".to_owned() } else { path.display().to_string() };
+    /// Reads and decodes `file`, which messages call `name`.
+    ///
+    /// # Errors
+    /// `Invalid` if it could not be opened or read, is too large, or is not text.
+    pub fn read(name: String, file: io::Result<impl Read>) -> Result<Self> {
         let mut bytes = Vec::new();
-        let read = if is_stdin {
-            io::stdin().take(LENGTH_MAX.0 + 1).read_to_end(&mut bytes)
-        } else {
-            File::open(path).and_then(|it| it.take(LENGTH_MAX.0 + 1).read_to_end(&mut bytes))
-        };
+        let read = file.and_then(|it| it.take(LENGTH_MAX.0 + 1).read_to_end(&mut bytes));
         read.map_err(|error| Error::invalid(format!("failed to read {name}: {error}")))?;
         if bytes.len() as u64 > LENGTH_MAX.0 {
             return Err(Error::invalid(format!("{name} is larger than the limit of {LENGTH_MAX}")));
@@ -43,12 +36,12 @@ impl Input {
     }
 
     /// Returns each line with its number.
-    pub(super) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.text.lines())
     }
 
     /// Returns `FILE:LINE`.
-    pub(super) fn location(&self, line: usize) -> String {
+    pub(crate) fn location(&self, line: usize) -> String {
         format!("{}:{line}", self.name)
     }
 }

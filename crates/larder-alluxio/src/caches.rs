@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use larder_core::Result;
 use larder_pages::DIRECTORIES_MAX;
 
-use super::{
+use crate::{
     site::{Scope, Site},
     units::parse_size,
 };
@@ -15,13 +15,13 @@ const TIERED_STORE: &str = "alluxio.worker.tieredstore";
 const PAGE_STORE_DIRECTORIES: &str = "alluxio.worker.page.store.dirs";
 
 /// A cache directory of Larder.
-pub(super) struct CacheDirectory {
-    pub(super) path: PathBuf,
-    pub(super) size: Option<u64>,
+pub(crate) struct CacheDirectory {
+    pub(crate) path: PathBuf,
+    pub(crate) size: Option<u64>,
 }
 
 /// Returns a subdirectory of each of Alluxio's directories, so that both can run side by side.
-pub(super) fn translate(site: &Site, warnings: &mut Vec<String>) -> Result<Vec<CacheDirectory>> {
+pub(crate) fn translate(site: &Site, warnings: &mut Vec<String>) -> Result<Vec<CacheDirectory>> {
     let scope = site.scope();
     let has_only_pages = site.get(PAGE_STORE_DIRECTORIES).is_some()
         && site.get(&format!("{TIERED_STORE}.level0.dirs.path")).is_none();

@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs the import, and formats its files and its report.
 
-use std::path::{Path, PathBuf};
-
 use larder_core::{Error, Result};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use toml::Value;
 
-use super::{
+use crate::{
     caches::{self, CacheDirectory},
     input::Input,
     mount_table::{self, MountEntry},
@@ -29,54 +27,77 @@ const PLACEHOLDER: &str = "REPLACE_ME";
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b':').remove(b'@').remove(b'.').remove(b'-').remove(b'_');
 
+/// Validates the text of a Larder configuration file.
+pub type Validator = fn(&str) -> Result<()>;
+
 /// The result of an import.
 #[derive(Default)]
-pub(crate) struct Import {
+pub struct Import {
     /// The files to write. The configuration comes after the files that it names.
-    pub(crate) files: Vec<OutputFile>,
-    pub(crate) report: Report,
+    pub files: Vec<OutputFile>,
+    /// What to tell the user.
+    pub report: Report,
 }
 
-pub(crate) struct OutputFile {
-    pub(crate) name: String,
-    pub(crate) content: String,
-    pub(crate) is_secret: bool,
+/// A file for the output directory.
+pub struct OutputFile {
+    /// The file name.
+    pub name: String,
+    /// The whole text.
+    pub content: String,
+    /// Whether only its owner may read the file.
+    pub is_secret: bool,
 }
 
 /// What was imported and what was not. Contains no secrets.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Report {
-    pub(crate) mounts: Vec<ReportedMount>,
-    pub(crate) not_imported: Vec<SkippedProperty>,
-    pub(crate) warnings: Vec<String>,
+pub struct Report {
+    /// All of Alluxio's mounts, ordered by mount point.
+    pub mounts: Vec<ReportedMount>,
+    /// The properties that the files do not reflect.
+    pub not_imported: Vec<SkippedProperty>,
+    /// What the user has to check or complete.
+    pub warnings: Vec<String>,
 }
 
+/// What became of one of Alluxio's mounts.
 #[derive(Debug, Serialize)]
-pub(crate) struct ReportedMount {
-    pub(crate) mount_point: String,
-    pub(crate) name: String,
-    pub(crate) uri: String,
+pub struct ReportedMount {
+    /// The path in Alluxio's namespace.
+    pub mount_point: String,
+    /// The name of the mount in Larder.
+    pub name: String,
+    /// The location of the store, without credentials.
+    pub uri: String,
     /// Why the mount was not imported.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
+/// A property that was not imported.
 #[derive(Debug, Serialize)]
-pub(crate) struct SkippedProperty {
-    pub(crate) property: String,
+pub struct SkippedProperty {
+    /// The key.
+    pub property: String,
     /// `FILE:LINE`.
-    pub(crate) location: String,
-    pub(crate) reason: String,
+    pub location: String,
+    /// Why, and what takes its place.
+    pub reason: String,
 }
 
-/// Converts properties files, of which later ones take precedence, and a mount table.
+/// Converts properties files, of which later ones take precedence, and a mount table. A mount
+/// that `validate` rejects is left out and reported.
 ///
 /// # Errors
-/// `Invalid` if a file cannot be read or parsed, or if a value that is needed is invalid.
-pub(crate) fn import(site_files: &[PathBuf], mount_file: Option<&Path>) -> Result<Import> {
+/// `Invalid` if a file cannot be parsed, or if a value that is needed is invalid.
+pub fn import(
+    site_files: &[Input],
+    mount_file: Option<&Input>,
+    validate: Validator,
+) -> Result<Import> {
     let mut import = Import::default();
     let site = read_site(site_files, &mut import.report.warnings)?;
     let mut entries = match mount_file {
-        Some(path) => mount_table::parse(&Input::read(path)?)?,
+        Some(input) => mount_table::parse(input)?,
         None => {
             let warning = "only the root mount is known; pass the output of `alluxio fs mount` \
                            with --mounts for the others";
@@ -85,10 +106,10 @@ pub(crate) fn import(site_files: &[PathBuf], mount_file: Option<&Path>) -> Resul
         }
     };
     mounts::add_root(&site, &mut entries)?;
-    let mounts = mounts::translate(&site, &entries)?;
+    let mounts = mounts::translate(&site, &entries, validate)?;
     let caches = caches::translate(&site, &mut import.report.warnings)?;
     let cache_tables: String = caches.iter().map(cache_table).collect();
-    mounts::check(&cache_tables)?;
+    validate(&cache_tables)?;
 
     let mut config =
         "# Imported from Alluxio. Add a [cluster] table to run several nodes.\n".to_owned();
@@ -99,17 +120,16 @@ pub(crate) fn import(site_files: &[PathBuf], mount_file: Option<&Path>) -> Resul
     Ok(import)
 }
 
-fn read_site(files: &[PathBuf], warnings: &mut Vec<String>) -> Result<Site> {
+fn read_site(files: &[Input], warnings: &mut Vec<String>) -> Result<Site> {
     let mut all = Vec::new();
-    for path in files {
-        let input = Input::read(path)?;
-        if mount_table::has_entries(&input) {
+    for input in files {
+        if mount_table::has_entries(input) {
             return Err(Error::invalid(format!(
                 "{} is a mount table, not a properties file; pass it with --mounts",
                 input.name
             )));
         }
-        let properties = properties::parse(&input)?;
+        let properties = properties::parse(input)?;
         if properties.is_empty() {
             warnings
                 .push(format!("{} has no properties; check that it is the right file", input.name));

@@ -3,7 +3,7 @@
 //!
 //! `input` decodes a file, and `properties` and `mount_table` parse it. `site` looks properties up
 //! and records which ones were used. `mounts`, `stores` and `caches` translate them, `reasons`
-//! explains the rest, and `import` assembles the files. Nothing here writes a file or sends a
+//! explains the rest, and `import` assembles the files. Nothing here opens a file or sends a
 //! request. Messages never contain the value of a property that may be a secret.
 
 mod caches;
@@ -15,6 +15,9 @@ mod properties;
 mod reasons;
 mod site;
 mod stores;
+#[cfg(test)]
+mod tests;
 mod units;
 
-pub(crate) use import::{Import, OutputFile, Report, import};
+pub use import::{Import, OutputFile, Report, ReportedMount, SkippedProperty, Validator, import};
+pub use input::Input;

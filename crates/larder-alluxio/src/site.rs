@@ -6,10 +6,10 @@ use std::{cell::RefCell, collections::BTreeMap};
 
 use larder_core::Result;
 
-use super::properties::Property;
+use crate::properties::Property;
 
 /// The prefix of the site properties that are options of the root mount.
-pub(super) const ROOT_OPTION: &str = "alluxio.master.mount.table.root.option.";
+pub(crate) const ROOT_OPTION: &str = "alluxio.master.mount.table.root.option.";
 
 /// Earlier names that Alluxio 2.x accepts, each with the name in 2.9.
 const ALIASES: [(&str, &str); 6] = [
@@ -37,14 +37,14 @@ const REFERENCES_MAX: usize = 100;
 const VALUE_LENGTH_MAX: usize = 64 << 10;
 
 /// The properties of all `alluxio-site.properties` files.
-pub(super) struct Site {
-    pub(super) properties: Vec<Property>,
+pub(crate) struct Site {
+    pub(crate) properties: Vec<Property>,
     /// The index of the last property of each canonical name.
     last: BTreeMap<String, usize>,
 }
 
 /// The properties that apply to one mount, or to the caches. Records those that are read.
-pub(super) struct Scope<'a> {
+pub(crate) struct Scope<'a> {
     site: &'a Site,
     options: &'a [Property],
     is_root: bool,
@@ -52,7 +52,7 @@ pub(super) struct Scope<'a> {
 }
 
 /// The result of looking up a secret.
-pub(super) enum Secret {
+pub(crate) enum Secret {
     Unset,
     /// Set, but masked or a reference to something outside the files.
     Hidden,
@@ -60,21 +60,21 @@ pub(super) enum Secret {
 }
 
 impl Site {
-    pub(super) fn new(properties: Vec<Property>) -> Self {
+    pub(crate) fn new(properties: Vec<Property>) -> Self {
         let last = properties.iter().enumerate().map(|(at, it)| (canonical(&it.key), at)).collect();
         Self { properties, last }
     }
 
     /// Returns the property that is in effect for `key` or its alias.
-    pub(super) fn get(&self, key: &str) -> Option<&Property> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Property> {
         self.properties.get(*self.last.get(&canonical(key))?)
     }
 
-    pub(super) fn scope(&self) -> Scope<'_> {
+    pub(crate) fn scope(&self) -> Scope<'_> {
         self.mount_scope("", &[])
     }
 
-    pub(super) fn mount_scope<'a>(&'a self, point: &str, options: &'a [Property]) -> Scope<'a> {
+    pub(crate) fn mount_scope<'a>(&'a self, point: &str, options: &'a [Property]) -> Scope<'a> {
         Scope { site: self, options, is_root: point == "/", read: RefCell::default() }
     }
 }
@@ -91,12 +91,12 @@ fn is_masked(value: &str) -> bool {
 
 impl<'a> Scope<'a> {
     /// Returns the expanded value of `key`, or `None` if it is unset or empty.
-    pub(super) fn text(&self, key: &str) -> Result<Option<String>> {
+    pub(crate) fn text(&self, key: &str) -> Result<Option<String>> {
         self.parsed(key, |text| Ok(text.to_owned()))
     }
 
     /// Returns whether `key` is set to `true`.
-    pub(super) fn flag(&self, key: &str) -> Result<bool> {
+    pub(crate) fn flag(&self, key: &str) -> Result<bool> {
         let parse = |text: &str| {
             text.to_ascii_lowercase().parse().map_err(|_| "expected true or false".to_owned())
         };
@@ -104,7 +104,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Parses the expanded value of `key`. An error names the property and its line.
-    pub(super) fn parsed<T>(
+    pub(crate) fn parsed<T>(
         &self,
         key: &str,
         parse: impl FnOnce(&str) -> Result<T, String>,
@@ -120,7 +120,7 @@ impl<'a> Scope<'a> {
 
     /// Looks up a secret. If a mount's own is masked, the site's is not used in its place, because
     /// that may be another identity.
-    pub(super) fn secret(&self, key: &str) -> Secret {
+    pub(crate) fn secret(&self, key: &str) -> Secret {
         match self.find(key).map(|it| self.expand(it)) {
             None => Secret::Unset,
             Some(Ok(value)) if value.is_empty() => Secret::Unset,
@@ -132,7 +132,7 @@ impl<'a> Scope<'a> {
     }
 
     /// Marks the properties that were read as imported.
-    pub(super) fn commit(self) {
+    pub(crate) fn commit(self) {
         self.read.into_inner().iter().for_each(|it| it.is_imported.set(true));
     }
 

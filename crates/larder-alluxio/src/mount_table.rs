@@ -12,21 +12,21 @@ use std::collections::BTreeMap;
 
 use larder_core::{Error, Result};
 
-use super::{input::Input, properties::Property};
+use crate::{input::Input, properties::Property};
 
 /// One mount of Alluxio.
 #[derive(Debug)]
-pub(super) struct MountEntry {
+pub(crate) struct MountEntry {
     /// The path in Alluxio's namespace. Only the root ends with a slash.
-    pub(super) mount_point: String,
+    pub(crate) mount_point: String,
     /// The URI of the under file system.
-    pub(super) ufs: String,
-    pub(super) is_read_only: bool,
-    pub(super) options: Vec<Property>,
+    pub(crate) ufs: String,
+    pub(crate) is_read_only: bool,
+    pub(crate) options: Vec<Property>,
 }
 
 /// Returns the mounts, ordered by mount point.
-pub(super) fn parse(input: &Input) -> Result<Vec<MountEntry>> {
+pub(crate) fn parse(input: &Input) -> Result<Vec<MountEntry>> {
     let mut entries = BTreeMap::<String, MountEntry>::new();
     for (number, line) in input.lines() {
         let (line, location) = (plain(line), input.location(number));
@@ -59,7 +59,7 @@ pub(super) fn parse(input: &Input) -> Result<Vec<MountEntry>> {
 }
 
 /// Returns whether a line of `input` is a mount entry.
-pub(super) fn has_entries(input: &Input) -> bool {
+pub(crate) fn has_entries(input: &Input) -> bool {
     input.lines().any(|(_, line)| entry(&plain(line), "").is_some())
 }
 

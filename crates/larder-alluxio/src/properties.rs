@@ -6,36 +6,36 @@ use std::cell::Cell;
 
 use larder_core::{Error, Result};
 
-use super::input::Input;
+use crate::input::Input;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// A line of a properties file, or an option of a mount.
 #[derive(Debug)]
-pub(super) struct Property {
-    pub(super) key: String,
+pub(crate) struct Property {
+    pub(crate) key: String,
     /// The value, before `${…}` is expanded.
-    pub(super) value: String,
+    pub(crate) value: String,
     /// `FILE:LINE`.
-    pub(super) location: String,
+    pub(crate) location: String,
     /// Whether the imported configuration reflects this property.
-    pub(super) is_imported: Cell<bool>,
+    pub(crate) is_imported: Cell<bool>,
 }
 
 impl Property {
-    pub(super) fn new(key: &str, value: &str, location: String) -> Self {
+    pub(crate) fn new(key: &str, value: &str, location: String) -> Self {
         let trim = |text: &str| text.trim_matches(|c| c <= ' ').to_owned();
         Self { key: trim(key), value: trim(value), location, is_imported: Cell::new(false) }
     }
 
     /// Returns an error that names this property and its line.
-    pub(super) fn error(&self, problem: &str) -> Error {
+    pub(crate) fn error(&self, problem: &str) -> Error {
         Error::invalid(format!("{}: {}: {problem}", self.location, self.key.escape_debug()))
     }
 }
 
 /// Returns the properties in the order of the file, including those with repeated keys.
-pub(super) fn parse(input: &Input) -> Result<Vec<Property>> {
+pub(crate) fn parse(input: &Input) -> Result<Vec<Property>> {
     let property = |(number, line): (usize, String)| {
         let location = input.location(number);
         let (key, value) = split(&line);
