@@ -217,7 +217,7 @@ fn apply_mounts_and_caches(
     }
     for (setting, names) in [("shared", &overrides.shared), ("writable", &overrides.writable)] {
         for name in names {
-            if !layers.has("mount", "name", name) {
+            if !layers.has_mount(name) {
                 let wrong = format!("--{setting} {name}: no mount has this name");
                 return Err(Error::invalid(wrong));
             }

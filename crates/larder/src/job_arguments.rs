@@ -11,11 +11,9 @@ use std::{
 use clap::{Args, ValueEnum};
 use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion, TableOptions};
 use larder_core::ByteSize;
+use larder_settings::HumanDuration;
 
-use crate::{
-    config::HumanDuration,
-    exit::{CliError, Exit},
-};
+use crate::exit::{CliError, Exit};
 
 /// Maximum number of include patterns, and of exclude patterns, shown in the job list.
 const PATTERNS_SHOWN: usize = 10;

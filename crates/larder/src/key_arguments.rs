@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use larder_core::ByteSize;
-
-use crate::config::HumanDuration;
+use larder_settings::HumanDuration;
 
 /// Manage named access keys. Changes apply to all nodes.
 #[derive(Debug, Subcommand)]

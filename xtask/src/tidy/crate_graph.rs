@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 28] = [
+const ALLOWED: [(&str, &[&str]); 29] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -29,6 +29,7 @@ const ALLOWED: [(&str, &[&str]); 28] = [
     ("larder-fuse", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-alluxio", &["larder-core", "larder-ufs", "larder-pages"]),
+    ("larder-settings", &["larder-core"]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -93,6 +94,7 @@ const LIBRARIES: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
+    "larder-settings",
     "larder-alluxio",
     "larder-tables",
     "larder-notifications",

@@ -6,10 +6,10 @@ use std::path::Path;
 use larder_control::ControlClient;
 use larder_core::ByteSize;
 use larder_overview::{Overview, TopRow, TrafficStats};
+use larder_settings::HumanDuration;
 
 use super::display::{self, table};
 use crate::{
-    config::HumanDuration,
     exit::{CliError, Exit},
     output::{self, Format},
 };

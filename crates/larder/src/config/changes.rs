@@ -4,11 +4,11 @@
 
 use std::fmt;
 
+use larder_settings::{Field, Section, Shape};
 use larder_ufs::location::redact_credentials;
 use toml::Value;
 
 use super::{
-    describe::{Field, Section, Shape},
     layers::{ConfigLayers, ConfigSource, ConfigTable},
     settings::Config,
 };
@@ -24,10 +24,9 @@ pub(crate) struct SettingChange {
 impl SettingChange {
     /// Returns the key, such as `memory_budget`, `s3.listen` or `[[sync]]`.
     pub(crate) fn key(&self) -> String {
-        match (self.section.name, &self.setting) {
-            (list, None) => format!("[[{list}]]"),
-            ("", Some((field, ..))) => field.name.to_owned(),
-            (section, Some((field, ..))) => format!("{section}.{}", field.name),
+        match &self.setting {
+            Some((field, ..)) => self.section.key(field),
+            None => format!("[[{}]]", self.section.name),
         }
     }
 }
@@ -51,8 +50,8 @@ impl ConfigLayers {
     pub(crate) fn changes_to(&self, new: &Self) -> Vec<SettingChange> {
         let mut changes = Vec::new();
         for section in Config::SECTIONS {
-            let (old, new) = (self.tables_of(section), new.tables_of(section));
-            if let (Shape::Root | Shape::One, [old], [new]) = (section.shape, &old[..], &new[..]) {
+            let (old, new) = (self.tables_of(section.name), new.tables_of(section.name));
+            if let (Shape::Root | Shape::One, [old], [new]) = (section.shape, old, new) {
                 let changed = section.fields.iter().filter(|field| differs(field, old, new));
                 changes.extend(changed.map(|field| {
                     let value = |table: &ConfigTable| Some(table.get(field.name)?.0.clone());
@@ -60,7 +59,7 @@ impl ConfigLayers {
                 }));
                 continue;
             }
-            let mut pairs = old.iter().zip(&new);
+            let mut pairs = old.iter().zip(new);
             if old.len() != new.len()
                 || pairs.any(|(old, new)| section.fields.iter().any(|it| differs(it, old, new)))
             {
@@ -72,19 +71,19 @@ impl ConfigLayers {
 
     /// Returns whether the file sets what `change` is about.
     pub(crate) fn is_set_by_file(&self, change: &SettingChange) -> bool {
-        let tables = self.tables_of(change.section);
+        let tables = self.tables_of(change.section.name);
         let Some((field, ..)) = &change.setting else { return !tables.is_empty() };
         tables.iter().any(|it| matches!(it.get(field.name), Some((_, ConfigSource::File { .. }))))
     }
 
     /// Undoes `change`, by taking its value and source from `old`.
     pub(crate) fn revert(&mut self, change: &SettingChange, old: &Self) {
-        let (name, tables) = (change.section.name, old.tables_of(change.section));
+        let (name, tables) = (change.section.name, old.tables_of(change.section.name));
         let Some((field, ..)) = &change.setting else {
             self.clear(name);
-            return tables.into_iter().for_each(|table| self.push(name, table.clone()));
+            return tables.iter().for_each(|table| self.push(name, table.clone()));
         };
-        let table = self.first(name).0;
+        let table = self.first(name);
         match tables.first().and_then(|old| old.get(field.name)) {
             Some((value, source)) => table.set(field.name, value.clone(), *source),
             None => table.unset(field.name),
@@ -98,20 +97,12 @@ impl ConfigLayers {
         old: &Self,
         is_reverted: impl Fn(&str) -> bool,
     ) {
-        let select = |layers: &Self, wanted: bool| -> Vec<ConfigTable> {
-            let tables = layers.tables().into_iter().filter(|(name, table)| {
-                *name == section && table.name().is_some_and(&is_reverted) == wanted
-            });
-            tables.map(|(_, table)| table.clone()).collect()
-        };
-        let tables = [select(self, false), select(old, true)].concat();
+        let is_reverted = |table: &&ConfigTable| table.name().is_some_and(&is_reverted);
+        let kept = self.tables_of(section).iter().filter(|table| !is_reverted(table));
+        let tables: Vec<_> =
+            kept.chain(old.tables_of(section).iter().filter(is_reverted)).cloned().collect();
         self.clear(section);
         tables.into_iter().for_each(|table| self.push(section, table));
-    }
-
-    fn tables_of(&self, section: &Section) -> Vec<&ConfigTable> {
-        let own = self.tables().into_iter().filter(|(name, _)| *name == section.name);
-        own.map(|(_, table)| table).collect()
     }
 }
 

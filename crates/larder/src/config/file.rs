@@ -8,13 +8,12 @@ use std::{
 };
 
 use larder_core::{Error, Result};
+use larder_settings::{Field, Section, Shape, nearest};
 use toml::{Value, de::DeTable, de::DeValue};
 
 use super::{
-    describe::{Field, Section, Shape},
     layers::{ConfigLayers, ConfigSource, ConfigTable},
     settings::Config,
-    suggest::nearest,
 };
 
 /// Resolves the paths in a value of the configuration file `file`. `~/` is the user's home, and
@@ -78,7 +77,7 @@ impl ConfigReader<'_> {
             let (name, at) = (key.get_ref().as_ref(), key.span().start);
             let Some(value) = values.get(name) else { continue };
             if let Some(field) = root.field(name) {
-                self.leaf(layers.first("").0, ValueLocation { section: root, field, at }, value);
+                self.leaf(layers.first(""), (root, field), at, value);
                 continue;
             }
             let section = Config::SECTIONS[1..].iter().find(|section| section.name == name);
@@ -86,7 +85,7 @@ impl ConfigReader<'_> {
                 (Some(section), Value::Table(values), DeValue::Table(spans))
                     if section.shape == Shape::One =>
                 {
-                    self.table(section, layers.first(section.name).0, spans, values);
+                    self.table(section, layers.first(section.name), spans, values);
                 }
                 (Some(section), Value::Array(values), DeValue::Array(spans))
                     if section.shape == Shape::Many =>
@@ -140,22 +139,21 @@ impl ConfigReader<'_> {
         for (key, _) in spans {
             let (name, at) = (key.get_ref().as_ref(), key.span().start);
             match (section.field(name), values.get(name)) {
-                (Some(field), Some(value)) => {
-                    self.leaf(entry, ValueLocation { section, field, at }, value)
-                }
+                (Some(field), Some(value)) => self.leaf(entry, (section, field), at, value),
                 _ => self.unknown(section, name, at),
             }
         }
     }
 
-    fn leaf(&mut self, entry: &mut ConfigTable, location: ValueLocation, value: &Value) {
-        let ValueLocation { section, field, at } = location;
-        if let Err(error) = (field.check)(value) {
-            let dot = if section.name.is_empty() { "" } else { "." };
-            let (section, name, type_name) = (section.name, field.name, field.type_name);
-            let message = format!("{section}{dot}{name} ({type_name}): {error}");
-            self.report(at, &message);
-            return;
+    fn leaf(
+        &mut self,
+        entry: &mut ConfigTable,
+        (section, field): (&Section, &Field),
+        at: usize,
+        value: &Value,
+    ) {
+        if let Err(error) = section.check(field, value) {
+            return self.report(at, error.message());
         }
         let line = self.line(at);
         let value = if field.is_path { resolve_paths(self.path, value) } else { value.clone() };
@@ -200,13 +198,6 @@ impl ConfigReader<'_> {
         let before = self.text.as_bytes().get(..at).unwrap_or_default();
         before.iter().filter(|byte| **byte == b'\n').count() + 1
     }
-}
-
-/// A value's section, setting and byte offset in the file.
-struct ValueLocation {
-    section: &'static Section,
-    field: &'static Field,
-    at: usize,
 }
 
 /// Returns a section's TOML header, such as `[s3]`.

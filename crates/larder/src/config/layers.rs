@@ -4,14 +4,12 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt, fs, io, path::Path};
 
 use larder_core::{Error, Result};
+use larder_settings::{Section, Shape};
 use larder_ufs::location::redact_credentials;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use super::{
-    describe::{Section, Shape},
-    settings::Config,
-};
+use super::settings::Config;
 
 /// Maximum size of a configuration file in bytes.
 const FILE_LENGTH_MAX: u64 = 1 << 20;
@@ -98,18 +96,10 @@ impl ConfigTable {
         self.get("name")?.0.as_str()
     }
 
-    fn parse<T: DeserializeOwned>(&self, section: &str) -> Result<T> {
-        let fields = section_by_name(section);
-        let is_optional = |name| fields.field(name).is_some_and(|field| field.is_optional);
-        let given = self
-            .0
-            .iter()
-            .filter(|(name, (_, source))| *source != ConfigSource::Default || !is_optional(name));
-        let pairs = given.map(|(name, (value, _))| ((*name).to_owned(), value.clone()));
-        let table: toml::Table = pairs.collect();
-        table.try_into().map_err(|error: toml::de::Error| {
-            Error::invalid(format!("[{section}] {}", error.message().trim()))
-        })
+    /// Returns the values that were set explicitly.
+    pub(crate) fn explicit(&self) -> toml::Table {
+        let given = self.0.iter().filter(|(_, (_, source))| *source != ConfigSource::Default);
+        given.map(|(name, (value, _))| ((*name).to_owned(), value.clone())).collect()
     }
 }
 
@@ -165,8 +155,7 @@ impl ConfigLayers {
         value: impl Into<Value>,
         source: ConfigSource,
     ) -> Result<()> {
-        let (entry, section) = self.first(section);
-        set_checked(entry, section, name, value.into(), source)
+        set_checked(self.first(section), section_by_name(section), name, value.into(), source)
     }
 
     /// Adds a table to a list, or updates the existing table that matches the first of `values`.
@@ -197,22 +186,9 @@ impl ConfigLayers {
         Ok(())
     }
 
-    /// Returns whether any table in the list `section` has `name` set to `value`.
-    pub(crate) fn has(&self, section: &str, name: &str, value: &str) -> bool {
-        let has = |entry: &ConfigTable| {
-            entry.get(name).is_some_and(|(present, _)| present.as_str() == Some(value))
-        };
-        self.0.get(section).is_some_and(|entries| entries.iter().any(has))
-    }
-
-    /// Returns the explicitly set values of each table in `section`.
-    pub(crate) fn explicit_values(&self, section: &str) -> Vec<toml::Table> {
-        let entries = self.0.get(section).map(Vec::as_slice).unwrap_or_default();
-        let given = |entry: &ConfigTable| {
-            let given = entry.0.iter().filter(|(_, (_, source))| *source != ConfigSource::Default);
-            given.map(|(name, (value, _))| ((*name).to_owned(), value.clone())).collect()
-        };
-        entries.iter().map(given).collect()
+    /// Returns whether a mount is called `name`.
+    pub(crate) fn has_mount(&self, name: &str) -> bool {
+        self.tables_of("mount").iter().any(|table| table.name() == Some(name))
     }
 
     /// Returns whether any value comes from the configuration file.
@@ -221,29 +197,21 @@ impl ConfigLayers {
         values.any(|(_, source)| matches!(source, ConfigSource::File { .. }))
     }
 
-    /// Adds a table from another node or a command to a list. Unknown keys are skipped.
+    /// Adds a mount of another node or a command. Unknown keys are skipped.
     ///
     /// # Errors
     /// `Invalid` if a value fails validation.
-    pub(crate) fn adopt(
-        &mut self,
-        section: &'static str,
-        table: &toml::Table,
-        source: ConfigSource,
-    ) -> Result<()> {
-        let described = section_by_name(section);
-        let mut entry = ConfigTable::with_defaults(described);
-        for (name, value) in table {
-            match described.field(name) {
-                Some(field) => {
-                    let value = value.clone();
-                    set_checked(&mut entry, described, field.name, value, source)?;
-                }
-                None => tracing::warn!(name, "ignoring unknown setting received from another node"),
-            }
-        }
-        self.push(section, entry);
+    pub(crate) fn adopt_mount(&mut self, table: &toml::Table, source: ConfigSource) -> Result<()> {
+        let section = section_by_name("mount");
+        let mut entry = ConfigTable::with_defaults(section);
+        section.known(table)?.into_iter().for_each(|(name, value)| entry.set(name, value, source));
+        self.push("mount", entry);
         Ok(())
+    }
+
+    /// Returns the tables of one section.
+    pub(crate) fn tables_of(&self, section: &str) -> &[ConfigTable] {
+        &self.0[section]
     }
 
     /// Returns every table with the name of its section.
@@ -272,23 +240,18 @@ impl ConfigLayers {
         self.0.entry(section).or_default().push(entry);
     }
 
-    pub(super) fn first(&mut self, section: &'static str) -> (&mut ConfigTable, &'static Section) {
-        let described = section_by_name(section);
-        let entries = self.0.entry(section).or_default();
-        if entries.is_empty() {
-            entries.push(ConfigTable::with_defaults(described));
-        }
-        (&mut entries[0], described)
+    /// Returns the table of a section that appears only once.
+    pub(super) fn first(&mut self, section: &'static str) -> &mut ConfigTable {
+        &mut self.0.entry(section).or_default()[0]
     }
 
     pub(super) fn one<T: DeserializeOwned>(&self, section: &str) -> Result<T> {
-        let first = self.0.get(section).and_then(|entries| entries.first());
-        first.cloned().unwrap_or_default().parse(section)
+        section_by_name(section).parse(self.tables_of(section)[0].explicit())
     }
 
     pub(super) fn many<T: DeserializeOwned>(&self, section: &str) -> Result<Vec<T>> {
-        let entries = self.0.get(section).map(Vec::as_slice).unwrap_or_default();
-        entries.iter().map(|entry| entry.parse(section)).collect()
+        let parse = |table: &ConfigTable| section_by_name(section).parse(table.explicit());
+        self.tables_of(section).iter().map(parse).collect()
     }
 
     /// Returns every setting with its value and source, in the order of the configuration
@@ -297,8 +260,7 @@ impl ConfigLayers {
     pub(crate) fn effective_settings(&self) -> Vec<EffectiveSetting> {
         let mut lines = Vec::new();
         for section in Config::SECTIONS {
-            let entries = self.0.get(section.name).map(Vec::as_slice).unwrap_or_default();
-            for (index, entry) in entries.iter().enumerate() {
+            for (index, entry) in self.tables_of(section.name).iter().enumerate() {
                 let table = match section.shape {
                     Shape::Root => String::new(),
                     Shape::One => format!("{}.", section.name),
@@ -333,11 +295,7 @@ fn set_checked(
 ) -> Result<()> {
     let field =
         section.field(name).expect("setting names come from this crate, not from user input");
-    (field.check)(&value).map_err(|error| {
-        let table = if section.name.is_empty() { "" } else { "." };
-        let setting = format!("{}{table}{name}", section.name);
-        Error::invalid(format!("{setting} ({}): {error}", field.type_name))
-    })?;
+    section.check(field, &value)?;
     entry.set(name, value, source);
     Ok(())
 }

@@ -7,13 +7,11 @@
 //! paths of credentials files.
 
 mod changes;
-mod describe;
 mod file;
 mod layers;
 mod mount_setting;
 mod reference;
 mod settings;
-mod suggest;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -26,6 +24,4 @@ pub(crate) use reference::{reference, setting_docs};
 pub(crate) use settings::{
     Cache, Cluster, Config, Mount, Notifications, ScheduledLoad, ScheduledSync,
 };
-pub(crate) use value::{
-    Authorize, FreshnessSetting, HumanDuration, LogFormat, MountSelector, TableSetting,
-};
+pub(crate) use value::{Authorize, FreshnessSetting, LogFormat, MountSelector, TableSetting};

@@ -5,9 +5,10 @@
 use std::path::absolute;
 
 use larder_core::{Error, Result};
+use larder_settings::{Field, Shape, nearest};
 use toml::Value;
 
-use super::{describe::Field, settings::Mount, suggest::nearest};
+use super::settings::Mount;
 
 /// Parts of the names under which other programs take secrets.
 const SECRET_WORDS: [&str; 5] = ["secret", "password", "token", "key", "sas"];
@@ -62,7 +63,7 @@ fn field(name: &str) -> Result<&'static Field> {
     if name == "name" {
         return Err(Error::invalid("a mount cannot be renamed; add another and remove this one"));
     }
-    let fields = Mount::DESCRIBED.fields;
+    let fields = Mount::section("mount", Shape::Many).fields;
     fields.iter().find(|field| field.name == name).ok_or_else(|| {
         let hint = match nearest(name, fields.iter().map(|field| field.name)) {
             Some(near) => format!("did you mean '{near}'?"),

@@ -3,12 +3,10 @@
 
 use std::fmt::Write;
 
+use larder_settings::{Field, Section, Shape};
 use serde::Serialize;
 
-use super::{
-    describe::{Field, Section, Shape},
-    settings::Config,
-};
+use super::settings::Config;
 
 const HEAD: &str = "\
 # Configuration

@@ -5,45 +5,72 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use larder_core::{ByteSize, Priority};
 use larder_fuse::Passthrough;
+use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
 use larder_ufs::mount::Addressing;
 
 use super::{
-    describe::{sections, settings},
+    ConfigLayers,
     value::{
-        Authorize, FreshnessSetting, HumanDuration, Listen, LogFormat, LogLevel, MountSelector,
-        Prefix, Price, TableSetting,
+        Authorize, FreshnessSetting, Listen, LogFormat, LogLevel, MountSelector, Prefix, Price,
+        TableSetting,
     },
 };
 
+/// Declares the complete configuration from its sections.
+macro_rules! sections {
+    (one { $($one:ident: $one_kind:ident,)* } many { $($many:ident: $many_kind:ident,)* }) => {
+        /// The complete configuration of one process.
+        #[derive(Debug, Clone)]
+        pub(crate) struct Config {
+            pub(crate) general: General,
+            $(pub(crate) $one: $one_kind,)*
+            $(pub(crate) $many: Vec<$many_kind>,)*
+        }
+        impl Config {
+            /// Descriptions of all sections and their settings.
+            pub(crate) const SECTIONS: &'static [Section] = &[
+                General::section("", Shape::Root),
+                $($one_kind::section(stringify!($one), Shape::One),)*
+                $($many_kind::section(stringify!($many), Shape::Many),)*
+            ];
+
+            /// Builds the typed configuration from values that have been validated individually.
+            pub(crate) fn from_layers(layers: &ConfigLayers) -> larder_core::Result<Self> {
+                Ok(Self {
+                    general: layers.one("")?,
+                    $($one: layers.one(stringify!($one))?,)*
+                    $($many: layers.many(stringify!($many))?,)*
+                })
+            }
+        }
+    };
+}
+
 sections! {
-    /// The complete configuration of one process.
-    Config {
-        root { general: General }
-        one {
-            s3: S3,
-            http: Http,
-            fuse: Fuse,
-            log: Log,
-            access_log: AccessLog,
-            scrub: Scrub,
-            cluster: Cluster,
-        }
-        many {
-            cache: Cache,
-            mount: Mount,
-            rules: PathRule,
-            sync: ScheduledSync,
-            check: ScheduledCheck,
-            load: ScheduledLoad,
-            notifications: Notifications,
-            issuer: Issuer,
-        }
+    one {
+        s3: S3,
+        http: Http,
+        fuse: Fuse,
+        log: Log,
+        access_log: AccessLog,
+        scrub: Scrub,
+        cluster: Cluster,
+    }
+    many {
+        cache: Cache,
+        mount: Mount,
+        rules: PathRule,
+        sync: ScheduledSync,
+        check: ScheduledCheck,
+        load: ScheduledLoad,
+        notifications: Notifications,
+        issuer: Issuer,
     }
 }
 
 settings! {
     /// Process-wide settings. They must come before the first table.
-    General {
+    pub(crate) struct General {
         /// State directory, which holds the control socket, cached metadata and the S3 endpoint's
         /// credentials. Defaults to `$XDG_STATE_HOME/larder`, or else `~/.local/state/larder`.
         state: Option<PathBuf>,
@@ -56,7 +83,7 @@ settings! {
 
 settings! {
     /// The S3 endpoint, which serves each mount as a bucket.
-    S3 {
+    pub(crate) struct S3 {
         /// Address to listen on.
         listen: Listen = "127.0.0.1:9710",
         /// PEM file with the certificate chain. If set, the endpoint accepts only TLS. The
@@ -85,7 +112,7 @@ settings! {
     /// The access log records every read, write, listing and removal through any front end, and who
     /// requested it. Each request is one line of JSON, with the field names of S3 server access
     /// logs.
-    AccessLog {
+    pub(crate) struct AccessLog {
         /// Log file, or `/dev/stdout` for standard output. If the file is moved away, for example
         /// by `logrotate`, the next line creates a new one. If unset, access logging is disabled.
         file: Option<PathBuf>,
@@ -94,7 +121,7 @@ settings! {
 
 settings! {
     /// The HTTP endpoint: dashboard, API, health checks, metrics and Hugging Face Hub routes.
-    Http {
+    pub(crate) struct Http {
         /// Address to listen on.
         listen: Listen = "127.0.0.1:9711",
         /// PEM file with the certificate chain. If set, the endpoint accepts only TLS. The
@@ -107,7 +134,7 @@ settings! {
 
 settings! {
     /// The FUSE file system, which exposes each mount as a directory under one mount point.
-    Fuse {
+    pub(crate) struct Fuse {
         /// Directory to mount on. If unset, FUSE is disabled.
         mountpoint: Option<PathBuf>,
         /// How long the mount and the S3 and HTTP ports wait for a new server after a crash. After
@@ -133,9 +160,13 @@ settings! {
     }
 }
 
+impl SettingType<Fuse> for Passthrough {
+    const WORD: &'static str = "`auto` or `off`";
+}
+
 settings! {
     /// Logging. Logs are written to stderr.
-    Log {
+    pub(crate) struct Log {
         /// Log level, or a filter such as `info,larder_worker=debug`.
         level: LogLevel = "info",
         /// Log format: one line of text or one JSON object per event.
@@ -149,7 +180,7 @@ settings! {
 settings! {
     /// Background verification of cached pages that are not being read, to detect disk corruption
     /// early. Reads and cache fills take priority, and a pass starts at most once an hour.
-    Scrub {
+    pub(crate) struct Scrub {
         /// Maximum bytes scrubbed per second in each cache directory. `0` disables scrubbing.
         rate: ByteSize = "8MiB",
     }
@@ -158,7 +189,7 @@ settings! {
 settings! {
     /// Clustering. The nodes of a cluster form one cache: data fetched by one node is served to the
     /// others.
-    Cluster {
+    pub(crate) struct Cluster {
         /// Address to listen on for other nodes, which must be able to reach it. If unset, the node
         /// runs standalone.
         listen: Option<Listen>,
@@ -185,7 +216,7 @@ settings! {
 settings! {
     /// A cache directory (at most 64). If none is configured, one is created in the state
     /// directory.
-    Cache {
+    pub(crate) struct Cache {
         /// Path of the directory. It cannot be shared between processes.
         path: PathBuf,
         /// Maximum size. Defaults to 10% of the disk, reduced if needed to leave 5% of the disk
@@ -196,7 +227,7 @@ settings! {
 
 settings! {
     /// Makes a location in a store available under a name.
-    Mount {
+    pub(crate) struct Mount {
         /// Mount name, used as the S3 bucket name and as the top-level FUSE directory. `*` with the
         /// URI `s3://` mounts every bucket that the credentials can list.
         name: MountSelector,
@@ -273,10 +304,14 @@ settings! {
     }
 }
 
+impl SettingType<Mount> for Addressing {
+    const WORD: &'static str = "`auto`, `path` or `virtual`";
+}
+
 settings! {
     /// A caching rule for the files under a path (at most 100 rules). Only the rule with the
     /// longest matching path applies; nothing is inherited from shorter paths.
-    PathRule {
+    pub(crate) struct PathRule {
         /// File or directory tree that the rule applies to: `/`, `/MOUNT` or `/MOUNT/KEY`.
         path: Prefix,
         /// Whether to cache these files. If `false`, every read goes to the store and cached data
@@ -304,7 +339,7 @@ settings! {
 settings! {
     /// Runs `larder sync` on a schedule. If several nodes have the same entry, one of the live
     /// nodes starts each run.
-    ScheduledSync {
+    pub(crate) struct ScheduledSync {
         /// Source: `/MOUNT/DIRECTORY` or `file:///DIRECTORY`.
         from: String,
         /// Destination: `/MOUNT/DIRECTORY` or `file:///DIRECTORY`.
@@ -337,7 +372,7 @@ settings! {
 settings! {
     /// An OpenID Connect issuer whose tokens can be exchanged for temporary credentials
     /// (`AssumeRoleWithWebIdentity`).
-    Issuer {
+    pub(crate) struct Issuer {
         /// Issuer URL, which must match the token's `iss` claim. The issuer's public keys are
         /// discovered from it.
         url: String,
@@ -357,7 +392,7 @@ settings! {
 
 settings! {
     /// Scans a directory for corrupt and empty files on a schedule, using all nodes.
-    ScheduledCheck {
+    pub(crate) struct ScheduledCheck {
         /// Directory to check, as `/MOUNT/DIRECTORY`.
         path: String,
         /// Interval between the starts of runs.
@@ -368,7 +403,7 @@ settings! {
 settings! {
     /// Runs `larder load --table` on a schedule, and then evicts the files that are no longer live.
     /// If several nodes have the same entry, one of the live nodes starts each run.
-    ScheduledLoad {
+    pub(crate) struct ScheduledLoad {
         /// Directory of an Iceberg or Delta table, as `/MOUNT/DIRECTORY`.
         table: String,
         /// Interval between the starts of runs, at least `1s`.
@@ -386,7 +421,7 @@ settings! {
 settings! {
     /// A feed of [change notifications](notifications.md) from an S3 store. Set either `token_file`
     /// or `queue_url`.
-    Notifications {
+    pub(crate) struct Notifications {
         /// Name of the feed in `larder status` and in the log.
         name: String,
         /// File with the token that the store sends to the webhook, `/api/v1/notifications` on the

@@ -1,39 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Parsers for setting values: durations with units, freshness rules, prices and log levels.
+//! Parsers for setting values: addresses, freshness rules, prices and log levels.
 
-use std::{fmt, net::SocketAddr, str::FromStr, time::Duration};
+use std::{fmt, net::SocketAddr, str::FromStr};
 
 use larder_core::{Error, Freshness, MountName};
+use larder_settings::{HumanDuration, parsed_setting_types, setting_types};
 use larder_worker::RulePath;
 use serde::{Deserialize, Deserializer, de};
-
-/// A duration: `60s`, `5m`, `1h`, `2d`, `250ms`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct HumanDuration(pub(crate) Duration);
-
-/// Duration units and their length in milliseconds.
-const UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-
-impl FromStr for HumanDuration {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = || {
-            Error::invalid(format!(
-                "'{text}' is not a duration; expected a whole number with a unit, such as 250ms, \
-                 60s, 5m, 1h or 2d"
-            ))
-        };
-        let trimmed = text.trim();
-        let digits = trimmed.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let (number, unit) = trimmed.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let known = UNITS.iter().find(|(name, _)| *name == unit.trim());
-        let millis = number.checked_mul(known.ok_or_else(wrong)?.1).ok_or_else(wrong)?;
-        Ok(Self(Duration::from_millis(millis)))
-    }
-}
 
 /// A listen address: an IP address and a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,38 +156,19 @@ impl FromStr for LogFormat {
     }
 }
 
-/// Deserializes a string through `FromStr`, preserving that implementation's error message.
-struct FromStrVisitor<T>(std::marker::PhantomData<T>, &'static str);
-
-impl<T: FromStr<Err = Error>> de::Visitor<'_> for FromStrVisitor<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.1)
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(|error: Error| E::custom(error.message()))
-    }
+setting_types! {
+    Authorize => "`policy` or `store`",
+    Price => "price",
+    TableSetting => "`auto`, `iceberg`, `delta` or `none`",
+    crate::max_delete::MaxDelete => "percentage or count",
 }
 
-/// Implements `Deserialize` through `FromStr` for each `Type: "expected value"` entry.
-macro_rules! deserialize_by_from_str {
-    ($($kind:ident: $expected:literal),* $(,)?) => {
-        $(impl<'de> Deserialize<'de> for $kind {
-            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(FromStrVisitor(std::marker::PhantomData, $expected))
-            }
-        })*
-    };
-}
-
-deserialize_by_from_str! {
-    Listen: "an address in quotes, such as \"127.0.0.1:9710\"",
-    HumanDuration: "a duration in quotes, such as \"60s\"",
-    FreshnessSetting: "a duration in quotes such as \"60s\", \"immutable\" or \"always\"",
-    MountSelector: "a mount name in quotes, such as \"lake\"",
-    Prefix: "a path in quotes, such as \"/lake/hot\"",
-    LogLevel: "a log level in quotes",
-    LogFormat: "\"text\" or \"json\"",
+parsed_setting_types! {
+    Listen => "address:port", "an address in quotes, such as \"127.0.0.1:9710\"";
+    FreshnessSetting => "duration, `immutable` or `always`",
+        "a duration in quotes such as \"60s\", \"immutable\" or \"always\"";
+    MountSelector => "mount name", "a mount name in quotes, such as \"lake\"";
+    Prefix => "path", "a path in quotes, such as \"/lake/hot\"";
+    LogLevel => "`error`, `warn`, `info`, `debug`, `trace` or a filter", "a log level in quotes";
+    LogFormat => "`text` or `json`", "\"text\" or \"json\"";
 }

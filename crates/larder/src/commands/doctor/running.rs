@@ -137,7 +137,7 @@ async fn additions(
         own.any(|it| it.address.rsplit("://").next() == Some(address.as_str()))
     };
     for (face, wanted) in [("s3", config.s3.listen.0), ("http", config.http.listen.0)] {
-        let is_given = own.layers.explicit_values(face).iter().any(|it| it.contains_key("listen"));
+        let is_given = own.layers.tables_of(face)[0].explicit().contains_key("listen");
         let flag = if face == "s3" { &overrides.s3 } else { &overrides.http };
         let is_wanted = flag.is_some() || (is_given && is_other_file);
         if is_wanted && wanted.port() != 0 && !serves(face, wanted.to_string()) {

@@ -61,20 +61,20 @@ impl Definition {
     /// Parses settings that come from a command or from another node.
     pub(super) fn parse(values: toml::Table, origin: MountOrigin) -> Result<Self> {
         let mut layers = ConfigLayers::with_defaults();
-        layers.adopt("mount", &values, ConfigSource::Cluster)?;
+        layers.adopt_mount(&values, ConfigSource::Cluster)?;
         let mount = Config::from_layers(&layers)?.mount.pop().expect("one table was added");
         Ok(Self { values, mount, origin })
     }
 
     /// Returns the mounts of the configuration file and the flags.
     pub(super) fn configured(effective: &EffectiveConfig) -> Definitions {
-        let tables = effective.layers.tables().into_iter().filter(|(it, _)| *it == "mount");
-        let origins = tables.map(|(_, table)| match table.source_of("uri") {
+        let tables = effective.layers.tables_of("mount");
+        let origins = tables.iter().map(|table| match table.source_of("uri") {
             Some(ConfigSource::Flag) => MountOrigin::Flag,
             Some(ConfigSource::Environment) => MountOrigin::Environment,
             _ => MountOrigin::File,
         });
-        let values = effective.layers.explicit_values("mount").into_iter().zip(origins);
+        let values = tables.iter().map(|table| table.explicit()).zip(origins);
         let all = values.zip(&effective.config.mount).map(|((values, origin), mount)| {
             (mount.name.to_string(), Self { values, mount: mount.clone(), origin })
         });

@@ -42,8 +42,8 @@ pub(crate) fn add_saved_mounts(effective: &mut EffectiveConfig) -> Result<()> {
     for (name, values, source) in
         adopted.chain(commands.map(|(name, values)| (name, values, ConfigSource::Command)))
     {
-        if !layers.has("mount", "name", &name) {
-            layers.adopt("mount", &values, source)?;
+        if !layers.has_mount(&name) {
+            layers.adopt_mount(&values, source)?;
         }
     }
     *config = Config::from_layers(layers)?;

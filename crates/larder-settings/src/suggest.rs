@@ -3,10 +3,7 @@
 
 /// Returns the candidate with the smallest edit distance to `wrong`, if it is close enough to be a
 /// likely typo.
-pub(super) fn nearest<'a>(
-    wrong: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub fn nearest<'a>(wrong: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (wrong.chars().count() / 2).clamp(1, 3);
     candidates
         .into_iter()
