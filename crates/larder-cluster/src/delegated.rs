@@ -30,7 +30,7 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
     /// `Unavailable` if this node depends on others for its mounts and has none.
     fn adopted_mounts(&self) -> Result<Option<String>>;
 
-    /// Returns the JSON answer to a question from [`Cluster::ask_about_mounts`].
+    /// Returns the JSON answer to a question from [`crate::MountPeers::ask_about_mounts`].
     fn mount_question(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes>>;
 }
 

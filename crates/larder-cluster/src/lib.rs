@@ -53,7 +53,7 @@ mod wire;
 pub use delegated::DelegatedRoutes;
 pub use front_end::{LocalServices, PeerFrontEnd};
 pub use key::ClusterKey;
-pub use mounts::PeerMounts;
+pub use mounts::{MountPeers, PeerMounts};
 pub use nodes::{Cluster, ClusterSettings};
 pub use weight::weight_of;
 pub use wire::NodeInfo;

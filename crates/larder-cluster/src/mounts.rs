@@ -8,9 +8,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use async_trait::async_trait;
 use futures::future::join_all;
 use larder_core::{Error, Result};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::{
     heartbeats::HEARTBEAT_INTERVAL,
@@ -34,42 +36,64 @@ pub struct PeerMounts {
     pub mounts: String,
 }
 
-impl Cluster {
+/// What the mount registry asks of the other nodes.
+#[async_trait]
+pub trait MountPeers: Send + Sync {
     /// Returns the address at which other nodes reach this one.
-    #[must_use]
-    pub fn address(&self) -> &str {
+    fn address(&self) -> &str;
+
+    /// Returns the addresses of the other members, reachable or not, in a fixed order.
+    fn member_addresses(&self) -> BTreeSet<String>;
+
+    /// Returns the addresses of the reachable members whose release has a replicator.
+    fn replicating_addresses(&self) -> BTreeSet<String>;
+
+    /// Returns whether this node is configured to join another one.
+    fn has_seeds(&self) -> bool;
+
+    /// Sends `question` to every member. Returns the address and answer of each that gives one
+    /// within `wait`, or sooner if it is known to be away.
+    async fn ask_about_mounts(&self, question: &Value, wait: Duration) -> Vec<(String, Value)>;
+
+    /// Waits a few heartbeats at most, until this node and the reachable peers report `location`
+    /// for the shared mount `name`. Until then, the status shows a change as a disagreement.
+    async fn wait_for_mount_reports(&self, name: &str, location: Option<String>);
+
+    /// Returns the mounts of the first peer that provides any, or none if no answer has any.
+    /// A peer that has joined without mounts does not answer until it has some.
+    ///
+    /// # Errors
+    /// `Unavailable` if no peer answers within `wait`.
+    async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts>;
+
+    /// Returns the mounts configured on the node at address `by`, if it responds. If `by` is empty,
+    /// any node is accepted.
+    async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts>;
+}
+
+#[async_trait]
+impl MountPeers for Cluster {
+    fn address(&self) -> &str {
         &self.settings.me.address
     }
 
-    /// Returns the addresses of the other members, reachable or not, in a fixed order.
-    #[must_use]
-    pub fn member_addresses(&self) -> BTreeSet<String> {
+    fn member_addresses(&self) -> BTreeSet<String> {
         let members = self.members();
         let current = members.current().map(|peer| peer.member.address.clone());
         current.chain(members.absent().map(|record| record.address.clone())).collect()
     }
 
-    /// Returns the addresses of the reachable members whose release has a replicator.
-    #[must_use]
-    pub fn replicating_addresses(&self) -> BTreeSet<String> {
+    fn replicating_addresses(&self) -> BTreeSet<String> {
         let members = self.members();
         let peers = members.current().filter(|it| !it.is_away && it.about.has_replicator);
         peers.map(|peer| peer.member.address.clone()).collect()
     }
 
-    /// Returns whether this node is configured to join another one.
-    #[must_use]
-    pub fn has_seeds(&self) -> bool {
+    fn has_seeds(&self) -> bool {
         self.settings.join.iter().any(|seed| seed != self.address())
     }
 
-    /// Sends `question` to every member. Returns the address and answer of each that gives one
-    /// within `wait`, or sooner if it is known to be away.
-    pub async fn ask_about_mounts<T: DeserializeOwned>(
-        &self,
-        question: &(impl Serialize + Sync),
-        wait: Duration,
-    ) -> Vec<(String, T)> {
+    async fn ask_about_mounts(&self, question: &Value, wait: Duration) -> Vec<(String, Value)> {
         let ask = |address: String| async move {
             let is_present =
                 self.members().peers.values().any(|it| !it.is_away && it.member.address == address);
@@ -83,9 +107,7 @@ impl Cluster {
         join_all(self.member_addresses().into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Waits a few heartbeats at most, until this node and the reachable peers report `location`
-    /// for the shared mount `name`. Until then, the status shows a change as a disagreement.
-    pub async fn wait_for_mount_reports(&self, name: &str, location: Option<String>) {
+    async fn wait_for_mount_reports(&self, name: &str, location: Option<String>) {
         let agrees = |about: &NodeInfo| {
             let reported = about.mounts.iter().find(|(mount, _)| mount.as_str() == name);
             reported.map(|(_, it)| it) == location.as_ref()
@@ -103,12 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the mounts of the first peer that provides any, or none if no answer has any.
-    /// A peer that has joined without mounts does not answer until it has some.
-    ///
-    /// # Errors
-    /// `Unavailable` if no peer answers within `wait`.
-    pub async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts> {
+    async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts> {
         let fetch = async {
             loop {
                 if let Some(named) = self.fetch_configured_mounts("").await {
@@ -131,12 +148,12 @@ impl Cluster {
         }
     }
 
-    /// Returns the mounts configured on the node at address `by`, if it responds. If `by` is empty,
-    /// any node is accepted.
-    pub async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts> {
+    async fn fetch_configured_mounts(&self, by: &str) -> Option<PeerMounts> {
         self.fetch_mounts(MountSource::Named, by).await.filter(|it| !it.mounts.is_empty())
     }
+}
 
+impl Cluster {
     async fn fetch_mounts(&self, source: MountSource, by: &str) -> Option<PeerMounts> {
         let mut addresses = self.resolve_seeds().await;
         for peer in self.members().peers.values().filter(|peer| !peer.is_away) {

@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 29] = [
+const ALLOWED: [(&str, &[&str]); 30] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -30,6 +30,22 @@ const ALLOWED: [(&str, &[&str]); 29] = [
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-alluxio", &["larder-core", "larder-ufs", "larder-pages"]),
     ("larder-settings", &["larder-core"]),
+    (
+        "larder-mounts",
+        &[
+            "larder-core",
+            "larder-settings",
+            "larder-ufs",
+            "larder-pages",
+            "larder-protocol",
+            "larder-worker",
+            "larder-client",
+            "larder-control",
+            "larder-cluster",
+            "larder-replication",
+            "larder-snapshots",
+        ],
+    ),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -94,6 +110,7 @@ const LIBRARIES: &[&str] = &[
     "larder-http",
     "larder-cluster",
     "larder-formats",
+    "larder-mounts",
     "larder-settings",
     "larder-alluxio",
     "larder-tables",

@@ -7,12 +7,12 @@ use larder_control::{
     ControlClient, MountChangeBody, MountChangeResult, MountListing, MountOperation,
 };
 use larder_core::{Error, Result};
+use larder_mounts::parse_mount_setting;
 use larder_replication::describe_unconfirmed;
 use serde_json::{Value, json};
 
 use super::display;
 use crate::{
-    config::parse_mount_setting,
     exit::{CliError, Exit},
     mount_arguments::{MountCommand, MountSettings},
     output::{self, Format},

@@ -9,7 +9,6 @@
 mod changes;
 mod file;
 mod layers;
-mod mount_setting;
 mod reference;
 mod settings;
 #[cfg(test)]
@@ -19,9 +18,6 @@ mod value;
 pub(crate) use changes::SettingChange;
 pub(crate) use file::resolve_paths;
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
-pub(crate) use mount_setting::{check_mount_setting, parse_mount_setting};
 pub(crate) use reference::{reference, setting_docs};
-pub(crate) use settings::{
-    Cache, Cluster, Config, Mount, Notifications, ScheduledLoad, ScheduledSync,
-};
-pub(crate) use value::{Authorize, FreshnessSetting, LogFormat, MountSelector, TableSetting};
+pub(crate) use settings::{Cache, Cluster, Config, Notifications, ScheduledLoad, ScheduledSync};
+pub(crate) use value::{LogFormat, TableSetting};

@@ -1,19 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! All settings. The doc comments below are the text that `larder config docs` prints.
+//! All settings but a mount's. Their doc comments are the text that `larder config docs` prints.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use larder_core::{ByteSize, Priority};
 use larder_fuse::Passthrough;
+use larder_mounts::Mount;
 use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
-use larder_ufs::mount::Addressing;
 
 use super::{
     ConfigLayers,
-    value::{
-        Authorize, FreshnessSetting, Listen, LogFormat, LogLevel, MountSelector, Prefix, Price,
-        TableSetting,
-    },
+    value::{Listen, LogFormat, LogLevel, Prefix, TableSetting},
 };
 
 /// Declares the complete configuration from its sections.
@@ -223,89 +220,6 @@ settings! {
         /// free. The default is computed on first start and then stays fixed.
         size: Option<ByteSize>,
     }
-}
-
-settings! {
-    /// Makes a location in a store available under a name.
-    pub(crate) struct Mount {
-        /// Mount name, used as the S3 bucket name and as the top-level FUSE directory. `*` with the
-        /// URI `s3://` mounts every bucket that the credentials can list.
-        name: MountSelector,
-        /// `s3://bucket`, `s3://bucket/prefix`, `file:///directory`, or the URI of [another kind of
-        /// store](stores.md), for which the settings below may have different meanings.
-        uri: String,
-        /// For a store that is a web server: a file that lists the files on that server, one name
-        /// per line. If unset, the mount cannot be listed.
-        names_file: Option<PathBuf>,
-        /// How long cached metadata is used before it is revalidated with the store. `immutable`
-        /// never revalidates; `always` revalidates on every open. S3 listings use the cache only if
-        /// this is set explicitly; otherwise every S3 listing goes to the store.
-        freshness: Option<FreshnessSetting> = "60s",
-        /// Whether all cluster nodes see the same files at this URI. Must be set explicitly for
-        /// locations that look node-local, such as a directory or a loopback endpoint.
-        shared: bool = false,
-        /// Allow files to be written, replaced and removed through S3, FUSE and `larder put`, `cp`,
-        /// `mv` and `rm`.
-        writable: bool = false,
-        /// How requests from named keys are authorized. `policy` evaluates the key's policy.
-        /// `store` lets the store decide: Larder queries it with the key's own credentials.
-        authorize: Authorize = "policy",
-        /// How long a successful authorization by the store is cached, per key and object version.
-        authorize_for: HumanDuration = "60s",
-        /// Default headers for objects created through this mount; writers can override them.
-        /// Supports `x-amz-server-side-encryption*`, `x-amz-acl`, `x-amz-grant-*`,
-        /// `x-amz-storage-class`, `x-amz-tagging`, `x-amz-object-lock-*` and `cache-control`.
-        write_headers: Option<BTreeMap<String, String>>,
-        /// How long expired metadata may still be used while the store is unreachable. If unset,
-        /// expired metadata is never used.
-        stale_if_error: Option<HumanDuration>,
-        /// Store endpoint, as `http://host[:port]` or `https://host[:port]`. Defaults to
-        /// `AWS_ENDPOINT_URL_S3`, then `AWS_ENDPOINT_URL`, then the profile's `endpoint_url`, then
-        /// the AWS endpoint for the region.
-        endpoint: Option<String>,
-        /// Store region. Defaults to `AWS_REGION`, then `AWS_DEFAULT_REGION`, then the profile's
-        /// region, then `us-east-1`.
-        region: Option<String>,
-        /// S3 addressing style: the bucket name goes in the host name (`virtual`) or in the `path`.
-        addressing: Addressing = "auto",
-        /// Profile to use from the credentials file and from `AWS_CONFIG_FILE` (`~/.aws/config`).
-        /// Defaults to `AWS_PROFILE`, then `default`.
-        profile: Option<String>,
-        /// AWS credentials file. If unset, the sources listed in [quickstart.md](quickstart.md) are
-        /// tried. If this or `profile` is set, credentials in the environment are ignored.
-        credentials_file: Option<PathBuf>,
-        /// PEM file with CA certificates to trust in addition to the system's. Defaults to
-        /// `AWS_CA_BUNDLE`.
-        ca_file: Option<PathBuf>,
-        /// Send unsigned requests, for public buckets.
-        anonymous: bool = false,
-        /// Accept the charges for a Requester Pays bucket (`x-amz-request-payer`).
-        requester_pays: bool = false,
-        /// Show objects as executable on the FUSE file system. Files in a directory store keep
-        /// their own permissions.
-        executable: bool = false,
-        /// Price of one million requests to the store, in any currency. `larder status --verbose`
-        /// and `larder advise` report costs in the same currency. If unset, requests are free.
-        price_per_million_requests: Option<Price>,
-        /// Price of one million list or write requests. Defaults to `price_per_million_requests`.
-        price_per_million_lists: Option<Price>,
-        /// Price of reading 1 GiB from the store. If unset, data transfer is free.
-        price_per_gib: Option<Price>,
-        /// Maximum concurrent requests to the store. One eighth of this limit is reserved for
-        /// client reads and cannot be used by jobs.
-        max_concurrent_requests: u32 = 128,
-        /// Maximum requests per second to the store. Client reads take priority over jobs. For
-        /// jobs, this limit and `max_bytes_per_second` are shared across all nodes. If unset, the
-        /// rate adapts when the store throttles requests.
-        max_requests_per_second: Option<u32>,
-        /// Maximum bytes per second read from the store, at least `64KiB`. Client reads take
-        /// priority over jobs. If unset, there is no limit.
-        max_bytes_per_second: Option<ByteSize>,
-    }
-}
-
-impl SettingType<Mount> for Addressing {
-    const WORD: &'static str = "`auto`, `path` or `virtual`";
 }
 
 settings! {

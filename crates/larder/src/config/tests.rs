@@ -4,9 +4,10 @@
 use std::{path::Path, time::Duration};
 
 use larder_core::{ByteSize, Freshness};
+use larder_mounts::Price;
 use toml::Value;
 
-use super::{Config, ConfigLayers, ConfigSource, reference, value::Price};
+use super::{Config, ConfigLayers, ConfigSource, reference};
 
 fn problems(text: &str) -> String {
     let mut layers = ConfigLayers::with_defaults();

@@ -6,15 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use larder_control::{Check, Verdict};
 use larder_core::MountName;
+use larder_mounts::{ProbeResult, WRITE_DENIED};
 use larder_protocol::mounts::MountRecord;
 use larder_ufs::{capabilities::MissingCapability, mount::StoreContext};
 use larder_worker::OpenedMount;
 
-use crate::up::ProbeResult;
-
 const SUBJECT: &str = "store";
-/// The start of the reason for a probe that the store did not permit.
-pub(crate) const WRITE_DENIED: &str = "the store denied a test write or delete";
 
 /// Describes the probe of each store. `unavailable` is the verdict on a transient failure.
 pub(crate) fn reachability(

@@ -9,6 +9,7 @@ use larder_control::{Check, Diagnosis, ReloadReport, RunningConfig, RunningSetti
 use larder_core::{Error, StoreKind};
 use larder_fuse::MountWatch;
 use larder_http::NodeAdmin;
+use larder_mounts::{ProbeResult, probe};
 
 use super::{
     caches::ResolvedCache,
@@ -16,7 +17,6 @@ use super::{
     front_ends::FrontEnds,
     inspection::{Depth, Inspector, describe_pending},
     precondition_probe::current_stores,
-    probe::{ProbeResult, probe},
     reload::{ReloadTargets, Reloader},
 };
 use crate::{

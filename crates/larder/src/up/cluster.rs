@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
-use larder_cluster::{Cluster, ClusterKey, ClusterSettings, LocalServices, NodeInfo, PeerFrontEnd};
+use larder_cluster::{
+    Cluster, ClusterKey, ClusterSettings, LocalServices, MountPeers, NodeInfo, PeerFrontEnd,
+};
 use larder_core::{Clock, Error, Random, Result, StoreKind};
 use larder_protocol::member::{Member, WorkerId};
 use tokio::task::JoinSet;
@@ -11,7 +13,6 @@ use tokio::task::JoinSet;
 use super::{
     caches::ResolvedCache,
     components::ServerComponents,
-    mounts::MountCommands,
     peer_routes::{PeerRouteClient, PeerRouteServer},
 };
 use crate::{
@@ -181,7 +182,7 @@ impl PendingJoin {
         let ServerComponents {
             worker, filesystem, jobs, key_store, observer, uploads, mounts, ..
         } = components;
-        mounts.set_peers(&nodes);
+        mounts.set_peers(Arc::clone(&nodes) as _);
         let client = Arc::new(PeerRouteClient(Arc::clone(&nodes)));
         uploads.share(Arc::clone(&client) as _);
         observer.set_peers(client);
@@ -197,7 +198,7 @@ impl PendingJoin {
                 filesystem: Arc::clone(filesystem),
                 stats: Arc::clone(observer),
                 uploads: Arc::clone(uploads),
-                mounts: MountCommands(Arc::clone(mounts)),
+                mounts: Arc::clone(mounts),
             }),
         };
         let mut running = JoinSet::new();
@@ -225,7 +226,7 @@ impl PendingJoin {
         worker.set_peers(Arc::clone(&nodes) as _);
         jobs.set_peers(Arc::clone(&nodes) as _, &components.replicator);
         running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
-        running.spawn(Arc::clone(mounts).follow_peers(nodes));
+        running.spawn(Arc::clone(mounts).follow_peers());
         (running, secret)
     }
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use larder_client::{Filesystem, rights::ReplicatedKeyStore};
 use larder_jobs::Jobs;
+use larder_mounts::MountRegistry;
 use larder_overview::StatsRecorder;
 use larder_worker::Worker;
-
-use super::mounts::MountRegistry;
 
 /// Shared handles to the server's core components.
 #[derive(Clone)]

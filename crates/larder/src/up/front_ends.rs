@@ -12,6 +12,7 @@ use larder_control::FrontEndAddress;
 use larder_core::{Error, Result};
 use larder_fuse::MountWatch;
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
+use larder_mounts::WorkerSnapshotHost;
 use larder_notifications::Feeds;
 use larder_s3::S3FrontEnd;
 use larder_snapshots::Snapshots;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     components::ServerComponents,
     feeds,
-    mounts::{MountCommands, WorkerSnapshotHost},
+    mounts::MountCommands,
     precondition_probe,
     restart::Restarter,
     signals::{Ending, ShutdownSignals},

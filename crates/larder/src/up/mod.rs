@@ -49,6 +49,7 @@ use larder_client::{
 use larder_core::{Clock, MemoryBudget, Metrics, Result};
 use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
+use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
 use larder_overview::StatsRecorder;
 use larder_ufs::mount::StoreContext;
 use larder_worker::{Rule, Worker};
@@ -58,7 +59,6 @@ pub(crate) use cluster::check_peer_address;
 pub(crate) use mounts::{add_saved_mounts, open_stores};
 pub(crate) use precondition_probe::probe_preconditions;
 pub(crate) use preflight::run as preflight;
-pub(crate) use probe::{ProbeResult, probe};
 pub(crate) use validation::check;
 
 use crate::{
@@ -77,7 +77,6 @@ use crate::{
 use components::ServerComponents;
 use front_ends::FrontEnds;
 use handover::hand_over;
-use mounts::{InitialMounts, MountRegistry, MountUsers};
 use probe::StartupProbes;
 use restart::Invocation;
 use signals::{Ending, ReloadSignal, ShutdownSignals};
@@ -210,7 +209,7 @@ async fn serve(
         Telemetry::start(&metrics.requests, config.log.slow_request.0, &id.to_string(), &clock);
     let seams = StoreContext::new(clock, metrics, budget);
     seams.capabilities.persist_to(&state.path(STORES));
-    let initial = InitialMounts::open(&effective, &seams)?;
+    let initial = mounts::open(&effective, &seams)?;
     let mut probes = StartupProbes::spawn(&initial.configured_stores(), takeover.store_rejection());
     let components = open(config, &state, (&caches, descriptors), initial, seams).await?;
     let ServerComponents { worker, filesystem, jobs, mounts, .. } = components.clone();
@@ -311,8 +310,7 @@ async fn open(
     let users = MountUsers {
         worker: Arc::clone(&worker),
         filesystem: Arc::clone(&filesystem),
-        jobs: jobs.clone(),
-        staged: Arc::clone(&purge_targets),
+        work: Arc::clone(&purge_targets) as _,
     };
     Ok(ServerComponents {
         mounts: MountRegistry::new(initial, users, &replicator),

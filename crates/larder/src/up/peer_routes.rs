@@ -11,11 +11,10 @@ use futures::{FutureExt, future::BoxFuture};
 use larder_client::Filesystem;
 use larder_cluster::{Cluster, DelegatedRoutes};
 use larder_core::{Error, Result};
+use larder_mounts::MountRegistry;
 use larder_overview::{NodeView, OverviewPeers, StatsRecorder};
 use larder_protocol::member::WorkerId;
 use larder_staging::{UploadPeers, Uploads};
-
-use super::mounts::{MountCommands, PeerQuestion};
 
 /// Sends the requests of the overview and of uploads to other nodes.
 #[derive(Debug)]
@@ -27,7 +26,7 @@ pub(super) struct PeerRouteServer {
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) stats: Arc<StatsRecorder>,
     pub(super) uploads: Arc<Uploads>,
-    pub(super) mounts: MountCommands,
+    pub(super) mounts: Arc<MountRegistry>,
 }
 
 #[async_trait]
@@ -65,23 +64,14 @@ impl DelegatedRoutes for PeerRouteServer {
     }
 
     fn configured_mounts(&self) -> String {
-        self.mounts.0.advertised()
+        self.mounts.advertised()
     }
 
     fn adopted_mounts(&self) -> Result<Option<String>> {
-        if self.mounts.0.is_empty_joiner() {
-            return Err(Error::unavailable("it has not received any mounts either"));
-        }
-        Ok(self.mounts.0.adopted().map(|adopted| adopted.mounts))
+        self.mounts.relayed()
     }
 
     fn mount_question(&self, question: Bytes) -> BoxFuture<'_, Result<Bytes>> {
-        Box::pin(async move {
-            self.mounts.0.require_cluster_key()?;
-            let question: PeerQuestion = serde_json::from_slice(&question)
-                .map_err(|_| Error::unsupported("request is not supported by this version"))?;
-            let answer = self.mounts.0.answer(&question).await;
-            Ok(serde_json::to_vec(&answer).expect("plain values always serialize").into())
-        })
+        Box::pin(async move { self.mounts.answer_peer(&question).await.map(Bytes::from) })
     }
 }

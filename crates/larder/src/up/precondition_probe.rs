@@ -7,10 +7,10 @@ use futures::{FutureExt, future::join_all};
 use larder_client::Filesystem;
 use larder_core::ErrorKind;
 use larder_http::StoreProbe;
+use larder_mounts::WRITE_DENIED;
 use larder_worker::{OpenedMount, Worker};
 
 use super::components::ServerComponents;
-use crate::diagnosis::stores::WRITE_DENIED;
 
 /// Maximum number of mounts tried per endpoint to get a conclusive probe.
 const MOUNTS_TRIED_MAX: usize = 3;

@@ -11,21 +11,16 @@ use std::{collections::BTreeMap, fs, path::Path};
 use futures::future::join_all;
 use larder_core::{Clock, Error, MemoryBudget, Metrics, Result};
 use larder_fuse::{BareMountpoint, Passthrough, passthrough_unavailable_reason};
+use larder_mounts::{MountSelector, ProbeResult, adopted_mounts, probe, probe_buckets};
 use larder_protocol::member::WorkerId;
 use larder_ufs::mount::StoreContext;
 
 use super::{
-    ProbeResult, add_saved_mounts, cluster,
-    mounts::{probe_buckets, read_adopted},
-    open_stores, probe,
+    add_saved_mounts, cluster, open_stores,
     validation::{Predecessor, check_change},
 };
 use crate::{
-    config::{Config, MountSelector},
-    effective::EffectiveConfig,
-    exit::CliError,
-    output,
-    state::check_state,
+    config::Config, effective::EffectiveConfig, exit::CliError, output, state::check_state,
 };
 
 /// What a successful check prints to stdout.
@@ -91,7 +86,7 @@ fn waits_for_mounts(effective: &EffectiveConfig) -> bool {
     let mut saved = effective.clone();
     add_saved_mounts(&mut saved).is_ok()
         && saved.config.mount.is_empty()
-        && read_adopted(&effective.state).is_none()
+        && adopted_mounts(&effective.state).is_none()
 }
 
 /// Checks that the successor can mount afresh, if the running server has lost its mount.

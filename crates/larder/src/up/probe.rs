@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks that all stores are reachable and readable. The stores are probed concurrently, each with
-//! one small request and a timeout.
+//! Probes the configured stores at startup.
 //!
 //! Startup probes run in the background, because a slow or unavailable store must not block access
 //! to cached data. A permanent failure aborts startup if it is detected before startup completes.
@@ -9,51 +8,16 @@
 
 use std::{error::Error as _, time::Duration};
 
-use futures::future::join_all;
-use larder_core::{Clock, Error, ErrorKind, MountName, StoreKind};
-use larder_ufs::{CredentialsPending, ListRequest, ListStart};
+use larder_core::{Clock, MountName};
+use larder_mounts::{ProbeResult, Rejection, probe_store};
+use larder_ufs::CredentialsPending;
 use larder_worker::{OpenedMount, Worker};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::sync::mpsc;
 
 use crate::exit::CliError;
 
-/// Timeout of one probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between probes while the instance metadata service may still be starting.
 const CREDENTIALS_POLL: Duration = Duration::from_secs(1);
-
-/// The result of probing a store.
-#[derive(Debug)]
-pub(crate) enum ProbeResult {
-    /// The listing succeeded.
-    Reachable,
-    /// A transient failure, or a policy that denies the listing but may allow other paths.
-    Unavailable(Error),
-    /// A permanent failure, such as a missing bucket, rejected credentials or invalid settings.
-    Rejected(Error),
-}
-
-impl ProbeResult {
-    /// Returns whether the probe failed only because the instance metadata service has not supplied
-    /// credentials yet, and its grace period has not expired.
-    fn awaits_credentials(&self) -> bool {
-        let Self::Unavailable(error) = self else { return false };
-        error.source().is_some_and(|cause| cause.is::<CredentialsPending>())
-    }
-}
-
-/// Probes every store and waits for all results.
-pub(crate) async fn probe(stores: &[OpenedMount]) -> Vec<(MountName, ProbeResult)> {
-    join_all(stores.iter().map(async |store| (store.record.name.clone(), probe_store(store).await)))
-        .await
-}
-
-/// What a store's permanent failure means at startup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rejection {
-    Fatal,
-    Reported,
-}
 
 /// The startup probes in flight.
 #[derive(Debug)]
@@ -73,7 +37,7 @@ impl StartupProbes {
             let (store, sender) = (store.clone(), sender.clone());
             tokio::spawn(async move {
                 let result = soften(probe_store(&store).await);
-                let is_pending = result.awaits_credentials();
+                let is_pending = awaits_credentials(&result);
                 // The receiver is gone if startup has failed for another reason.
                 let _ = sender.send((store.record.name.clone(), result)).await;
                 if is_pending {
@@ -137,45 +101,15 @@ async fn probe_until_credentials(store: &OpenedMount) -> ProbeResult {
     loop {
         Clock::system().sleep(CREDENTIALS_POLL).await;
         let result = probe_store(store).await;
-        if !result.awaits_credentials() {
+        if !awaits_credentials(&result) {
             return result;
         }
     }
 }
 
-async fn probe_store(store: &OpenedMount) -> ProbeResult {
-    probe_within(store, PROBE_TIMEOUT).await
-}
-
-/// Probes one store, which has `wait` to respond.
-pub(super) async fn probe_within(store: &OpenedMount, wait: Duration) -> ProbeResult {
-    let request =
-        ListRequest { prefix: String::new(), delimiter: None, start: ListStart::Beginning, max: 1 };
-    match timeout(wait, store.storage.foreground().list(&request)).await {
-        Err(_) => ProbeResult::Unavailable(Error::unavailable(format!(
-            "no response within {} s",
-            wait.as_secs()
-        ))),
-        Ok(Ok(_)) => ProbeResult::Reachable,
-        Ok(Err(error)) => match error.kind() {
-            ErrorKind::Unsupported if store.record.kind == StoreKind::Site => {
-                ProbeResult::Reachable
-            }
-            // The credentials may be limited to a prefix below the mount's root.
-            ErrorKind::Denied if error.is_by_store_policy() => ProbeResult::Unavailable(error),
-            ErrorKind::NotFound
-            | ErrorKind::Denied
-            | ErrorKind::Invalid
-            | ErrorKind::NotADirectory
-            | ErrorKind::Unsupported => ProbeResult::Rejected(error),
-            ErrorKind::Unavailable
-            | ErrorKind::Exhausted
-            | ErrorKind::Stale
-            | ErrorKind::AlreadyExists
-            | ErrorKind::IsADirectory
-            | ErrorKind::NotEmpty
-            | ErrorKind::Corrupt
-            | ErrorKind::Internal => ProbeResult::Unavailable(error),
-        },
-    }
+/// Returns whether a probe failed only because the instance metadata service has not supplied
+/// credentials yet, and its grace period has not expired.
+fn awaits_credentials(result: &ProbeResult) -> bool {
+    let ProbeResult::Unavailable(error) = result else { return false };
+    error.source().is_some_and(|cause| cause.is::<CredentialsPending>())
 }

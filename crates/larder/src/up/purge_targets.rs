@@ -12,8 +12,9 @@ use larder_client::{
     MountRecord,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},
 };
-use larder_core::{Error, Key, Path, Result};
+use larder_core::{Error, Key, MountName, Path, Result};
 use larder_jobs::Jobs;
+use larder_mounts::UnfinishedWork;
 use larder_overview::StatsRecorder;
 use larder_staging::StagingBacklog;
 use larder_worker::{Rule, Worker};
@@ -81,6 +82,20 @@ impl PurgeTargets {
             Ok((bytes, unsaved))
         });
         task.await.map_err(|_| Error::internal("the purge task did not finish"))?
+    }
+}
+
+impl UnfinishedWork for PurgeTargets {
+    fn job_in(&self, mount: &MountRecord) -> Option<String> {
+        let location = mount.location_id();
+        let report = self.jobs.reports().into_iter().find(|it| {
+            !it.state.has_ended() && it.job.places.get(&mount.name) == Some(&location)
+        })?;
+        Some(report.job.id.to_string())
+    }
+
+    fn pending_file(&self, mount: &MountName) -> Option<String> {
+        self.waiting.get()?.pending_file(mount)
     }
 }
 

@@ -2,10 +2,11 @@
 //! Converts `[[rules]]` tables into the worker's cache rules.
 
 use larder_core::{ByteSize, Error, Result};
+use larder_mounts::{Mount, MountSelector};
 use larder_worker::{Rule, TableFormat, check_rules};
 
 use super::mounts::may_exist;
-use crate::config::{Config, Mount, MountSelector, TableSetting};
+use crate::config::{Config, TableSetting};
 
 /// Converts the configured rules into the worker's representation.
 pub(super) fn from_config(config: &Config) -> Vec<Rule> {

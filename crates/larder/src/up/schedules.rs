@@ -6,10 +6,11 @@ use std::{path::PathBuf, time::Duration};
 use larder_control::job::{CopySpec, JobKind, JobOptions, TableOptions};
 use larder_core::{Error, Path, Result};
 use larder_jobs::{JobSpec, Jobs, Schedule};
+use larder_mounts::MountSelector;
 use tokio::task::JoinSet;
 
 use super::mounts::may_exist;
-use crate::config::{Config, MountSelector, ScheduledLoad, ScheduledSync};
+use crate::config::{Config, ScheduledLoad, ScheduledSync};
 
 const EVERY_MIN: Duration = Duration::from_secs(1);
 

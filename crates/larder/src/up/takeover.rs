@@ -18,13 +18,12 @@ use larder_control::MountContinuity;
 use larder_core::{Error, Result, listen::bind_error};
 use larder_fuse::{BareMountpoint, FuseFrontEnd, MountDescriptors};
 use larder_http::PublicFrontEnd;
+use larder_mounts::{Rejection, TableObserver};
 use larder_protocol::member::WorkerId;
 use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
 
 use super::{
-    mounts::TableObserver,
-    probe::Rejection,
     restart::Invocation,
     signals::Ending,
     volumes::{KeyMountParts, KeyMounts},

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     auth, cluster, feeds,
-    mounts::{check_selector, check_store, open_stores},
+    mounts::{open_stores, own_locations},
     rules, schedules,
     tls::TlsConfigs,
 };
@@ -102,7 +102,7 @@ pub(crate) fn check(config: &Config) -> Result<()> {
         if !names.insert(&mount.name) {
             return Err(Error::invalid(format!("two mounts are named '{}'", mount.name)));
         }
-        check_selector(mount)?;
+        mount.check_selector()?;
     }
     let mut paths = BTreeSet::new();
     if let Some(duplicate) = config.cache.iter().find(|cache| !paths.insert(&cache.path)) {
@@ -126,7 +126,8 @@ pub(crate) fn check(config: &Config) -> Result<()> {
     TlsConfigs::load(config, &Clock::system())?;
     schedules::from_config(config)?;
     let seams = StoreContext::new(Clock::system(), Metrics::new().into(), MemoryBudget::new(0));
-    open_stores(config, &seams)?.iter().try_for_each(|store| check_store(config, &store.record))
+    let own = own_locations(config);
+    open_stores(config, &seams)?.iter().try_for_each(|store| own.check(&store.record))
 }
 
 /// Returns the name, the flag and the address of each listener.

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use larder_control::{Check, Verdict};
+use larder_mounts::probe;
 
 use super::store_context;
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
     diagnosis::{disks, fuse, host, stores},
     effective::EffectiveConfig,
     keeper,
-    up::{add_saved_mounts, check, open_stores, probe, probe_preconditions},
+    up::{add_saved_mounts, check, open_stores, probe_preconditions},
 };
 
 pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {

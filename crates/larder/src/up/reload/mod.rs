@@ -168,7 +168,7 @@ impl Reloader {
             failed.push("[[cache]]");
         }
         let old = self.running().layers;
-        let mounts = mounts.reload(&new).await;
+        let mounts = mounts.reload(super::mounts::configured(&new)).await;
         new.layers.revert_tables("mount", &old, |name| {
             mounts.refused.iter().any(|why| why.starts_with(&format!("mount {name}: ")))
         });

@@ -13,82 +13,82 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
 use futures::FutureExt;
 use larder_client::{Filesystem, MountRecord};
-use larder_cluster::{Cluster, PeerMounts};
+use larder_cluster::{MountPeers, PeerMounts};
 use larder_control::MountOrigin;
-use larder_core::{Error, Result};
-use larder_jobs::Jobs;
+use larder_core::{Error, MountName, Result};
 use larder_replication::{ReplicatedMap, Replicator};
 use larder_ufs::mount::StoreContext;
 use larder_worker::{OpenedMount, Worker};
 use tokio::task::block_in_place;
 
-use super::{
+use crate::{
+    NodeSettings, ProbeResult, Rejection,
     buckets::{AllBuckets, FirstListing},
     definition::{Definition, Definitions, OpenedDefinition, StoreOpener},
     saved::{self, MAP},
     table::{MountTable, Stores, TableObserver},
-};
-use crate::{
-    effective::EffectiveConfig,
-    up::{
-        probe::{ProbeResult, Rejection},
-        purge_targets::PurgeTargets,
-    },
 };
 
 /// Interval between attempts to apply a definition that has a problem.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The mounts with which the worker and the client are opened.
-pub(crate) struct InitialMounts {
+pub struct InitialMounts {
     opener: Arc<StoreOpener>,
     map: Arc<ReplicatedMap>,
-    is_keyless: bool,
     state: RegistryState,
 }
 
-/// The components that serve mounts, and those that can have unfinished work in one.
-pub(crate) struct MountUsers {
-    pub(crate) worker: Arc<Worker>,
-    pub(crate) filesystem: Arc<Filesystem>,
-    pub(crate) jobs: Jobs,
-    pub(crate) staged: Arc<PurgeTargets>,
+/// The components that serve mounts. The registry becomes the only writer of their mounts.
+pub struct MountUsers {
+    /// The worker, opened with [`InitialMounts::stores`].
+    pub worker: Arc<Worker>,
+    /// The client, opened with the records of those stores.
+    pub filesystem: Arc<Filesystem>,
+    /// What a change must not strand.
+    pub work: Arc<dyn UnfinishedWork>,
+}
+
+/// The work that keeps a mount from being removed or pointed elsewhere.
+pub trait UnfinishedWork: Send + Sync {
+    /// Returns the id of a job that has not ended and works in `mount`.
+    fn job_in(&self, mount: &MountRecord) -> Option<String>;
+
+    /// Returns the path of a file in `mount` that is being written or waits for its upload. Blocks.
+    fn pending_file(&self, mount: &MountName) -> Option<String>;
 }
 
 /// The definitions of this node's mounts, from all sources.
-pub(crate) struct MountRegistry {
-    pub(super) table: Arc<MountTable>,
-    pub(super) opener: Arc<StoreOpener>,
-    pub(super) map: Arc<ReplicatedMap>,
-    pub(super) replicator: Arc<Replicator>,
-    /// Whether the node is in a cluster without a key. Any local user can then pose as a peer, so
-    /// the map is not replicated.
-    pub(super) is_keyless: bool,
+pub struct MountRegistry {
+    pub(crate) table: Arc<MountTable>,
+    pub(crate) opener: Arc<StoreOpener>,
+    pub(crate) map: Arc<ReplicatedMap>,
+    pub(crate) replicator: Arc<Replicator>,
     /// The other nodes, once this one has joined a cluster.
-    pub(super) nodes: OnceLock<Arc<Cluster>>,
-    pub(super) changing: tokio::sync::Mutex<()>,
-    jobs: Jobs,
-    staged: Arc<PurgeTargets>,
+    pub(crate) nodes: OnceLock<Arc<dyn MountPeers>>,
+    pub(crate) changing: tokio::sync::Mutex<()>,
+    work: Arc<dyn UnfinishedWork>,
     buckets: Arc<AllBuckets>,
     state: Mutex<RegistryState>,
 }
 
 #[derive(Default)]
-pub(super) struct RegistryState {
+pub(crate) struct RegistryState {
     /// The mounts of the file and the flags.
-    pub(super) configured: Definitions,
+    pub(crate) configured: Definitions,
     /// The mounts of another node, as it advertised them and parsed.
-    pub(super) adopted: Option<(PeerMounts, Definitions)>,
+    pub(crate) adopted: Option<(PeerMounts, Definitions)>,
     /// The definitions in effect.
-    pub(super) active: BTreeMap<String, OpenedDefinition>,
+    pub(crate) active: BTreeMap<String, OpenedDefinition>,
     /// Why the definition that should apply to a name is not in effect.
-    pub(super) problems: BTreeMap<String, String>,
+    pub(crate) problems: BTreeMap<String, String>,
 }
 
 impl InitialMounts {
@@ -97,15 +97,15 @@ impl InitialMounts {
     ///
     /// # Errors
     /// If a configured mount is invalid, or the saved mounts are unreadable.
-    pub(crate) fn open(effective: &EffectiveConfig, seams: &StoreContext) -> Result<Self> {
-        let map = ReplicatedMap::open(MAP, effective.state.join(MAP), seams.clock.clone())?;
-        let opener = Arc::new(StoreOpener::new(effective, seams.clone()));
-        let adopted = effective.config.cluster.listen.and_then(|_| {
-            let advertised = saved::read_adopted(&effective.state)?;
-            let definitions = saved::parse_adopted(&advertised.mounts).ok()?;
-            Some((advertised, definitions))
-        });
-        let configured = Definition::configured(effective);
+    pub fn open(
+        node: NodeSettings,
+        configured: Vec<Definition>,
+        seams: StoreContext,
+    ) -> Result<Self> {
+        let map = ReplicatedMap::open(MAP, node.state.join(MAP), seams.clock.clone())?;
+        let adopted = node.is_clustered.then(|| saved::read_adopted(&node.state)).flatten();
+        let opener = Arc::new(StoreOpener { node, seams });
+        let configured = Definition::by_name(configured);
         let mut state = RegistryState { configured, adopted, ..RegistryState::default() };
         for (name, definition) in state.wanted(&map) {
             // `MountRegistry::start` begins to follow the buckets of `*`.
@@ -115,19 +115,17 @@ impl InitialMounts {
                 Ok(_) | Err(_) => {}
             }
         }
-        let cluster = &effective.config.cluster;
-        let is_keyless = cluster.listen.is_some() && cluster.key_file.is_none();
-        Ok(Self { opener, map, is_keyless, state })
+        Ok(Self { opener, map, state })
     }
 
     /// Returns all stores.
-    pub(crate) fn stores(&self) -> Vec<OpenedMount> {
+    pub fn stores(&self) -> Vec<OpenedMount> {
         stores_of(&self.state.active).values().map(|store| OpenedMount::clone(store)).collect()
     }
 
     /// Returns the stores of the file and the flags. Only they can make startup fail, because the
     /// others can be repaired only while the node runs.
-    pub(crate) fn configured_stores(&self) -> Vec<OpenedMount> {
+    pub fn configured_stores(&self) -> Vec<OpenedMount> {
         let mut stores = self.stores();
         stores.retain(|store| self.state.configured.contains_key(store.record.name.as_str()));
         stores
@@ -135,13 +133,14 @@ impl InitialMounts {
 }
 
 impl MountRegistry {
-    pub(crate) fn new(
+    /// Takes over the mounts, and has `replicator` keep them in step with the other nodes.
+    pub fn new(
         initial: InitialMounts,
         users: MountUsers,
         replicator: &Arc<Replicator>,
     ) -> Arc<Self> {
-        let InitialMounts { opener, map, is_keyless, state } = initial;
-        let MountUsers { worker, filesystem, jobs, staged } = users;
+        let InitialMounts { opener, map, state } = initial;
+        let MountUsers { worker, filesystem, work } = users;
         let table = Arc::new(MountTable::new(worker, filesystem, stores_of(&state.active)));
         let registry = Arc::new(Self {
             buckets: AllBuckets::new(&table, &opener),
@@ -149,11 +148,9 @@ impl MountRegistry {
             opener,
             map,
             replicator: Arc::clone(replicator),
-            is_keyless,
             nodes: OnceLock::new(),
             changing: tokio::sync::Mutex::default(),
-            jobs,
-            staged,
+            work,
             state: Mutex::new(state),
         });
         let weak = Arc::downgrade(&registry);
@@ -166,7 +163,7 @@ impl MountRegistry {
                 Ok(())
             })
         });
-        if !is_keyless {
+        if !registry.node().is_keyless {
             replicator.register(&registry.map);
         }
         registry
@@ -176,7 +173,7 @@ impl MountRegistry {
     ///
     /// # Errors
     /// If the configuration has a `*` whose buckets cannot be listed, and `rejection` is fatal.
-    pub(crate) async fn start(&self, rejection: Rejection) -> Result<()> {
+    pub async fn start(&self, rejection: Rejection) -> Result<()> {
         let _changing = self.changing.lock().await;
         let all = self.state().wanted(&self.map).remove("*");
         if let Some(Ok(opened)) = all.map(|it| self.opener.open(&it?)) {
@@ -195,12 +192,12 @@ impl MountRegistry {
     }
 
     /// Calls `observer` now and after each change of the mount table. Blocks.
-    pub(crate) fn set_observer(&self, observer: TableObserver) {
+    pub fn set_observer(&self, observer: TableObserver) {
         self.table.set_observer(observer);
     }
 
     /// Applies the changes of other nodes and retries problems. Never returns.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>) {
         let mut changes = self.map.changes();
         loop {
             changes.borrow_and_update();
@@ -218,13 +215,13 @@ impl MountRegistry {
     }
 
     /// Makes the mount table match the definitions.
-    pub(super) async fn reconcile(&self) {
+    pub(crate) async fn reconcile(&self) {
         let _changing = self.changing.lock().await;
         self.reconcile_locked().boxed().await;
     }
 
     /// Like [`Self::reconcile`], for a caller that holds `changing`. Describes each change.
-    pub(super) async fn reconcile_locked(&self) -> Vec<String> {
+    pub(crate) async fn reconcile_locked(&self) -> Vec<String> {
         let mut wanted = self.state().wanted(&self.map);
         let mut active = self.state().active.clone();
         let names: BTreeSet<String> = wanted.keys().chain(active.keys()).cloned().collect();
@@ -278,8 +275,7 @@ impl MountRegistry {
         }
         // A job would go on in the other store, where it might remove files.
         let tested = wanted.as_ref().and_then(|it| self.opener.open_for_test(it).ok());
-        let moves = self.moves(name, tested.as_ref());
-        if let Some(job) = moves.iter().find_map(|mount| self.job_in(mount)) {
+        if let Err(job) = self.check_no_job(&self.moves(name, tested.as_ref())) {
             return (before.cloned(), Some(job));
         }
         match wanted.as_ref().map(|it| self.opener.open(it)).transpose() {
@@ -294,15 +290,12 @@ impl MountRegistry {
     }
 
     /// Fails if replacing the definition of `name` with `after` would strand a job or an upload.
-    pub(super) fn check_unused(&self, name: &str, after: Option<&OpenedDefinition>) -> Result<()> {
+    pub(crate) fn check_unused(&self, name: &str, after: Option<&OpenedDefinition>) -> Result<()> {
         let moves = self.moves(name, after);
-        if let Some(job) = moves.iter().find_map(|mount| self.job_in(mount)) {
-            return Err(job);
-        }
+        self.check_no_job(&moves)?;
         let stays_writable = after.is_some_and(|it| it.definition.mount.writable);
         let mounts = if stays_writable { moves } else { self.mounts_of(name) };
-        let Some(backlog) = self.staged.waiting.get() else { return Ok(()) };
-        match block_in_place(|| mounts.iter().find_map(|it| backlog.pending_file(&it.name))) {
+        match block_in_place(|| mounts.iter().find_map(|it| self.work.pending_file(&it.name))) {
             Some(path) => Err(Error::not_empty(format!(
                 "{path} is being written or waits for its upload; let that finish (see `larder \
                  status --verbose`)"
@@ -321,7 +314,7 @@ impl MountRegistry {
     }
 
     /// Returns the mount called `name`, or the buckets if that is `*`.
-    pub(super) fn mounts_of(&self, name: &str) -> Vec<MountRecord> {
+    pub(crate) fn mounts_of(&self, name: &str) -> Vec<MountRecord> {
         let (mounts, state) = (self.filesystem().mounts(), self.state());
         let is_meant = |it: &&MountRecord| match name {
             "*" => it.snapshot_name().is_none() && !state.active.contains_key(it.name.as_str()),
@@ -330,16 +323,13 @@ impl MountRegistry {
         mounts.iter().filter(is_meant).cloned().collect()
     }
 
-    /// Returns an error that names a job that has not ended and works in `mount`.
-    fn job_in(&self, mount: &MountRecord) -> Option<Error> {
-        let location = mount.location_id();
-        let report = self.jobs.reports().into_iter().find(|it| {
-            !it.state.has_ended() && it.job.places.get(&mount.name) == Some(&location)
-        })?;
-        let (id, name) = (&report.job.id, &mount.name);
-        Some(Error::not_empty(format!(
-            "job {id} works in {name}; wait for it, or run `larder jobs stop {id}`"
-        )))
+    fn check_no_job(&self, mounts: &[MountRecord]) -> Result<()> {
+        match mounts.iter().find_map(|it| Some((self.work.job_in(it)?, &it.name))) {
+            Some((id, name)) => Err(Error::not_empty(format!(
+                "job {id} works in {name}; wait for it, or run `larder jobs stop {id}`"
+            ))),
+            None => Ok(()),
+        }
     }
 
     async fn follow_buckets(&self, all: Option<&OpenedDefinition>) {
@@ -371,27 +361,37 @@ impl MountRegistry {
     }
 
     /// Returns why each definition that should apply is not in effect, by mount name.
-    pub(crate) fn problems(&self) -> BTreeMap<String, String> {
+    pub fn problems(&self) -> BTreeMap<String, String> {
         self.state().problems.clone()
     }
 
     /// Returns why programs cannot write through the FUSE mount, if they should be able to. Blocks.
-    pub(crate) fn write_warning(&self) -> Option<String> {
+    pub fn write_warning(&self) -> Option<String> {
         self.table.write_warning()
     }
 
-    pub(super) fn filesystem(&self) -> &Filesystem {
+    pub(crate) fn node(&self) -> &NodeSettings {
+        &self.opener.node
+    }
+
+    pub(crate) fn filesystem(&self) -> &Filesystem {
         &self.table.filesystem
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, RegistryState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, RegistryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for MountRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MountRegistry")
     }
 }
 
 impl RegistryState {
     /// Returns the definitions that commands cannot change.
-    pub(super) fn overriding(&self) -> &Definitions {
+    pub(crate) fn overriding(&self) -> &Definitions {
         match &self.adopted {
             Some((_, adopted)) if self.configured.is_empty() => adopted,
             _ => &self.configured,
@@ -401,7 +401,8 @@ impl RegistryState {
     /// Returns the definition that should apply to each name.
     fn wanted(&self, map: &ReplicatedMap) -> BTreeMap<String, Result<Definition>> {
         let parse = |(name, values)| (name, Definition::parse(values, MountOrigin::Command));
-        let mut wanted: BTreeMap<_, _> = saved::commands(&map.snapshot()).map(parse).collect();
+        let mut wanted: BTreeMap<_, _> =
+            saved::commands(&map.snapshot()).into_iter().map(parse).collect();
         wanted.extend(self.overriding().iter().map(|(name, it)| (name.clone(), Ok(it.clone()))));
         wanted
     }

@@ -16,16 +16,16 @@ use larder_ufs::mount::StoreView;
 use larder_worker::{OpenedMount, Worker};
 
 /// Open stores by mount name. A store that is reopened is a new `Arc`.
-pub(super) type Stores = BTreeMap<MountName, Arc<OpenedMount>>;
+pub(crate) type Stores = BTreeMap<MountName, Arc<OpenedMount>>;
 
 /// Is called with the mounts after each change. Returns a warning if the FUSE mount cannot be
 /// written to although a mount is writable.
-pub(crate) type TableObserver = Box<dyn FnMut(&[MountRecord]) -> Option<String> + Send>;
+pub type TableObserver = Box<dyn FnMut(&[MountRecord]) -> Option<String> + Send>;
 
 /// The mounts that this node serves.
 pub(crate) struct MountTable {
-    pub(super) worker: Arc<Worker>,
-    pub(super) filesystem: Arc<Filesystem>,
+    pub(crate) worker: Arc<Worker>,
+    pub(crate) filesystem: Arc<Filesystem>,
     parts: Mutex<Parts>,
 }
 
@@ -51,28 +51,28 @@ struct SnapshotMount {
 
 impl MountTable {
     /// Takes over the mounts `defined`, with which the worker and the client were opened.
-    pub(super) fn new(worker: Arc<Worker>, filesystem: Arc<Filesystem>, defined: Stores) -> Self {
+    pub(crate) fn new(worker: Arc<Worker>, filesystem: Arc<Filesystem>, defined: Stores) -> Self {
         let parts = Parts { installed: defined.clone(), defined, ..Parts::default() };
         Self { worker, filesystem, parts: Mutex::new(parts) }
     }
 
     /// Replaces the mounts that have a definition of their own. Blocks on the disk.
-    pub(super) fn set_defined(&self, defined: Stores) {
+    pub(crate) fn set_defined(&self, defined: Stores) {
         self.update(|parts| parts.defined = defined);
     }
 
     /// Replaces the mounts of `*`. Blocks on the disk.
-    pub(super) fn set_buckets(&self, buckets: Stores) {
+    pub(crate) fn set_buckets(&self, buckets: Stores) {
         self.update(|parts| parts.buckets = buckets);
     }
 
     /// Overrides the freshness of all shared mounts with `always`, or ends that. Blocks.
-    pub(super) fn set_always_revalidates(&self, is_on: bool) {
+    pub(crate) fn set_always_revalidates(&self, is_on: bool) {
         self.update(|parts| parts.always_revalidates = is_on);
     }
 
     /// Mounts a snapshot as `view` of the store of `origin`, or unmounts it.
-    pub(super) fn set_snapshot(
+    pub(crate) fn set_snapshot(
         &self,
         name: &SnapshotName,
         origin: &MountRecord,
@@ -92,19 +92,19 @@ impl MountTable {
     }
 
     /// Returns whether `name` has a definition of its own.
-    pub(super) fn is_defined(&self, name: &MountName) -> bool {
+    pub(crate) fn is_defined(&self, name: &MountName) -> bool {
         self.parts().defined.contains_key(name)
     }
 
     /// Sets the observer, and calls it for the current mounts. Blocks.
-    pub(super) fn set_observer(&self, observer: TableObserver) {
+    pub(crate) fn set_observer(&self, observer: TableObserver) {
         let mut parts = self.parts();
         parts.observer = Some(observer);
         parts.notify(&self.filesystem.mounts());
     }
 
     /// Returns why programs cannot write through the FUSE mount, if they should be able to.
-    pub(super) fn write_warning(&self) -> Option<String> {
+    pub(crate) fn write_warning(&self) -> Option<String> {
         self.parts().write_warning.clone()
     }
 

@@ -26,14 +26,12 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
+use crate::{
+    FreshnessSetting, Mount, MountSelector,
     definition::StoreOpener,
+    saved::save,
     stores::s3_config,
     table::{MountTable, Stores},
-};
-use crate::{
-    config::{FreshnessSetting, Mount, MountSelector},
-    state::write_private,
 };
 
 /// The file in the state directory that holds the bucket names.
@@ -46,7 +44,7 @@ const FIRST_WAIT_MAX: Duration = Duration::from_secs(3);
 const URGENT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Runs the `*` mount, if there is one.
-pub(super) struct AllBuckets {
+pub(crate) struct AllBuckets {
     table: Arc<MountTable>,
     opener: Arc<StoreOpener>,
     /// The task that tracks the buckets, and the channel to it.
@@ -55,7 +53,7 @@ pub(super) struct AllBuckets {
 
 /// The occasion on which `*` starts to be followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FirstListing {
+pub(crate) enum FirstListing {
     AtStart,
     OnChange,
 }
@@ -77,7 +75,7 @@ type BucketRequest = (ForwardRequest, oneshot::Sender<Result<ForwardReply>>);
 
 impl AllBuckets {
     /// Creates the service, and makes it receive the requests to create and delete buckets.
-    pub(super) fn new(table: &Arc<MountTable>, opener: &Arc<StoreOpener>) -> Arc<Self> {
+    pub(crate) fn new(table: &Arc<MountTable>, opener: &Arc<StoreOpener>) -> Arc<Self> {
         let (table, opener) = (Arc::clone(table), Arc::clone(opener));
         let all = Arc::new(Self { table, opener, running: Mutex::default() });
         let weak = Arc::downgrade(&all);
@@ -90,13 +88,13 @@ impl AllBuckets {
     ///
     /// # Errors
     /// If listing the buckets fails permanently. It is repeated nevertheless.
-    pub(super) async fn follow(&self, mount: &Mount, first: FirstListing) -> Result<()> {
+    pub(crate) async fn follow(&self, mount: &Mount, first: FirstListing) -> Result<()> {
         self.stop().await;
         let (sender, changes) = mpsc::channel(1);
         let (table, opener) = (Arc::clone(&self.table), Arc::clone(&self.opener));
         let mut buckets =
             BucketMounts { mount: mount.clone(), table, opener, changes, mounted: None };
-        let state = &self.opener.state;
+        let state = &self.opener.node.state;
         // Programs on a FUSE mount that outlived the last process are waiting for this one.
         let is_urgent = first == FirstListing::AtStart
             && state.join(SAVED).exists()
@@ -111,11 +109,11 @@ impl AllBuckets {
     }
 
     /// Unmounts all buckets.
-    pub(super) async fn unmount(&self) {
+    pub(crate) async fn unmount(&self) {
         self.stop().await;
         block_in_place(|| self.table.set_buckets(Stores::new()));
         // The list is only a fallback, and the next one replaces it.
-        let _ = fs::remove_file(self.opener.state.join(SAVED));
+        let _ = fs::remove_file(self.opener.node.state.join(SAVED));
     }
 
     async fn stop(&self) {
@@ -155,7 +153,7 @@ impl BucketMounts {
             Ok(Err(error)) => error,
             Err(_) => Error::unavailable("request timed out"),
         };
-        let saved = fs::read_to_string(self.opener.state.join(SAVED)).unwrap_or_default();
+        let saved = fs::read_to_string(self.opener.node.state.join(SAVED)).unwrap_or_default();
         let buckets = saved.lines().filter_map(|line| {
             let mut words = line.split(' ').map(str::to_owned);
             Some(BucketInfo { name: words.next()?, region: words.next(), created: None })
@@ -262,7 +260,7 @@ impl BucketMounts {
             None => format!("{name}\n"),
         };
         let text: String = listed.values().map(line).collect();
-        if let Err(error) = write_private(&self.opener.state.join(SAVED), &text) {
+        if let Err(error) = save(&self.opener.node.state.join(SAVED), &text) {
             tracing::warn!(%error, "failed to save the bucket list");
         }
     }

@@ -8,16 +8,17 @@ use larder_core::{FileStatus, MountName, Path, Result, SnapshotName};
 use larder_snapshots::SnapshotHost;
 use larder_ufs::mount::{MountedStore, StoreView};
 
-use super::{MountRegistry, table::MountTable};
+use crate::{MountRegistry, table::MountTable};
 
 /// The node's mount table and its ID.
-pub(crate) struct WorkerSnapshotHost {
+pub struct WorkerSnapshotHost {
     table: Arc<MountTable>,
     node: u64,
 }
 
 impl WorkerSnapshotHost {
-    pub(crate) fn new(mounts: &MountRegistry, node: u64) -> Self {
+    /// Lets the snapshots of the node with the ID `node` mount themselves in `mounts`.
+    pub fn new(mounts: &MountRegistry, node: u64) -> Self {
         Self { table: Arc::clone(&mounts.table), node }
     }
 }

@@ -1,32 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Applies the `[[mount]]` tables of a configuration that was read again.
 
+use std::collections::BTreeSet;
+
 use futures::future::join_all;
 use larder_core::{Error, Result};
 
-use super::{
-    MountRegistry,
+use crate::{
+    MountRegistry, ProbeResult,
     definition::{Definition, Definitions, OpenedDefinition},
 };
-use crate::{effective::EffectiveConfig, up::probe::ProbeResult};
 
 /// What a reload did to the mounts, as one line for each mount.
 #[derive(Debug, Default)]
-pub(crate) struct MountChanges {
-    pub(crate) applied: Vec<String>,
-    pub(crate) refused: Vec<String>,
+pub struct MountChanges {
+    /// The changes that took effect.
+    pub applied: Vec<String>,
+    /// The changes that did not, each as `mount NAME: WHY`.
+    pub refused: Vec<String>,
 }
 
 impl MountRegistry {
     /// Replaces the mounts of the file and the flags. A mount whose change is refused stays as it
     /// was.
-    pub(crate) async fn reload(&self, effective: &EffectiveConfig) -> MountChanges {
+    pub async fn reload(&self, new: Vec<Definition>) -> MountChanges {
         let _changing = self.changing.lock().await;
-        let (mut configured, new) =
-            (self.state().configured.clone(), Definition::configured(effective));
-        let mut names: Vec<String> = configured.keys().chain(new.keys()).cloned().collect();
-        names.sort();
-        names.dedup();
+        let (mut configured, new) = (self.state().configured.clone(), Definition::by_name(new));
+        let names: BTreeSet<String> = configured.keys().chain(new.keys()).cloned().collect();
         let tests = names.iter().map(|it| self.test_edit(it, configured.get(it), new.get(it)));
         let (outcomes, mut refused) = (join_all(tests).await, Vec::new());
         for (name, outcome) in names.into_iter().zip(outcomes) {

@@ -5,27 +5,23 @@
 //! A definition holds no secrets, only the names of profiles and files that each node reads for
 //! itself.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use larder_control::{
     MountChangeBody, MountChangeResult, MountListing, MountOperation, MountOrigin,
 };
 use larder_core::{Error, ErrorKind, Result};
-use larder_http::MountControl;
 use larder_replication::Edit;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{
-    MountRegistry,
-    definition::{Definition, OpenedDefinition, TEST_TIMEOUT},
-    saved::{self, MAP, command_key},
-};
 use crate::{
-    config::{MountSelector, check_mount_setting},
-    diagnosis::stores::WRITE_DENIED,
-    up::probe::ProbeResult,
+    MountRegistry, MountSelector,
+    definition::{Definition, OpenedDefinition},
+    probe::{ProbeResult, TEST_TIMEOUT, WRITE_DENIED},
+    saved::{self, MAP, command_key},
+    single_setting::check_mount_setting,
 };
 
 /// Maximum number of mounts that commands define.
@@ -33,12 +29,9 @@ const MOUNTS_MAX: usize = 1_000;
 /// How long another node has to answer a question.
 const ANSWER_TIMEOUT: Duration = TEST_TIMEOUT.saturating_add(Duration::from_secs(5));
 
-/// The control API's access to the registry.
-pub(crate) struct MountCommands(pub(crate) Arc<MountRegistry>);
-
 /// What the node that runs a command asks all nodes.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum PeerQuestion {
+enum PeerQuestion {
     /// Could the mount have these settings, or be removed?
     Test { name: String, values: Option<toml::Table>, force: bool },
     /// Could the node at `by` publish these settings for the mount, or withdraw it?
@@ -49,7 +42,7 @@ pub(crate) enum PeerQuestion {
 
 /// A node's answer to a [`PeerQuestion`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct PeerAnswer {
+struct PeerAnswer {
     error: Option<(ErrorKind, String)>,
     /// Where the tested settings lead on this node, if the store is shared.
     location: Option<String>,
@@ -59,31 +52,32 @@ pub(crate) struct PeerAnswer {
     warning: Option<String>,
 }
 
-impl fmt::Debug for MountCommands {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("MountCommands")
-    }
-}
-
-impl MountControl for MountCommands {
-    fn list(&self) -> Vec<MountListing> {
-        self.0.list()
-    }
-
-    fn change(&self, change: MountChangeBody) -> BoxFuture<'static, Result<MountChangeResult>> {
-        let registry = Arc::clone(&self.0);
-        // The change runs to its end even if the client disconnects.
-        let task = tokio::spawn(async move { registry.change(change).await });
+impl MountRegistry {
+    /// Tests a change, and applies it on all nodes. It runs to its end even if the caller leaves.
+    pub fn change(
+        self: Arc<Self>,
+        change: MountChangeBody,
+    ) -> BoxFuture<'static, Result<MountChangeResult>> {
+        let task = tokio::spawn(async move { self.apply(change).await });
         let aborted = |error| Error::internal("the mount change was aborted").with_source(error);
         Box::pin(async move { task.await.map_err(aborted)? })
     }
-}
 
-impl MountRegistry {
+    /// Returns the JSON answer to a question that another node's registry has sent.
+    ///
+    /// # Errors
+    /// If the cluster has no key, or the question is of a later release.
+    pub async fn answer_peer(&self, question: &[u8]) -> Result<Vec<u8>> {
+        self.require_cluster_key()?;
+        let question = serde_json::from_slice(question)
+            .map_err(|_| Error::unsupported("request is not supported by this version"))?;
+        Ok(serde_json::to_vec(&self.answer(&question).await).expect("plain values"))
+    }
+
     /// Fails in a cluster without a key. A command or a question from a peer could otherwise give
     /// any local user this node's files and credentials.
-    pub(crate) fn require_cluster_key(&self) -> Result<()> {
-        if self.is_keyless {
+    fn require_cluster_key(&self) -> Result<()> {
+        if self.node().is_keyless {
             return Err(Error::invalid(
                 "changing mounts by command needs a cluster key, because without one any local \
                  user can pose as a node; start every node with --cluster-key FILE, or edit the \
@@ -93,7 +87,7 @@ impl MountRegistry {
         Ok(())
     }
 
-    async fn change(&self, change: MountChangeBody) -> Result<MountChangeResult> {
+    async fn apply(&self, change: MountChangeBody) -> Result<MountChangeResult> {
         self.require_cluster_key()?;
         let name = change.name.parse::<MountSelector>()?.to_string();
         let key = command_key(&name);
@@ -162,7 +156,7 @@ impl MountRegistry {
 
     /// Returns the settings that `change` gives the mount, or `None` if it removes the mount.
     fn values_after(&self, name: &str, change: &MountChangeBody) -> Result<Option<toml::Table>> {
-        let mut defined: BTreeMap<_, _> = saved::commands(&self.map.snapshot()).collect();
+        let mut defined = saved::commands(&self.map.snapshot());
         let before = defined.remove(name);
         let overriding = self.state().overriding().get(name).map(|it| it.origin);
         let mut values = match (change.verb, before, overriding) {
@@ -230,12 +224,14 @@ impl MountRegistry {
     }
 
     /// Fails if a node that has adopted `name` from this one has work that `after` would strand.
-    pub(super) async fn check_adopters(
+    pub(crate) async fn check_adopters(
         &self,
         name: &str,
         after: Option<&OpenedDefinition>,
     ) -> Result<()> {
-        let Some(nodes) = self.nodes.get().filter(|_| !self.is_keyless) else { return Ok(()) };
+        let Some(nodes) = self.nodes.get().filter(|_| !self.node().is_keyless) else {
+            return Ok(());
+        };
         let values = after.filter(|it| it.is_shared()).map(OpenedDefinition::advertised);
         let (by, name) = (nodes.address().to_owned(), name.to_owned());
         let answers = self.ask_peers(&PeerQuestion::Publish { by, name, values }).await;
@@ -264,14 +260,14 @@ impl MountRegistry {
 
     /// Returns the answers of the nodes that give one. The others do not confirm the change either.
     async fn ask_peers(&self, question: &PeerQuestion) -> Vec<(String, PeerAnswer)> {
-        match self.nodes.get() {
-            Some(nodes) => nodes.ask_about_mounts(question, ANSWER_TIMEOUT).await,
-            None => Vec::new(),
-        }
+        let Some(nodes) = self.nodes.get() else { return Vec::new() };
+        let question = serde_json::to_value(question).expect("plain values");
+        let answers = nodes.ask_about_mounts(&question, ANSWER_TIMEOUT).await.into_iter();
+        answers.filter_map(|(node, it)| Some((node, serde_json::from_value(it).ok()?))).collect()
     }
 
     /// Answers a question of the node that runs a command, which may be this one.
-    pub(crate) async fn answer(&self, question: &PeerQuestion) -> PeerAnswer {
+    async fn answer(&self, question: &PeerQuestion) -> PeerAnswer {
         let answer = match question {
             PeerQuestion::Test { name, values, force } => self.test(name, values, *force).await,
             PeerQuestion::Publish { by, name, values } => self.test_published(by, name, values),
@@ -320,10 +316,9 @@ impl MountRegistry {
     }
 
     /// Returns the definitions in effect, those that cannot be applied, and the buckets of `*`.
-    fn list(&self) -> Vec<MountListing> {
-        let (buckets, map) = (self.mounts_of("*"), self.map.snapshot());
-        let (commands, state): (BTreeMap<_, _>, _) =
-            (saved::commands(&map).collect(), self.state());
+    pub fn list(&self) -> Vec<MountListing> {
+        let (buckets, commands) = (self.mounts_of("*"), saved::commands(&self.map.snapshot()));
+        let state = self.state();
         let mut all = BTreeMap::new();
         for bucket in buckets {
             let listing = MountListing {

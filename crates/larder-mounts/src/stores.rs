@@ -8,7 +8,6 @@ use std::{
 };
 
 use http::Uri;
-use larder_cluster::ClusterKey;
 use larder_core::{Error, Freshness, MountName, Result, StoreKind};
 use larder_protocol::mounts::{BucketLocation, MountRecord, Prices};
 use larder_ufs::{
@@ -21,53 +20,70 @@ use larder_ufs::{
 };
 use larder_worker::OpenedMount;
 
-use crate::config::{Authorize, Config, Mount, MountSelector};
+use crate::{Authorize, Mount, MountSelector};
 
-/// Fails if `*` has the URI of a single location.
-pub(crate) fn check_selector(mount: &Mount) -> Result<()> {
-    if mount.name == MountSelector::AllBuckets && mount.uri != ALL_BUCKETS {
-        return Err(Error::invalid(format!(
-            "mount *: '{}' is a single location; use *=s3:// for all buckets, or give it a name",
-            redact_credentials(&mount.uri)
-        )));
-    }
-    Ok(())
+/// The node's own directories and address.
+pub struct OwnLocations {
+    /// The FUSE mount point.
+    pub mountpoint: Option<PathBuf>,
+    /// The configured state and cache directories.
+    pub directories: Vec<PathBuf>,
+    /// The address of the S3 endpoint.
+    pub s3_listener: SocketAddr,
 }
 
-/// Fails if a mount's store is one of this node's own directories or its S3 endpoint.
-pub(crate) fn check_store(config: &Config, record: &MountRecord) -> Result<()> {
-    let MountRecord { name, uri, endpoint, .. } = record;
-    if let Some(own) = conflicting_directory(config, uri) {
-        return Err(Error::invalid(format!(
-            "mount {name}: {uri} is at or inside {}, which is Larder's own mount point, state or \
-             cache directory; use the directory that holds the files",
-            own.display()
-        )));
+impl Mount {
+    /// Fails if `*` has the URI of a single location.
+    pub fn check_selector(&self) -> Result<()> {
+        if self.name == MountSelector::AllBuckets && self.uri != ALL_BUCKETS {
+            return Err(Error::invalid(format!(
+                "mount *: '{}' is a single location; use *=s3:// for all buckets, or give it a \
+                 name",
+                redact_credentials(&self.uri)
+            )));
+        }
+        Ok(())
     }
-    let endpoint = endpoint.as_deref().unwrap_or_default();
-    if points_to_listener(endpoint, config.s3.listen.0) {
-        return Err(Error::invalid(format!(
-            "mount {name}: its endpoint {endpoint} is this Larder itself; unset AWS_ENDPOINT_URL \
-             in the server's environment, or set the mount's endpoint to its store"
-        )));
-    }
-    Ok(())
 }
 
-/// Returns the Larder directory that conflicts with the store at `uri`, if any. A store must not be
-/// at or below the FUSE mount point, and must not be the state directory or a cache directory
-/// itself. A store below the state directory is allowed, such as `file:///data/files` with `--state
-/// /data`.
-fn conflicting_directory<'a>(config: &'a Config, uri: &str) -> Option<&'a PathBuf> {
-    let store = Path::new(uri.strip_prefix("file://")?);
-    let mountpoint = config.fuse.mountpoint.iter();
-    let mut around = mountpoint.filter(|own| absolute(own).is_ok_and(|own| store.starts_with(own)));
-    let mut own = config.general.state.iter().chain(config.cache.iter().map(|cache| &cache.path));
-    around.next().or_else(|| own.find(|own| absolute(own).is_ok_and(|own| store == own)))
+impl OwnLocations {
+    /// Fails if a mount's store is one of this node's own directories or its S3 endpoint.
+    pub fn check(&self, record: &MountRecord) -> Result<()> {
+        let MountRecord { name, uri, endpoint, .. } = record;
+        if let Some(own) = self.conflicting_directory(uri) {
+            return Err(Error::invalid(format!(
+                "mount {name}: {uri} is at or inside {}, which is Larder's own mount point, state \
+                 or cache directory; use the directory that holds the files",
+                own.display()
+            )));
+        }
+        let endpoint = endpoint.as_deref().unwrap_or_default();
+        if points_to_listener(endpoint, self.s3_listener) {
+            return Err(Error::invalid(format!(
+                "mount {name}: its endpoint {endpoint} is this Larder itself; unset \
+                 AWS_ENDPOINT_URL in the server's environment, or set the mount's endpoint to its \
+                 store"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the Larder directory that conflicts with the store at `uri`, if any. A store must
+    /// not be at or below the FUSE mount point, and must not be the state directory or a cache
+    /// directory itself. A store below the state directory is allowed, such as `file:///data/files`
+    /// with `--state /data`.
+    fn conflicting_directory(&self, uri: &str) -> Option<&PathBuf> {
+        let store = Path::new(uri.strip_prefix("file://")?);
+        let mountpoint = self.mountpoint.iter();
+        let mut around =
+            mountpoint.filter(|own| absolute(own).is_ok_and(|own| store.starts_with(own)));
+        let mut own = self.directories.iter();
+        around.next().or_else(|| own.find(|own| absolute(own).is_ok_and(|own| store == own)))
+    }
 }
 
 /// Guesses whether the URI refers to the same files on every machine.
-pub(super) fn is_globally_reachable(uri: &str, endpoint: Option<&str>) -> bool {
+pub(crate) fn is_globally_reachable(uri: &str, endpoint: Option<&str>) -> bool {
     let uri_of_endpoint = endpoint.map(|endpoint| endpoint.parse::<Uri>().ok());
     let host = uri_of_endpoint.flatten().and_then(|uri| uri.host().map(str::to_owned));
     let host = host.unwrap_or_default();
@@ -88,18 +104,20 @@ fn points_to_listener(endpoint: &str, listener: SocketAddr) -> bool {
     uri.port_u16().unwrap_or(port) == listener.port() && host.parse().is_ok_and(reaches)
 }
 
-/// Opens the store of every mount.
+/// Opens the store of every mount but `*`. `via` identifies the cluster in requests.
 ///
 /// # Errors
 /// `Invalid` if a URI or a setting is invalid.
-pub(crate) fn open_stores(config: &Config, seams: &StoreContext) -> Result<Vec<OpenedMount>> {
-    let environment = Environment::from_process();
-    let via = via(config);
+pub fn open_stores(
+    mounts: &[Mount],
+    via: &Option<String>,
+    seams: &StoreContext,
+) -> Result<Vec<OpenedMount>> {
     let open = |mount: &Mount| match &mount.name {
-        MountSelector::One(name) => Some(open_store(name, mount, &via, &environment, seams)),
+        MountSelector::One(name) => Some(open_store(name, mount, via, seams)),
         MountSelector::AllBuckets => None,
     };
-    config.mount.iter().filter_map(open).collect()
+    mounts.iter().filter_map(open).collect()
 }
 
 /// Returns the mount's prices, or `None` if none is set. Otherwise unset prices count as zero.
@@ -113,15 +131,7 @@ fn prices(mount: &Mount) -> Option<Prices> {
     })
 }
 
-/// Returns the name that identifies this cluster in requests to stores, derived from the cluster
-/// key.
-pub(crate) fn via(config: &Config) -> Option<String> {
-    let key = ClusterKey::read(config.cluster.key_file.as_ref()?).ok()?;
-    let name = key.derive("via");
-    Some(name[..8].iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
-pub(super) fn s3_config(mount: &Mount) -> S3Config {
+pub(crate) fn s3_config(mount: &Mount) -> S3Config {
     S3Config {
         endpoint: mount.endpoint.clone(),
         region: mount.region.clone(),
@@ -137,15 +147,14 @@ pub(super) fn s3_config(mount: &Mount) -> S3Config {
     }
 }
 
-pub(super) fn open_store(
+pub(crate) fn open_store(
     name: &MountName,
     mount: &Mount,
     via: &Option<String>,
-    environment: &Environment,
     seams: &StoreContext,
 ) -> Result<OpenedMount> {
     let wrong = |error: Error| error.context(format!("mount {name}"));
-    let mut store = store_config(mount, via);
+    let (mut store, environment) = (store_config(mount, via), &Environment::from_process());
     let StoreDescription { kind, endpoint, is_immutable } =
         describe(&store, environment).map_err(wrong)?;
     let (at_s3, region) = (is_s3(&store.uri), store.s3.completed_from(environment).region);

@@ -5,10 +5,10 @@
 use std::path::absolute;
 
 use larder_core::{Error, Result};
-use larder_settings::{Field, Shape, nearest};
+use larder_settings::{Field, nearest};
 use toml::Value;
 
-use super::settings::Mount;
+use crate::settings::SECTION;
 
 /// Parts of the names under which other programs take secrets.
 const SECRET_WORDS: [&str; 5] = ["secret", "password", "token", "key", "sas"];
@@ -20,7 +20,7 @@ const SECRET_REMEDY: &str = "a mount never holds secrets; put them in each node'
 ///
 /// # Errors
 /// `Invalid` if the setting is unknown, or the value is not valid for it.
-pub(crate) fn parse_mount_setting(argument: &str) -> Result<(String, Value)> {
+pub fn parse_mount_setting(argument: &str) -> Result<(String, Value)> {
     let (name, text) = argument
         .split_once('=')
         .ok_or_else(|| Error::invalid("--set expects KEY=VALUE, such as --set freshness=10m"))?;
@@ -63,9 +63,8 @@ fn field(name: &str) -> Result<&'static Field> {
     if name == "name" {
         return Err(Error::invalid("a mount cannot be renamed; add another and remove this one"));
     }
-    let fields = Mount::section("mount", Shape::Many).fields;
-    fields.iter().find(|field| field.name == name).ok_or_else(|| {
-        let hint = match nearest(name, fields.iter().map(|field| field.name)) {
+    SECTION.field(name).ok_or_else(|| {
+        let hint = match nearest(name, SECTION.fields.iter().map(|field| field.name)) {
             Some(near) => format!("did you mean '{near}'?"),
             None if SECRET_WORDS.iter().any(|it| name.to_lowercase().contains(it)) => {
                 SECRET_REMEDY.to_owned()

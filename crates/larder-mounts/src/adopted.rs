@@ -9,15 +9,14 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use larder_cluster::{Cluster, PeerMounts};
-use larder_core::Result;
+use larder_cluster::{MountPeers, PeerMounts};
+use larder_core::{Error, Result};
 use larder_replication::Edit;
 
-use super::{
+use crate::{
     MountRegistry,
-    saved::{ADOPTED, MAP, node_key, parse_adopted},
+    saved::{ADOPTED, MAP, node_key, parse_adopted, save},
 };
-use crate::state::write_private;
 
 /// How long the first start of a node without mounts waits for an answer from another node.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -28,13 +27,13 @@ const REFRESHES_PER_POLL: u32 = 10;
 
 impl MountRegistry {
     /// Connects the registry to the other nodes. Call only once.
-    pub(crate) fn set_peers(&self, nodes: &Arc<Cluster>) {
-        self.nodes.get_or_init(|| Arc::clone(nodes));
+    pub fn set_peers(&self, nodes: Arc<dyn MountPeers>) {
+        self.nodes.get_or_init(|| nodes);
     }
 
     /// Returns whether this node joins another one and has no mounts, so that it cannot tell
     /// whether the cluster has any.
-    pub(crate) fn is_empty_joiner(&self) -> bool {
+    fn is_empty_joiner(&self) -> bool {
         self.nodes.get().is_some_and(|it| it.has_seeds()) && self.state().active.is_empty()
     }
 
@@ -42,7 +41,7 @@ impl MountRegistry {
     ///
     /// # Errors
     /// If no node that knows them answers in time.
-    pub(crate) async fn wait_for_first(&self) -> Result<()> {
+    pub async fn wait_for_first(&self) -> Result<()> {
         let is_new = self.adopted().is_none() && self.is_empty_joiner();
         let Some(nodes) = self.nodes.get().filter(|_| is_new) else { return Ok(()) };
         tracing::info!("no mounts are configured; waiting for those of the other nodes");
@@ -59,9 +58,9 @@ impl MountRegistry {
     }
 
     /// Applies the changes that this node has missed.
-    pub(crate) async fn catch_up(&self) {
+    pub async fn catch_up(&self) {
         let Some(nodes) = self.nodes.get() else { return };
-        if !self.is_keyless {
+        if !self.node().is_keyless {
             self.replicator.catch_up(MAP, Vec::new()).await;
         }
         if let Some(by) = self.refresh(nodes).filter(|by| !by.is_empty()) {
@@ -70,13 +69,14 @@ impl MountRegistry {
         self.reconcile().await;
     }
 
-    /// Publishes this node's mounts, or follows those of another node. Never returns.
-    pub(crate) async fn follow_peers(self: Arc<Self>, nodes: Arc<Cluster>) {
+    /// Publishes this node's mounts, or follows those of another node. In a cluster, never returns.
+    pub async fn follow_peers(self: Arc<Self>) {
+        let Some(nodes) = self.nodes.get() else { return };
         for round in (1..=REFRESHES_PER_POLL).cycle() {
             self.filesystem().clock().sleep(REFRESH_INTERVAL).await;
             let before = self.adopted();
-            if let Some(by) = self.refresh(&nodes).filter(|_| round == REFRESHES_PER_POLL) {
-                self.poll(&nodes, &by).await;
+            if let Some(by) = self.refresh(nodes).filter(|_| round == REFRESHES_PER_POLL) {
+                self.poll(nodes, &by).await;
             }
             if self.adopted() != before {
                 self.reconcile().await;
@@ -85,7 +85,7 @@ impl MountRegistry {
     }
 
     /// Returns the shared mounts of the configuration as JSON, or an empty text if there are none.
-    pub(crate) fn advertised(&self) -> String {
+    pub fn advertised(&self) -> String {
         let state = self.state();
         let own = state.active.iter().filter(|(name, _)| state.configured.contains_key(*name));
         let shared = own.filter(|(_, it)| it.is_shared()).map(|(_, it)| it.advertised());
@@ -95,19 +95,29 @@ impl MountRegistry {
         }
     }
 
-    /// Returns the mounts that this node has adopted, if any.
+    /// Returns the adopted mounts as [`Self::advertised`] gave them, for a node that joins.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node depends on others for its mounts and has none.
+    pub fn relayed(&self) -> Result<Option<String>> {
+        if self.is_empty_joiner() {
+            return Err(Error::unavailable("it has not received any mounts either"));
+        }
+        Ok(self.adopted().map(|adopted| adopted.mounts))
+    }
+
     pub(crate) fn adopted(&self) -> Option<PeerMounts> {
         self.state().adopted.as_ref().map(|(advertised, _)| advertised.clone())
     }
 
     /// Publishes this node's mounts, and adopts published ones if it has none. Returns the address
     /// to poll if the map has nothing to adopt; an empty one stands for any node.
-    fn refresh(&self, nodes: &Cluster) -> Option<String> {
+    fn refresh(&self, nodes: &Arc<dyn MountPeers>) -> Option<String> {
         self.publish(nodes.address());
         if !self.state().configured.is_empty() {
             if self.state().adopted.take().is_some() {
                 // A leftover copy has no effect while the configuration has mounts.
-                let _ = fs::remove_file(self.opener.state.join(ADOPTED));
+                let _ = fs::remove_file(self.node().state.join(ADOPTED));
             }
             return None;
         }
@@ -115,7 +125,7 @@ impl MountRegistry {
         // An entry outlives the rollback of its publisher to a release that does not update it.
         let publishers = nodes.replicating_addresses();
         let published = |by: &String| {
-            publishers.get(by).filter(|_| !self.is_keyless)?;
+            publishers.get(by).filter(|_| !self.node().is_keyless)?;
             let mounts = map.get(&node_key(by))?.parse().unwrap_or_default();
             Some(PeerMounts { by: by.clone(), mounts })
         };
@@ -134,7 +144,7 @@ impl MountRegistry {
         (!has_mounts).then(String::new)
     }
 
-    async fn poll(&self, nodes: &Cluster, by: &str) {
+    async fn poll(&self, nodes: &Arc<dyn MountPeers>, by: &str) {
         if let Some(advertised) = nodes.fetch_configured_mounts(by).await {
             self.adopt(advertised);
         }
@@ -143,7 +153,7 @@ impl MountRegistry {
     fn publish(&self, address: &str) {
         let (key, mounts) = (node_key(address), self.advertised());
         let published = self.map.snapshot().get(&key).and_then(|entry| entry.parse::<String>());
-        if self.is_keyless || published.unwrap_or_default() == mounts {
+        if self.node().is_keyless || published.unwrap_or_default() == mounts {
             return;
         }
         let edit = if mounts.is_empty() { Edit::Remove } else { Edit::Put(mounts.into()) };
@@ -173,7 +183,7 @@ impl MountRegistry {
                 return;
             }
         }
-        if let Err(error) = write_private(&self.opener.state.join(ADOPTED), &text) {
+        if let Err(error) = save(&self.node().state.join(ADOPTED), &text) {
             tracing::warn!(%error, "failed to save the cluster's mounts for the next start");
         }
     }

@@ -9,11 +9,11 @@ use std::{sync::Arc, time::Duration};
 use larder_core::{Freshness, freshness::DEFAULT_MAX_AGE};
 use tokio::{sync::watch, task::block_in_place};
 
-use super::MountRegistry;
+use crate::MountRegistry;
 
 impl MountRegistry {
     /// Follows `has_twin` until its sender is dropped.
-    pub(crate) async fn follow_twin(self: Arc<Self>, mut has_twin: watch::Receiver<bool>) {
+    pub async fn follow_twin(self: Arc<Self>, mut has_twin: watch::Receiver<bool>) {
         while has_twin.wait_for(|it| *it).await.is_ok() {
             tracing::error!(
                 "another node has this node's ID, so every open revalidates with the store; give \
