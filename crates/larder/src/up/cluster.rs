@@ -35,10 +35,10 @@ pub(super) struct PendingJoin {
     secret: Option<ClusterKey>,
 }
 
-/// Prepares to join the cluster, or returns `None` for a standalone node.
+/// Binds the peer listener, or returns `None` for a standalone node.
 ///
 /// # Errors
-/// If the cluster settings are unusable.
+/// If the address cannot be bound or is unreachable, or the key is missing.
 pub(super) fn join(
     config: &Config,
     id: WorkerId,
@@ -46,18 +46,48 @@ pub(super) fn join(
     state: &StateDirectory,
     clock: &Clock,
 ) -> Result<Option<PendingJoin>> {
-    let capacity = caches.iter().fold(0_u64, |sum, cache| sum.saturating_add(cache.size.0));
-    let weight = if config.cluster.cache_only { 0 } else { larder_cluster::weight_of(capacity) };
-    let member = Member { id, weight, ..Member::default() };
-    let joining = PendingJoin::prepare(&config.cluster, member, capacity, state, clock)?;
-    if joining.is_none() && state.path(MEMBERS).exists() {
-        tracing::warn!(
-            "this node was in a cluster but now runs standalone, so it misses the cluster's key \
-             changes and purges; run `larder forget {id}` on another node, and remove \
-             `{MEMBERS}` from the state directory"
-        );
-    }
-    Ok(joining)
+    let settings = &config.cluster;
+    check_peer_address(settings)?;
+    let Some(address) = settings.listen.map(|it| it.0) else {
+        if state.path(MEMBERS).exists() {
+            tracing::warn!(
+                "this node was in a cluster but now runs standalone, so it misses the cluster's \
+                 key changes and purges; run `larder forget {id}` on another node, and remove \
+                 `{MEMBERS}` from the state directory"
+            );
+        }
+        return Ok(None);
+    };
+    let capacity_bytes = caches.iter().fold(0_u64, |sum, cache| sum.saturating_add(cache.size.0));
+    let weight = if settings.cache_only { 0 } else { larder_cluster::weight_of(capacity_bytes) };
+    let join = settings.join.clone().unwrap_or_default();
+    let key = key_of(settings)?;
+    let front_end = PeerFrontEnd::bind(address, key.clone())?;
+    let zone = settings.zone.clone().unwrap_or_default();
+    let me = Member {
+        address: settings.advertise.clone().unwrap_or(front_end.address()?.to_string()),
+        zone,
+        id,
+        weight,
+        ..Member::default()
+    };
+    let (tls, clock) = (settings.tls, clock.clone());
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    let instance = Random::new().next();
+    let about = NodeInfo {
+        instance,
+        version,
+        capacity_bytes,
+        now: clock.now(),
+        has_replicator: true,
+        serves_batches: true,
+        ..NodeInfo::default()
+    };
+    let secret = key.is_secret().then(|| key.clone());
+    let roster_file = state.path(MEMBERS);
+    let settings = ClusterSettings { me, join, roster_file, key, tls, clock: clock.clone() };
+    let nodes = Cluster::new(settings, about.clone())?;
+    Ok(Some(PendingJoin { front_end, nodes, about, clock, secret }))
 }
 
 /// Validates the advertised address.
@@ -134,47 +164,6 @@ fn key_of(settings: &config::Cluster) -> Result<ClusterKey> {
 }
 
 impl PendingJoin {
-    /// Binds the peer listener, or returns `None` for a standalone node.
-    ///
-    /// # Errors
-    /// If the address cannot be bound or is unreachable, or the key is missing.
-    fn prepare(
-        settings: &config::Cluster,
-        member: Member,
-        capacity_bytes: u64,
-        state: &StateDirectory,
-        clock: &Clock,
-    ) -> Result<Option<Self>> {
-        check_peer_address(settings)?;
-        let Some(address) = settings.listen.map(|it| it.0) else { return Ok(None) };
-        let join = settings.join.clone().unwrap_or_default();
-        let key = key_of(settings)?;
-        let front_end = PeerFrontEnd::bind(address, key.clone())?;
-        let zone = settings.zone.clone().unwrap_or_default();
-        let me = Member {
-            address: settings.advertise.clone().unwrap_or(front_end.address()?.to_string()),
-            zone,
-            ..member
-        };
-        let (tls, clock) = (settings.tls, clock.clone());
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        let instance = Random::new().next();
-        let about = NodeInfo {
-            instance,
-            version,
-            capacity_bytes,
-            now: clock.now(),
-            has_replicator: true,
-            serves_batches: true,
-            ..NodeInfo::default()
-        };
-        let secret = key.is_secret().then(|| key.clone());
-        let roster_file = state.path(MEMBERS);
-        let settings = ClusterSettings { me, join, roster_file, key, tls, clock: clock.clone() };
-        let nodes = Cluster::new(settings, about.clone())?;
-        Ok(Some(Self { front_end, nodes, about, clock, secret }))
-    }
-
     /// Announces this node and starts reading from peers. Runs until the returned `JoinSet` is
     /// dropped.
     pub(super) fn start(self, components: &ServerComponents) -> (JoinSet<()>, Option<ClusterKey>) {

@@ -275,13 +275,11 @@ async fn open(
     let mounts = stores.iter().map(|store| store.record.clone()).collect();
     let mut rules = rules::from_config(config);
     rules.extend(key_store.quotas().into_iter().map(Rule::share));
-    let worker = worker::open(worker::WorkerSetup {
+    let worker = worker::open(larder_worker::WorkerParts {
         id,
         metadata: state.path("meta"),
-        caches,
-        scrub_rate: config.scrub.rate,
+        pages: worker::page_store(caches, config.scrub.rate, budget.total(), descriptors),
         rules,
-        descriptors,
         stores,
         budget,
         clock,

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens and closes the worker on blocking threads.
 
-use std::{path::PathBuf, sync::Arc};
+use std::sync::Arc;
 
-use larder_core::{ByteSize, Clock, Error, MemoryBudget, Metrics};
+use larder_core::{ByteSize, Error};
 use larder_pages::{DirectoryOptions, PageStoreOptions, ScrubOptions};
-use larder_protocol::member::WorkerId;
-use larder_worker::{OpenedMount, Rule, Worker};
+use larder_worker::{Worker, WorkerParts};
 
 use super::caches::ResolvedCache;
 use crate::exit::CliError;
@@ -20,49 +19,32 @@ const FILL_QUEUE_DIVISOR: u64 = 4;
 const BURST_QUEUE_DIVISOR: u64 = 16;
 const BURST_QUEUE_MAX: ByteSize = ByteSize(256 << 20);
 
-/// The inputs for opening the worker.
-pub(super) struct WorkerSetup<'a> {
-    pub(super) id: WorkerId,
-    pub(super) metadata: PathBuf,
-    pub(super) caches: &'a [ResolvedCache],
-    pub(super) scrub_rate: ByteSize,
-    pub(super) rules: Vec<Rule>,
-    pub(super) descriptors: u64,
-    pub(super) stores: Vec<OpenedMount>,
-    pub(super) budget: MemoryBudget,
-    pub(super) clock: Clock,
-    pub(super) metrics: Arc<Metrics>,
-}
-
-pub(super) async fn open(parts: WorkerSetup<'_>) -> Result<Arc<Worker>, CliError> {
-    let directories = parts
-        .caches
+/// Sizes the page store for a process with this memory `budget` and limit of `descriptors`.
+pub(super) fn page_store(
+    caches: &[ResolvedCache],
+    scrub_rate: ByteSize,
+    budget: u64,
+    descriptors: u64,
+) -> PageStoreOptions {
+    let directories = caches
         .iter()
         .map(|cache| DirectoryOptions { path: cache.path.clone(), capacity: cache.size })
         .collect();
     let defaults = PageStoreOptions::default();
-    let queue =
-        ByteSize(parts.budget.total() / FILL_QUEUE_DIVISOR).min(defaults.fill_queue_bytes_max);
-    let queue = ByteSize(parts.budget.total() / BURST_QUEUE_DIVISOR).clamp(queue, BURST_QUEUE_MAX);
-    let descriptors_max = (parts.descriptors / DESCRIPTORS_DIVISOR).clamp(64, 8192);
-    let pages = PageStoreOptions {
-        index_bytes_max: ByteSize(parts.budget.total()),
+    let queue = ByteSize(budget / FILL_QUEUE_DIVISOR).min(defaults.fill_queue_bytes_max);
+    let queue = ByteSize(budget / BURST_QUEUE_DIVISOR).clamp(queue, BURST_QUEUE_MAX);
+    let descriptors_max = (descriptors / DESCRIPTORS_DIVISOR).clamp(64, 8192);
+    PageStoreOptions {
+        index_bytes_max: ByteSize(budget),
         directories,
         descriptors_max: usize::try_from(descriptors_max).unwrap_or(64),
         fill_queue_bytes_max: queue,
-        scrub: ScrubOptions { bytes_per_second: parts.scrub_rate, ..ScrubOptions::default() },
+        scrub: ScrubOptions { bytes_per_second: scrub_rate, ..ScrubOptions::default() },
         ..defaults
-    };
-    let parts = larder_worker::WorkerParts {
-        id: parts.id,
-        metadata: parts.metadata,
-        pages,
-        stores: parts.stores,
-        rules: parts.rules,
-        budget: parts.budget,
-        clock: parts.clock,
-        metrics: parts.metrics,
-    };
+    }
+}
+
+pub(super) async fn open(parts: WorkerParts) -> Result<Arc<Worker>, CliError> {
     let opened = tokio::task::spawn_blocking(move || Worker::open(parts)).await;
     let opened = opened.unwrap_or_else(|error| {
         Err(Error::internal("opening the cache panicked").with_source(error))
