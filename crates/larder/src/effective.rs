@@ -136,7 +136,7 @@ pub(crate) fn state_directory(global: &GlobalArgs, sources: &ArgSources) -> Resu
             }
         }
     };
-    output::message(&format!("larder: warning: {error}"));
+    output::warning(error);
     Ok(state)
 }
 
@@ -161,34 +161,21 @@ pub(crate) fn apply(
     overrides: &Overrides,
     sources: &ArgSources,
 ) -> Result<()> {
-    if let Some(address) = &overrides.s3 {
-        layers.set("s3", "listen", address.as_str(), sources.source_of("s3"))?;
-    }
-    if let Some(address) = &overrides.http {
-        layers.set("http", "listen", address.as_str(), sources.source_of("http"))?;
-    }
-    if let Some(directory) = &overrides.fuse {
-        layers.set("fuse", "mountpoint", path_to_str(directory)?, sources.source_of("fuse"))?;
-    }
-    if let Some(address) = &overrides.peer_listen {
-        layers.set("cluster", "listen", address.as_str(), sources.source_of("peer_listen"))?;
-    }
-    if let Some(address) = &overrides.peer_advertise {
-        layers.set(
-            "cluster",
-            "advertise",
-            address.as_str(),
-            sources.source_of("peer_advertise"),
-        )?;
-    }
-    if !overrides.join.is_empty() {
-        layers.set("cluster", "join", overrides.join.clone(), sources.source_of("join"))?;
-    }
-    if overrides.cache_only {
-        layers.set("cluster", "cache_only", true, sources.source_of("cache_only"))?;
-    }
-    if let Some(file) = &overrides.cluster_key {
-        layers.set("cluster", "key_file", path_to_str(file)?, sources.source_of("cluster_key"))?;
+    let text = |it: &Option<String>| Ok(it.clone().map(Value::from));
+    let path =
+        |it: &Option<PathBuf>| it.as_deref().map(|it| path_to_str(it).map(Value::from)).transpose();
+    let join = (!overrides.join.is_empty()).then(|| overrides.join.clone().into());
+    for (flag, section, name, value) in [
+        ("s3", "s3", "listen", text(&overrides.s3)),
+        ("http", "http", "listen", text(&overrides.http)),
+        ("fuse", "fuse", "mountpoint", path(&overrides.fuse)),
+        ("peer_listen", "cluster", "listen", text(&overrides.peer_listen)),
+        ("peer_advertise", "cluster", "advertise", text(&overrides.peer_advertise)),
+        ("join", "cluster", "join", Ok(join)),
+        ("cache_only", "cluster", "cache_only", Ok(overrides.cache_only.then_some(true.into()))),
+        ("cluster_key", "cluster", "key_file", path(&overrides.cluster_key)),
+    ] {
+        value?.map_or(Ok(()), |it| layers.set(section, name, it, sources.source_of(flag)))?;
     }
     apply_mounts_and_caches(layers, overrides, sources)
 }

@@ -22,6 +22,13 @@ pub(crate) enum Format {
     Json,
 }
 
+impl Format {
+    /// Writes one line to stdout: `value` as JSON, or else `text`.
+    pub(crate) fn print(self, value: &impl Serialize, text: &str) -> Result<(), CliError> {
+        if self == Self::Json { json(value) } else { line(text) }
+    }
+}
+
 /// How text for stdout is laid out.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terminal {
@@ -102,6 +109,11 @@ impl BestEffortOutput {
 /// Prints a line to stderr, ignoring write errors.
 pub(crate) fn message(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
+}
+
+/// Prints a warning to stderr.
+pub(crate) fn warning(text: impl std::fmt::Display) {
+    message(&format!("larder: warning: {text}"));
 }
 
 /// Returns whether stderr is a terminal, where a progress bar can be drawn.

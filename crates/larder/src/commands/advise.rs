@@ -1,19 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder advise`: estimates the savings at half, twice and four times the cache size.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use comfy_table::Table;
 use larder_client::advice::{CapacityAdvice, Evidence, Savings, SizeAdvice};
-use larder_control::{ControlClient, StatusDocument};
 use larder_core::ByteSize;
 use serde::Serialize;
 
-use super::display::{self, table};
-use crate::{
-    exit::CliError,
-    output::{self, Format},
+use super::{
+    display::{self, table},
+    server,
 };
+use crate::{exit::CliError, output::Format};
 
 /// One worker's advice, as printed by `--json`.
 #[derive(Serialize)]
@@ -23,14 +22,10 @@ struct WorkerAdvice<'a> {
     advice: &'a CapacityAdvice,
 }
 
-pub(super) async fn run(control: ControlClient, format: Format) -> Result<(), CliError> {
-    let status: StatusDocument = control.get("/v1/status", &[]).await?;
-    for report in &status.workers {
+pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
+    for report in &server::status(state).await?.workers {
         let (worker, advice) = (report.id.as_str(), &report.advice);
-        match format {
-            Format::Json => output::json(&WorkerAdvice { worker, advice })?,
-            Format::Text => output::line(&text(worker, advice))?,
-        }
+        format.print(&WorkerAdvice { worker, advice }, &text(worker, advice))?;
     }
     Ok(())
 }

@@ -2,8 +2,6 @@
 //! Runs an operation on many files concurrently. Each failure is reported and does not stop the
 //! other files.
 
-use std::time::Duration;
-
 use futures::{Stream, StreamExt};
 use indicatif::{HumanBytes, ProgressBar};
 use larder_core::Clock;
@@ -89,16 +87,13 @@ where
         print_failure(path, failure);
     }
     if format == Format::Text {
-        output::message(&summary(files, bytes, clock.elapsed().saturating_sub(started)));
+        let took = display::duration(clock.elapsed().saturating_sub(started));
+        output::message(&format!("{}, {} in {took}", count(files, "file"), HumanBytes(bytes)));
     }
     match failed {
         0 => printer.finish(),
         _ => Err(CliError::new(Exit::Failed, count(failed, "file") + " failed; see above")),
     }
-}
-
-fn summary(files: u64, bytes: u64, took: Duration) -> String {
-    format!("{}, {} in {}", count(files, "file"), HumanBytes(bytes), display::duration(took))
 }
 
 /// Returns the destination for `name`: inside `to` if that ends with a slash, otherwise `to`

@@ -8,17 +8,14 @@ use larder_control::{ControlClient, StatusDocument};
 use larder_core::{ByteSize, Error};
 
 use super::status;
-use crate::{
-    cache_arguments::CacheCommand,
-    exit::CliError,
-    output::{self, Format},
-};
+use crate::{cache_arguments::CacheCommand, exit::CliError, output::Format};
 
 pub(super) async fn run(
-    control: ControlClient,
+    state: &Path,
     command: &CacheCommand,
     format: Format,
 ) -> Result<(), CliError> {
+    let control = ControlClient::connect(state).await?;
     let disks: Vec<DiskReport> = match request(command)? {
         Some(request) => control.post("/v1/cache", &request).await?,
         None => {
@@ -26,10 +23,7 @@ pub(super) async fn run(
             status.workers.into_iter().flat_map(|worker| worker.disks).collect()
         }
     };
-    if format == Format::Json {
-        return output::json(&disks);
-    }
-    output::line(&status::disks(&disks))
+    format.print(&disks, &status::disks(&disks))
 }
 
 fn request(command: &CacheCommand) -> Result<Option<CacheRequest>, Error> {

@@ -74,7 +74,7 @@ fn print_result(
     warnings: Vec<String>,
     format: Format,
 ) -> Result<(), CliError> {
-    warnings.iter().for_each(|it| output::message(&format!("larder: warning: {it}")));
+    warnings.iter().for_each(output::warning);
     let checked = match &outcome {
         Ok(effective) => ConfigCheckReport {
             file: effective.file.as_deref().map(|file| file.display().to_string()),

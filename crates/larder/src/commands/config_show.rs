@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use larder_control::{ControlClient, RunningConfig};
+use larder_control::RunningConfig;
 use tokio::time::timeout;
 
-use super::block_on;
+use super::{block_on, server};
 use crate::{
     config::{ConfigSource, EffectiveSetting},
     effective::EffectiveConfig,
@@ -34,7 +34,7 @@ pub(super) fn run(
         print(&EffectiveSetting { key: setting.key, value, source: setting.source }, format)?;
     }
     output::message("larder: these are the settings of the running server");
-    running.pending.iter().for_each(|it| output::message(&format!("larder: warning: {it}")));
+    running.pending.iter().for_each(output::warning);
     Ok(())
 }
 
@@ -46,18 +46,14 @@ fn running_config(own: &EffectiveConfig, state: &std::path::Path) -> Option<Runn
     if settings.iter().any(|it| it.key != "state" && overrides.contains(&it.source)) {
         return None;
     }
-    let request = async { ControlClient::connect(state).await?.get("/v1/config", &[]).await };
+    let request = server::get(state, "/v1/config", &[]);
     let response = block_on(async { Ok(timeout(RESPONSE_WAIT_MAX, request).await) });
     let running: RunningConfig = response.ok()?.ok()?.ok()?;
     (own.file.is_none() || own.absolute_file() == running.file).then_some(running)
 }
 
 fn print(setting: &EffectiveSetting, format: Format) -> Result<(), CliError> {
-    match (format, &setting.value) {
-        (Format::Json, _) => output::json(setting),
-        (Format::Text, Some(value)) => {
-            output::line(&format!("{} = {value}  # {}", setting.key, setting.source))
-        }
-        (Format::Text, None) => output::line(&format!("# {} is not set", setting.key)),
-    }
+    let EffectiveSetting { key, value, source } = setting;
+    let text = value.as_ref().map(|value| format!("{key} = {value}  # {source}"));
+    format.print(setting, &text.unwrap_or_else(|| format!("# {key} is not set")))
 }

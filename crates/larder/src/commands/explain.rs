@@ -7,7 +7,7 @@ use larder_client::rights::PolicyDecision;
 use larder_core::ByteSize;
 use serde::Serialize;
 
-use super::{display, single_file::is_directory, waiting_requests};
+use super::{display, server, single_file::is_directory, waiting_requests};
 use larder_control::{ControlClient, ExplainResponse};
 
 use crate::{
@@ -79,7 +79,7 @@ pub(super) async fn run(
 
 /// `larder explain --as KEY`: shows which actions a named key may perform on the path.
 pub(super) async fn permissions(
-    control: ControlClient,
+    state: &Path,
     options: &Explain,
     format: Format,
 ) -> Result<(), CliError> {
@@ -90,7 +90,8 @@ pub(super) async fn permissions(
     ];
     let query: Vec<_> =
         query.into_iter().filter_map(|(name, value)| Some((name, value?.as_str()))).collect();
-    let decisions: BTreeMap<String, PolicyDecision> = control.get("/v1/decisions", &query).await?;
+    let decisions: BTreeMap<String, PolicyDecision> =
+        server::get(state, "/v1/decisions", &query).await?;
     if format == Format::Json {
         return output::json(&decisions);
     }

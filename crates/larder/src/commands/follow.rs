@@ -3,7 +3,7 @@
 //! and otherwise as a line every few seconds. It can also be printed as JSON. The job keeps running
 //! if the command exits.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use indicatif::{HumanBytes, ProgressBar};
 use larder_control::{
@@ -16,7 +16,7 @@ use larder_core::Clock;
 use serde::Serialize;
 use tokio::signal::ctrl_c;
 
-use super::{display, filter_warnings, locations::resolve_options};
+use super::{display, filter_warnings, locations::resolve_options, server};
 use crate::{
     exit::{CliError, Exit},
     job_arguments::{JobArgs, ReportWriter},
@@ -28,7 +28,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A job to submit, and how to report on it.
 pub(super) struct JobSubmission<'a> {
-    pub(super) state: &'a std::path::Path,
+    pub(super) state: &'a Path,
     pub(super) work: JobKind,
     /// Identifies the local directory that the job works on, if any.
     pub(super) seen: Option<DirectoryIdentity>,
@@ -61,8 +61,7 @@ impl JobSubmission<'_> {
     pub(super) async fn retry(self, id: &str) -> Result<(), CliError> {
         let report = self.choose.create_report()?;
         let body = RetryBody { id: id.to_owned(), names_files: self.needs_file_results() };
-        let started =
-            ControlClient::connect(self.state).await?.post("/v1/jobs/retry", &body).await?;
+        let started = server::post(self.state, "/v1/jobs/retry", &body).await?;
         self.watch_and_report(started, report).await
     }
 
@@ -125,7 +124,7 @@ impl JobSubmission<'_> {
         let &Self { state, missing, detach, format, .. } = self;
         announce_snapshot(&started.job.options, format);
         if detach {
-            return print_started(&started, format);
+            return format.print(&started, &started.job.id);
         }
         let id = started.job.id;
         if let (Some(window), Format::Text) = (&started.job.options.window, format) {
@@ -149,9 +148,7 @@ impl JobSubmission<'_> {
         if self.choose.dry_run && format == Format::Json {
             printer.json(&last);
         }
-        for warning in filter_warnings::for_job(&last, self.choose.is_internal) {
-            output::message(&format!("larder: warning: {warning}"));
-        }
+        filter_warnings::for_job(&last, self.choose.is_internal).iter().for_each(output::warning);
         report_outcome(&last, missing, format)?;
         printer.finish()
     }
@@ -208,21 +205,22 @@ impl JobSubmission<'_> {
 
 /// Starts a job that takes no options, and prints it without waiting for it.
 pub(super) async fn start_detached(
-    control: ControlClient,
+    state: &Path,
     work: JobKind,
     format: Format,
 ) -> Result<(), CliError> {
     let options = JobOptions::default();
     let body = JobBody { work, seen: None, names_files: false, options, files: None };
-    print_started(&control.post("/v1/jobs", &body).await?, format)
+    let started: JobReport = server::post(state, "/v1/jobs", &body).await?;
+    format.print(&started, &started.job.id)
 }
 
 /// Says which snapshot of a table a job loads.
 fn announce_snapshot(options: &JobOptions, format: Format) {
     let snapshot = options.table.as_ref().and_then(|table| table.snapshot.as_ref());
     if let Some(skipped) = snapshot.map(|it| it.skipped_files).filter(|it| *it > 0) {
-        output::message(&format!(
-            "larder: warning: skipping {skipped} of the table's files, which are outside its \
+        output::warning(format!(
+            "skipping {skipped} of the table's files, which are outside its \
              directory; if you trust the table's writers, load them with --external-files"
         ));
     }
@@ -239,16 +237,9 @@ fn announce_snapshot(options: &JobOptions, format: Format) {
     }
 }
 
-fn print_started(started: &JobReport, format: Format) -> Result<(), CliError> {
-    match format {
-        Format::Json => output::json(started),
-        Format::Text => output::line(&started.job.id),
-    }
-}
-
 /// Shows a job's progress until it finishes, and calls `on_report` for each update.
 pub(super) async fn watch(
-    state: &std::path::Path,
+    state: &Path,
     id: &str,
     format: Format,
     mut on_report: impl FnMut(&JobReport),
@@ -304,12 +295,7 @@ pub(super) fn report_outcome(
         path => format!("{path}: {}", fault.why),
     };
     match (files, counters.errors.as_slice()) {
-        _ if last.why.is_some() => {
-            counters
-                .errors
-                .iter()
-                .for_each(|it| output::message(&format!("larder: {}", named(it))));
-        }
+        _ if last.why.is_some() => {}
         // It is not an error if nothing was cached.
         (0, []) if matches!(last.job.work, JobKind::Free { .. }) => {}
         (0, []) if last.state == JobState::Done => {
@@ -320,10 +306,9 @@ pub(super) fn report_outcome(
             return Err(CliError::new(fault.kind.into(), named(fault)));
         }
         (0, [fault]) => return Err(CliError::new(Exit::Failed, named(fault))),
-        (_, faults) => {
-            faults.iter().for_each(|it| output::message(&format!("larder: {}", named(it))))
-        }
+        _ => {}
     }
+    counters.errors.iter().for_each(|it| output::message(&format!("larder: {}", named(it))));
     if format == Format::Text && (files > 0 || last.why.is_none()) {
         output::message(&summary(last));
     }

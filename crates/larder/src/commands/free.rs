@@ -4,28 +4,23 @@
 use std::path::Path;
 
 use larder_client::message::FreeReply;
-use larder_control::{ControlClient, FreeBody, job::JobKind};
+use larder_control::{FreeBody, job::JobKind};
 use larder_core::ByteSize;
 
-use super::{display::count, follow::start_detached, single_file::is_directory};
+use super::{display::count, follow::start_detached, server, single_file::is_directory};
 use crate::{
     arguments::Free,
     exit::{CliError, Exit},
     output::{self, Format},
 };
 
-pub(super) async fn run(
-    state: &Path,
-    control: ControlClient,
-    options: &Free,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
     let (path, recursive) = (options.path.clone(), options.recursive);
     if options.detach {
-        return start_detached(control, JobKind::Free { path, recursive }, format).await;
+        return start_detached(state, JobKind::Free { path, recursive }, format).await;
     }
     let body = FreeBody { path, recursive };
-    let freed: FreeReply = control.post("/v1/free", &body).await?;
+    let freed: FreeReply = server::post(state, "/v1/free", &body).await?;
     let printed = match format {
         Format::Json => output::json(&freed),
         Format::Text => print_result(state, options, &freed).await,

@@ -3,12 +3,14 @@
 
 use std::path::Path;
 
-use larder_control::ControlClient;
 use larder_core::ByteSize;
 use larder_overview::{Overview, TopRow, TrafficStats};
 use larder_settings::HumanDuration;
 
-use super::display::{self, table};
+use super::{
+    display::{self, table},
+    server,
+};
 use crate::{
     exit::{CliError, Exit},
     output::{self, Format},
@@ -99,8 +101,7 @@ async fn show(
     as_text: impl Fn(&Overview) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
-    let overview: Overview =
-        ControlClient::connect(state).await?.get("/v1/overview", &[("seconds", &seconds)]).await?;
+    let overview: Overview = server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?;
     match format {
         Format::Json => output::json(&overview)?,
         Format::Text => as_text(&overview)?,

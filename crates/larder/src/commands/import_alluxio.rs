@@ -48,11 +48,8 @@ pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliErr
         return Err(CliError::new(Exit::Usage, message));
     }
     files.iter().try_for_each(|file| write(&args.output, file))?;
-    match format {
-        Format::Json => output::json(&JsonReport { files: &paths, report: &report })?,
-        Format::Text => output::line(&text(&report, &paths))?,
-    }
-    report.warnings.iter().for_each(|it| output::message(&format!("larder: warning: {it}")));
+    format.print(&JsonReport { files: &paths, report: &report }, &text(&report, &paths))?;
+    report.warnings.iter().for_each(output::warning);
     match report.mounts.iter().filter(|it| it.error.is_some()).count() {
         0 => Ok(()),
         skipped => {

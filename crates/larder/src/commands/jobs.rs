@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use indicatif::HumanBytes;
 use larder_control::{
-    ControlClient, JobStateBody,
+    JobStateBody,
     job::{JobKind, JobRate, JobReport, JobState},
     job_health::JobOutcome,
 };
@@ -13,7 +13,7 @@ use larder_control::{
 use super::{
     display,
     follow::{JobSubmission, report_outcome, watch},
-    layout,
+    layout, server,
 };
 use crate::{
     arguments::{JobCommand, Jobs},
@@ -26,8 +26,7 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
     if let Some(command) = &options.order {
         return change_state(state, command, format).await;
     }
-    let jobs: Vec<JobReport> =
-        ControlClient::connect(state).await?.get("/v1/jobs", &[("all_kinds", "true")]).await?;
+    let jobs: Vec<JobReport> = server::get(state, "/v1/jobs", &[("all_kinds", "true")]).await?;
     let Some(id) = &options.id else {
         return print_jobs(&jobs, format);
     };
@@ -74,12 +73,7 @@ async fn change_state(state: &Path, command: &JobCommand, format: Format) -> Res
         JobCommand::Stop(job) => (&job.id, JobState::Stopped),
     };
     let body = JobStateBody { id: id.clone(), state: course };
-    match ControlClient::connect(state)
-        .await?
-        .post("/v1/jobs/order", &body)
-        .await
-        .map_err(CliError::from)
-    {
+    match server::post(state, "/v1/jobs/order", &body).await.map_err(CliError::from) {
         Ok(job) => print_job(&job, format),
         // No store is unavailable here: some node has not confirmed the change.
         Err(error) if error.exit == Exit::Unavailable => {
@@ -105,10 +99,7 @@ fn print_jobs(jobs: &[JobReport], format: Format) -> Result<(), CliError> {
 fn print_job(report: &JobReport, format: Format) -> Result<(), CliError> {
     // Compute the outcome here, because a server from an earlier release does not send it.
     let outcome = JobOutcome::from_report(report);
-    match format {
-        Format::Json => output::json(&JobReport { outcome, ..report.clone() }),
-        Format::Text => output::line(&row(report).join("  ")),
-    }
+    format.print(&JobReport { outcome, ..report.clone() }, &row(report).join("  "))
 }
 
 fn row(report: &JobReport) -> [String; 5] {

@@ -11,11 +11,10 @@ use larder_client::rights::{
     Policy,
     key_store::{KeyChange, KeyChangeResult, KeyOperation, KeyReport},
 };
-use larder_control::ControlClient;
 use larder_core::{ByteSize, Error, Result};
 use larder_replication::describe_unconfirmed;
 
-use super::display;
+use super::{display, server};
 use crate::{
     credentials::read_single_profile,
     exit::{CliError, Exit},
@@ -35,8 +34,7 @@ pub(super) async fn run(
     command: KeysCommand,
     format: Format,
 ) -> Result<(), CliError> {
-    let known =
-        async || ControlClient::connect(state).await?.get::<Vec<KeyReport>>(ROUTE, &[]).await;
+    let known = async || server::get::<Vec<KeyReport>>(state, ROUTE, &[]).await;
     let read_credentials =
         |file: Option<PathBuf>| file.as_deref().map(read_single_profile).transpose();
     let changes = match command {
@@ -49,20 +47,15 @@ pub(super) async fn run(
         }
         KeysCommand::Show { name } => return show(&known().await?, &name, format),
         KeysCommand::Add { key, credentials } => {
-            vec![KeyChange {
-                credentials: read_credentials(credentials)?,
-                ..change_from_args(key, KeyOperation::Add)?
-            }]
+            let credentials = read_credentials(credentials)?;
+            vec![KeyChange { credentials, ..change_from_args(key, KeyOperation::Add)? }]
         }
         KeysCommand::Set(key) => vec![change_from_args(key, KeyOperation::Set)?],
         KeysCommand::Remove { name } => vec![change(name, KeyOperation::Remove)],
         KeysCommand::Rotate { name, keep, credentials } => {
             let keep_s = u32::try_from(keep.0.as_secs()).unwrap_or(u32::MAX);
-            vec![KeyChange {
-                keep_s,
-                credentials: read_credentials(credentials)?,
-                ..change(name, KeyOperation::Rotate)
-            }]
+            let credentials = read_credentials(credentials)?;
+            vec![KeyChange { keep_s, credentials, ..change(name, KeyOperation::Rotate) }]
         }
         KeysCommand::Apply { directory, prune, dry_run } => {
             let changes = changes_from_directory(&directory, &known().await?, prune)?;
@@ -73,14 +66,14 @@ pub(super) async fn run(
         }
     };
     let KeyChangeResult { keys, unconfirmed: unconfirmed_nodes, superseded: overtaken } =
-        ControlClient::connect(state).await?.post(ROUTE, &changes).await?;
+        server::post(state, ROUTE, &changes).await?;
     let printed = keys.iter().try_for_each(|key| print_key(key, format));
     let is_added = |name| changes.iter().any(|it| it.verb == KeyOperation::Add && it.name == name);
     for KeyReport { name, .. } in
         keys.iter().filter(|it| it.policy.is_none() && is_added(&*it.name))
     {
-        output::message(&format!(
-            "larder: warning: {name} has no policy, so it can only access mounts with authorize \
+        output::warning(format!(
+            "{name} has no policy, so it can only access mounts with authorize \
              = \"store\"; attach one with `larder keys set {name} --policy FILE`"
         ));
     }
@@ -103,8 +96,8 @@ pub(super) async fn run(
 fn warn_of_unknown_conditions(KeyChange { name, policy, .. }: &KeyChange) {
     let policy = policy.as_deref().and_then(|text| Policy::parse(text, name, name).ok());
     for (statement, key) in policy.iter().flat_map(Policy::unknown_conditions) {
-        output::message(&display::sanitize(&format!(
-            "larder: warning: statement {statement} tests {key}, which Larder can't know, so the \
+        output::warning(display::sanitize(&format!(
+            "statement {statement} tests {key}, which Larder can't know, so the \
              condition never holds in an Allow and always holds in a Deny; use resources instead"
         )));
     }
@@ -185,10 +178,10 @@ fn print_dry_run(changes: &[KeyChange], format: Format) -> Result<(), CliError> 
             KeyOperation::Rotate => "rotate",
             KeyOperation::Remove => "remove",
         };
-        match format {
-            Format::Json => output::json(&serde_json::json!({ "name": name, "verb": verb })),
-            Format::Text => output::line(&format!("would {word} {name}")),
-        }
+        format.print(
+            &serde_json::json!({ "name": name, "verb": verb }),
+            &format!("would {word} {name}"),
+        )
     })
 }
 

@@ -6,8 +6,7 @@ use std::{path::Path, time::Duration};
 use larder_client::message::LeaveReport;
 use larder_core::{ByteSize, Clock};
 
-use larder_control::ControlClient;
-
+use super::server;
 use crate::{
     exit::CliError,
     output::{self, BestEffortOutput, Format},
@@ -22,8 +21,7 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
     let mut last_printed = Duration::ZERO;
     let mut printer = BestEffortOutput::default();
     loop {
-        let control = ControlClient::connect(state).await?;
-        let report: LeaveReport = control.post("/v1/leave", &()).await?;
+        let report: LeaveReport = server::post(state, "/v1/leave", &()).await?;
         if format == Format::Json {
             printer.json(&report);
         } else if report.alone {

@@ -8,10 +8,10 @@ use std::{
 };
 
 use larder_client::message::ListPage;
-use larder_control::{ControlClient, DirectoryIdentity, StatResponse, job::JobOptions};
+use larder_control::{ControlClient, DirectoryIdentity, job::JobOptions};
 use larder_core::Path;
 
-use super::batch::target;
+use super::{batch::target, server};
 use crate::{
     exit::{CliError, Exit},
     job_arguments::JobArgs,
@@ -81,11 +81,7 @@ impl LocationKind {
         let below = [("path", &*format!("{text}/")), ("delimiter", "/"), ("max", "1")];
         let page = ControlClient::connect(state).await?.get::<ListPage>("/v1/list", &below).await;
         let is_file = page.is_ok_and(|page| page.entries.is_empty() && page.prefixes.is_empty())
-            && ControlClient::connect(state)
-                .await?
-                .get::<StatResponse>("/v1/stat", &[("path", text)])
-                .await
-                .is_ok();
+            && server::stat(state, text).await.is_ok();
         Ok(if is_file { Self::File } else { Self::Directory })
     }
 }

@@ -4,12 +4,11 @@
 
 use std::path::Path as Directory;
 
-use larder_client::message::{ListEntry, ListPage};
-use larder_control::{ControlClient, StatResponse, StatusDocument};
-use larder_core::Path;
+use larder_client::message::ListPage;
+use larder_core::{FileStatus, Path};
 use serde::Serialize;
 
-use super::{display, skipped::SkippedBaseline};
+use super::{display, server, skipped::SkippedBaseline};
 use crate::{
     arguments::Ls,
     exit::CliError,
@@ -31,7 +30,8 @@ struct LsOutput<'a> {
 
 pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> Result<(), CliError> {
     if options.path.trim_matches('/').is_empty() {
-        return mounts(state, format).await;
+        let mounts = server::status(state).await?.mounts;
+        return mounts.iter().try_for_each(|it| format.print(it, &format!("{}/", it.name)));
     }
     let path: Path = options.path.parse()?;
     let listing = Listing { state, options, format, mount: &path };
@@ -42,32 +42,12 @@ pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> Resu
         if options.recursive { Some(SkippedBaseline::capture(state, &path).await?) } else { None };
     let found = listing.print_all(&prefix).await?;
     if let Some(baseline) = baseline {
-        baseline
-            .since(state)
-            .await?
-            .iter()
-            .for_each(|it| output::message(&format!("larder: {}", it.message)));
+        let skipped = baseline.since(state).await?;
+        skipped.iter().for_each(|it| output::message(&format!("larder: {it}")));
     }
     if found == 0 && !key.is_empty() && !key.ends_with('/') {
         // Not a directory: list the file itself, or fail if it does not exist.
-        let control = ControlClient::connect(state).await?;
-        let answer: StatResponse = control.get("/v1/stat", &[("path", &options.path)]).await?;
-        return listing.entry(
-            &ListEntry { key: path.key.clone(), status: answer.status, storage_class: None },
-            "",
-        );
-    }
-    Ok(())
-}
-
-async fn mounts(state: &Directory, format: Format) -> Result<(), CliError> {
-    let status: StatusDocument =
-        ControlClient::connect(state).await?.get("/v1/status", &[]).await?;
-    for mount in &status.mounts {
-        match format {
-            Format::Json => output::json(mount)?,
-            Format::Text => output::line(&format!("{}/", mount.name))?,
-        }
+        return listing.entry(key, Some(&server::stat(state, &options.path).await?.status), "");
     }
     Ok(())
 }
@@ -89,8 +69,7 @@ impl Listing<'_> {
             let delimiter = if self.options.recursive { "" } else { "/" };
             let mut query = vec![("path", path.as_str()), ("delimiter", delimiter)];
             query.extend(token.as_deref().map(|token| ("token", token)));
-            let control = ControlClient::connect(self.state).await?;
-            let page: ListPage = control.get("/v1/list", &query).await?;
+            let page: ListPage = server::get(self.state, "/v1/list", &query).await?;
             self.page(&page, prefix)?;
             count += page.entries.len() + page.prefixes.len();
             token = page.next;
@@ -105,48 +84,29 @@ impl Listing<'_> {
         let mut prefixes = page.prefixes.iter().peekable();
         for entry in &page.entries {
             while let Some(first) = prefixes.next_if(|first| first.as_str() < entry.key.as_str()) {
-                self.directory(first, prefix)?;
+                self.entry(first, None, prefix)?;
             }
-            self.entry(entry, prefix)?;
+            self.entry(entry.key.as_str(), Some(&entry.status), prefix)?;
         }
-        prefixes.try_for_each(|rest| self.directory(rest, prefix))
+        prefixes.try_for_each(|rest| self.entry(rest, None, prefix))
     }
 
-    fn directory(&self, key: &str, prefix: &str) -> Result<(), CliError> {
-        let name = key.strip_prefix(prefix).unwrap_or(key);
-        if self.format == Format::Json {
-            let path = format!("/{}/{key}", self.mount.mount);
-            let kind = "directory";
-            return output::json(&LsOutput {
-                path,
-                kind,
-                length: None,
-                modified: None,
-                version: None,
-            });
+    /// Prints a file, or a directory if there is no `status`.
+    fn entry(&self, key: &str, status: Option<&FileStatus>, prefix: &str) -> Result<(), CliError> {
+        let name = key.strip_prefix(prefix).filter(|name| status.is_none() || !name.is_empty());
+        let name = name.unwrap_or(key);
+        if self.format == Format::Text && !self.options.long {
+            return output::line(name);
         }
-        if self.options.long {
-            return output::line(&format!("{:>14}  {:20}  {name}", "-", "-"));
-        }
-        output::line(name)
-    }
-
-    fn entry(&self, entry: &ListEntry, prefix: &str) -> Result<(), CliError> {
-        let (key, status) = (entry.key.as_str(), &entry.status);
-        let name = key.strip_prefix(prefix).filter(|name| !name.is_empty()).unwrap_or(key);
-        if self.format == Format::Json {
-            return output::json(&LsOutput {
-                path: format!("/{}/{key}", self.mount.mount),
-                kind: "file",
-                length: Some(status.length),
-                modified: Some(display::timestamp(status.modified)),
-                version: Some(status.version.as_str()),
-            });
-        }
-        if self.options.long {
-            let modified = display::timestamp(status.modified);
-            return output::line(&format!("{:>14}  {modified:20}  {name}", status.length));
-        }
-        output::line(name)
+        let line = LsOutput {
+            path: format!("/{}/{key}", self.mount.mount),
+            kind: if status.is_some() { "file" } else { "directory" },
+            length: status.map(|it| it.length),
+            modified: status.map(|it| display::timestamp(it.modified)),
+            version: status.map(|it| it.version.as_str()),
+        };
+        let length = line.length.map_or("-".to_owned(), |it| it.to_string());
+        let modified = line.modified.as_deref().unwrap_or("-");
+        self.format.print(&line, &format!("{length:>14}  {modified:20}  {name}"))
     }
 }

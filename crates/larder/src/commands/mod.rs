@@ -35,6 +35,7 @@ mod purge;
 mod put;
 mod reload;
 mod restart;
+mod server;
 mod single_file;
 mod skipped;
 mod snapshot;
@@ -44,9 +45,7 @@ mod sync;
 mod transfer;
 mod waiting_requests;
 
-use std::path::PathBuf;
-
-use larder_control::ControlClient;
+use std::path::Path;
 
 use crate::{
     arguments::{ArgSources, Arguments, Command, Copy, Explain, Free, GlobalArgs, Remove, Up},
@@ -58,7 +57,7 @@ use crate::{
 };
 use cp::SourceAction;
 pub(crate) use restart::RestartArgs;
-use single_file::FileCommand;
+use single_file::run_on_file;
 use status::Detail;
 
 /// Resolves the path arguments and runs the command.
@@ -66,7 +65,7 @@ pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> Result<(), CliE
     let Arguments { everywhere, mut command } = arguments;
     paths::resolve(&mut command, &|| {
         let state = state_directory(&everywhere, sources)?;
-        block_on(async { Ok(ControlClient::connect(&state).await?.get("/v1/status", &[]).await?) })
+        block_on(async { Ok(server::status(&state).await?) })
     })?;
     let takes_local_paths = matches!(
         command,
@@ -105,7 +104,7 @@ fn dispatch(
         Command::Keep(it) => keeper::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Csi(it) => crate::csi::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Doctor(overrides) => doctor::run(&everywhere, &overrides, sources, format),
-        Command::Reload => with_control(state()?, async |it| reload::run(it, format).await),
+        Command::Reload => block_on(reload::run(&state()?, format)),
         Command::Top { since } => block_on(history::top(&state()?, &since, format)),
         Command::Status { since: Some(it), .. } => {
             block_on(history::status(&state()?, &it, format))
@@ -114,42 +113,34 @@ fn dispatch(
             block_on(status::run(&state()?, Detail::Full, format))
         }
         Command::Status { .. } => block_on(status::run(&state()?, Detail::Summary, format)),
-        Command::Advise => {
-            with_control(state()?, async |control| advise::run(control, format).await)
-        }
+        Command::Advise => block_on(advise::run(&state()?, format)),
         Command::Ls(options) => block_on(ls::run(&state()?, &options, format)),
-        Command::Stat(args) => {
-            let verb = FileCommand { name: "stat", alternative: "larder ls --long" };
-            let stat = async |control| stat::run(control, &args.path, format).await;
-            with_file(state()?, verb, &args.path, stat)
+        Command::Stat(it) => {
+            let stat = async |control| stat::run(control, &it.path, format).await;
+            block_on(run_on_file(&state()?, ("stat", "ls --long"), &it.path, stat))
         }
-        Command::Cat(options) => {
-            let verb = FileCommand { name: "cat", alternative: "larder ls" };
-            let cat = async |control| cat::run(control, &options).await;
-            with_file(state()?, verb, &options.path, cat)
+        Command::Cat(it) => {
+            let cat = async |control| cat::run(control, &it).await;
+            block_on(run_on_file(&state()?, ("cat", "ls"), &it.path, cat))
         }
         Command::Load(options) => block_on(load::run(&state()?, options, format)),
         Command::Sync(options) => block_on(sync::sync(&state()?, &options, format)),
         Command::Verify(options) => block_on(sync::verify(&state()?, &options, format)),
         Command::Jobs(options) => block_on(jobs::run(&state()?, &options, format)),
-        Command::Free(options) => evict(state()?, &options, format),
+        Command::Free(options) => evict(&state()?, &options, format),
         Command::Put(options) => block_on(put::run(&state()?, &options, format)),
         Command::Cp(options) => copy(&state()?, &options, SourceAction::Keep, format),
         Command::Mv(options) => copy(&state()?, &options, SourceAction::Remove, format),
         Command::Rm(options) => remove(&state()?, &options, format),
-        Command::Cache(subcommand) => {
-            with_control(state()?, async |control| cache::run(control, &subcommand, format).await)
-        }
+        Command::Cache(subcommand) => block_on(cache::run(&state()?, &subcommand, format)),
         Command::Leave => block_on(leave::run(&state()?, format)),
         Command::Forget { nodes } => block_on(forget::run(&state()?, &nodes, format)),
         Command::Snapshot(subcommand) => block_on(snapshot::run(&state()?, subcommand, format)),
         Command::Check(options) => block_on(sync::check(&state()?, &options, format)),
         Command::Mount(subcommand) => block_on(mount::run(&state()?, subcommand, format)),
         Command::Keys(subcommand) => block_on(keys::run(&state()?, subcommand, format)),
-        Command::Purge(args) => {
-            with_control(state()?, async |it| purge::run(it, &args.path, format).await)
-        }
-        Command::Explain(args) => explain(state()?, &args, format),
+        Command::Purge(args) => block_on(purge::run(&state()?, &args.path, format)),
+        Command::Explain(args) => explain(&state()?, &args, format),
     }
 }
 
@@ -160,36 +151,34 @@ fn start(effective: EffectiveConfig, options: &Up, format: Format) -> Result<(),
     }
 }
 
-fn evict(state: PathBuf, options: &Free, format: Format) -> Result<(), CliError> {
-    let free = async |control| free::run(&state, control, options, format).await;
+fn evict(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
+    let free = async || free::run(state, options, format).await;
     if options.recursive {
-        return with_control(state.clone(), free);
+        return block_on(free());
     }
-    let verb = FileCommand { name: "free", alternative: "larder free --recursive" };
-    with_file(state.clone(), verb, &options.path, free)
+    block_on(run_on_file(state, ("free", "free --recursive"), &options.path, async |_| {
+        free().await
+    }))
 }
 
-fn remove(state: &std::path::Path, options: &Remove, format: Format) -> Result<(), CliError> {
+fn remove(state: &Path, options: &Remove, format: Format) -> Result<(), CliError> {
     if options.recursive {
         return block_on(cp::remove(state, options, format));
     }
-    let verb = FileCommand { name: "rm", alternative: "larder rm --recursive" };
     let remove = async |_| cp::remove(state, options, format).await;
-    with_file(state.to_owned(), verb, &options.path, remove)
+    block_on(run_on_file(state, ("rm", "rm --recursive"), &options.path, remove))
 }
 
-fn explain(state: PathBuf, args: &Explain, format: Format) -> Result<(), CliError> {
+fn explain(state: &Path, args: &Explain, format: Format) -> Result<(), CliError> {
     if args.key.is_some() {
-        return with_control(state, async |it| explain::permissions(it, args, format).await);
+        return block_on(explain::permissions(state, args, format));
     }
-    let verb = FileCommand { name: "explain", alternative: "larder ls" };
-    with_file(state.clone(), verb, &args.path, async |it| {
-        explain::run(it, &state, &args.path, format).await
-    })
+    let explain = async |control| explain::run(control, state, &args.path, format).await;
+    block_on(run_on_file(state, ("explain", "ls"), &args.path, explain))
 }
 
 fn copy(
-    state: &std::path::Path,
+    state: &Path,
     options: &Copy,
     source: SourceAction,
     format: Format,
@@ -202,30 +191,11 @@ fn copy(
     if options.recursive {
         return block_on(copy());
     }
-    let verb = match source {
-        SourceAction::Keep => FileCommand { name: "cp", alternative: "larder cp --recursive" },
-        SourceAction::Remove => FileCommand { name: "mv", alternative: "larder mv --recursive" },
+    let names = match source {
+        SourceAction::Keep => ("cp", "cp --recursive"),
+        SourceAction::Remove => ("mv", "mv --recursive"),
     };
-    with_file(state.to_owned(), verb, &options.from, async |_| copy().await)
-}
-
-/// Connects to the running server and runs `command` with the connection.
-fn with_control(
-    state: PathBuf,
-    command: impl AsyncFnOnce(ControlClient) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    block_on(async { command(ControlClient::connect(&state).await?).await })
-}
-
-/// Runs a single-file command against the server, with a helpful error if `path` is a mount or a
-/// directory.
-fn with_file(
-    state: PathBuf,
-    verb: FileCommand,
-    path: &str,
-    command: impl AsyncFnOnce(ControlClient) -> Result<(), CliError>,
-) -> Result<(), CliError> {
-    block_on(single_file::run_on_file(&state, verb, path, command))
+    block_on(run_on_file(state, names, &options.from, async |_| copy().await))
 }
 
 /// Runs a client command to completion on the current thread.

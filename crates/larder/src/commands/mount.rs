@@ -11,7 +11,7 @@ use larder_mounts::parse_mount_setting;
 use larder_replication::describe_unconfirmed;
 use serde_json::{Value, json};
 
-use super::display;
+use super::{display, server};
 use crate::{
     exit::{CliError, Exit},
     mount_arguments::{MountCommand, MountSettings},
@@ -27,7 +27,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let change = match command {
         MountCommand::List => {
-            let mounts: Vec<_> = ControlClient::connect(state).await?.get(ROUTE, &[]).await?;
+            let mounts: Vec<_> = server::get(state, ROUTE, &[]).await?;
             return print_list(&mounts, format);
         }
         MountCommand::Add { name, uri, settings } => {
@@ -81,14 +81,13 @@ fn print_result(
     result: &MountChangeResult,
     format: Format,
 ) -> Result<(), CliError> {
-    let name = &change.name;
-    result.warnings.iter().for_each(|it| output::message(&format!("larder: warning: {it}")));
-    let printed = match (format, change.verb) {
-        (Format::Json, _) => output::json(result),
-        (Format::Text, MountOperation::Add) => output::line(&format!("added {name}")),
-        (Format::Text, MountOperation::Set) => output::line(&format!("changed {name}")),
-        (Format::Text, MountOperation::Remove) => output::line(&format!("removed {name}")),
+    result.warnings.iter().for_each(output::warning);
+    let done = match change.verb {
+        MountOperation::Add => "added",
+        MountOperation::Set => "changed",
+        MountOperation::Remove => "removed",
     };
+    let printed = format.print(result, &format!("{done} {}", change.name));
     let mut problems = Vec::new();
     if !result.failed.is_empty() {
         problems.push(format!("it is not in effect yet on {}", result.failed.join("; ")));
@@ -124,7 +123,7 @@ fn print_list(mounts: &[MountListing], format: Format) -> Result<(), CliError> {
     }
     output::line(&table.trim_fmt())?;
     for MountListing { name, problem, .. } in mounts {
-        problem.iter().for_each(|it| output::message(&format!("larder: warning: {name}: {it}")));
+        problem.iter().for_each(|it| output::warning(format!("{name}: {it}")));
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder purge PATH`: purges a path on all nodes and prints the receipt.
 
+use std::path::Path;
+
 use larder_client::rights::key_store::{NodeReceipt, PurgeReceipt, PurgeResult};
 use larder_control::ControlClient;
 use larder_core::ByteSize;
@@ -12,11 +14,8 @@ use crate::{
     output::{self, Format},
 };
 
-pub(super) async fn run(
-    control: ControlClient,
-    path: &str,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, path: &str, format: Format) -> Result<(), CliError> {
+    let control = ControlClient::connect(state).await?;
     let receipt: PurgeReceipt =
         control.post_long_running("/v1/purge", &serde_json::json!({ "path": path })).await?;
     let printed = match format {
@@ -59,22 +58,15 @@ fn print_receipt(receipt: &PurgeReceipt) -> Result<(), CliError> {
     for node @ NodeReceipt { purged, error, .. } in &receipt.nodes {
         let node_name = name(node);
         let Some(PurgeResult { time, files, bytes, unsaved, remaining }) = purged else {
-            output::line(&format!(
-                "{node_name}: no response: {}",
-                error.as_deref().unwrap_or_default()
-            ))?;
+            let error = error.as_deref().unwrap_or_default();
+            output::line(&format!("{node_name}: no response: {error}"))?;
             continue;
         };
-        output::line(&format!(
-            "{node_name}: {}, {}, done at {}",
-            count(*files, "file"),
-            ByteSize(*bytes),
-            timestamp(*time)
-        ))?;
-        unsaved
-            .iter()
-            .try_for_each(|file| output::line(&format!("{node_name}: not purged: {file}")))?;
-        remaining.iter().try_for_each(|why| output::line(&format!("{node_name}: {why}")))?;
+        let (files, bytes, time) = (count(*files, "file"), ByteSize(*bytes), timestamp(*time));
+        let done = [format!("{files}, {bytes}, done at {time}")].into_iter();
+        let unsaved = unsaved.iter().map(|file| format!("not purged: {file}"));
+        let mut lines = done.chain(unsaved).chain(remaining.iter().cloned());
+        lines.try_for_each(|line| output::line(&format!("{node_name}: {line}")))?;
     }
     Ok(())
 }

@@ -1,16 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder reload`: makes the server read its configuration again, and prints the outcome.
 
-use larder_control::{ControlClient, ReloadReport};
+use std::path::Path;
 
-use super::display::{count, sanitize};
+use larder_control::ReloadReport;
+
+use super::{
+    display::{count, sanitize},
+    server,
+};
 use crate::{
     exit::{CliError, Exit},
     output::{self, Format},
 };
 
-pub(super) async fn run(control: ControlClient, format: Format) -> Result<(), CliError> {
-    let report: ReloadReport = control.post("/v1/reload", &()).await?;
+pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
+    let report: ReloadReport = server::post(state, "/v1/reload", &()).await?;
     if format == Format::Json {
         output::json(&report)?;
     }

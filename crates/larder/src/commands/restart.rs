@@ -3,9 +3,10 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
-use larder_control::{ControlClient, ControlError, MountContinuity, ServerRun};
+use larder_control::{ControlError, MountContinuity, ServerRun};
 use larder_core::{Clock, ErrorKind};
 
+use super::server;
 use crate::{
     exit::{CliError, Exit},
     output::{self, Format},
@@ -36,7 +37,7 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<(), CliError> {
     let body = serde_json::json!({ "remount": arguments.remount });
-    let old: ServerRun = match ControlClient::connect(state).await?.post(ROUTE, &body).await {
+    let old: ServerRun = match server::post(state, ROUTE, &body).await {
         Err(ControlError::Error(error)) if error.kind() == ErrorKind::NotFound => {
             let message = "the running server is of a release that cannot hand over; stop it with \
                            SIGTERM and start the new one";
@@ -74,8 +75,7 @@ async fn wait_for_successor(state: &Path, old: &ServerRun) -> Result<ServerRun, 
     let is_visible = is_alive(old.pid);
     let clock = Clock::system();
     let cause = loop {
-        if let Ok(control) = ControlClient::connect(state).await
-            && let Ok(run) = control.get::<ServerRun>(ROUTE, &[]).await
+        if let Ok(run) = server::get::<ServerRun>(state, ROUTE, &[]).await
             && run.id != old.id
         {
             return Ok(run);

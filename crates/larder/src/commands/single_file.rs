@@ -5,25 +5,17 @@
 use std::path::Path as Directory;
 
 use larder_client::message::{Explanation, ListPage};
+use larder_control::{ControlClient, ControlError};
 use larder_core::Path;
 
-use larder_control::{ControlClient, ControlError, StatResponse};
-
+use super::server;
 use crate::exit::{CliError, Exit};
 
-/// A single-file command, and the alternative to suggest for directories.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FileCommand {
-    /// The subcommand name.
-    pub(super) name: &'static str,
-    /// The command to suggest for a directory, without the path.
-    pub(super) alternative: &'static str,
-}
-
-/// Runs `command`, which operates on the single file `path`.
+/// Runs `command`, the subcommand `name` on the single file `path`. `instead` is the subcommand to
+/// suggest for a directory.
 pub(super) async fn run_on_file(
     state: &Directory,
-    verb: FileCommand,
+    (name, instead): (&str, &str),
     path: &str,
     command: impl AsyncFnOnce(ControlClient) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
@@ -32,14 +24,19 @@ pub(super) async fn run_on_file(
         return Err(CliError::new(Exit::Usage, message));
     }
     let parsed: Path = path.parse()?;
+    let not_a_file = |what: &str| {
+        let advice = format!("try `larder {instead} {}`", with_trailing_slash(&parsed));
+        let message = format!("{parsed} is {what}, but `larder {name}` expects a file; {advice}");
+        Err(CliError::new(Exit::Usage, message))
+    };
+    let control = ControlClient::connect(state).await?;
     if parsed.key.is_root() {
-        let control = ControlClient::connect(state).await?;
         let _there: Explanation = control.get("/v1/explain", &[("path", path)]).await?;
-        return Err(not_a_file(verb, &parsed, "a mount"));
+        return not_a_file("a mount");
     }
-    match command(ControlClient::connect(state).await?).await {
+    match command(control).await {
         Err(failure) if failure.exit == Exit::NotFound && is_directory(state, &parsed).await => {
-            Err(not_a_file(verb, &parsed, "a directory"))
+            not_a_file("a directory")
         }
         outcome => outcome,
     }
@@ -49,19 +46,9 @@ pub(super) async fn run_on_file(
 /// caller keeps its original error.
 pub(super) async fn is_directory(state: &Directory, path: &Path) -> bool {
     let below = with_trailing_slash(path);
-    let Ok(control) = ControlClient::connect(state).await else { return false };
     let query = [("path", below.as_str()), ("delimiter", "/"), ("max", "1")];
-    let page: Result<ListPage, ControlError> = control.get("/v1/list", &query).await;
+    let page: Result<ListPage, ControlError> = server::get(state, "/v1/list", &query).await;
     page.is_ok_and(|page| !page.entries.is_empty() || !page.prefixes.is_empty())
-}
-
-fn not_a_file(verb: FileCommand, path: &Path, what: &str) -> CliError {
-    let FileCommand { name, alternative: instead } = verb;
-    let below = with_trailing_slash(path);
-    CliError::new(
-        Exit::Usage,
-        format!("{path} is {what}, but `larder {name}` expects a file; try `{instead} {below}`"),
-    )
 }
 
 /// Returns the path with a trailing slash.
@@ -76,10 +63,7 @@ pub(super) async fn resolve_target(state: &Directory, target: &str) -> String {
     if path.key.is_root() {
         return with_trailing_slash(&path);
     }
-    let is_file = async {
-        let Ok(control) = ControlClient::connect(state).await else { return false };
-        control.get::<StatResponse>("/v1/stat", &[("path", target)]).await.is_ok()
-    };
+    let is_file = async { server::stat(state, target).await.is_ok() };
     let is_inside = !target.ends_with('/') && is_directory(state, &path).await && !is_file.await;
     if is_inside { with_trailing_slash(&path) } else { target.to_owned() }
 }

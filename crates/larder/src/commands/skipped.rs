@@ -5,10 +5,10 @@
 use std::{collections::BTreeMap, path::Path as Directory};
 
 use larder_client::message::OmittedReport;
-use larder_control::{ControlClient, StatusDocument};
 use larder_core::Path;
 
-use crate::exit::{CliError, Exit};
+use super::server;
+use crate::exit::CliError;
 
 /// A mount's counts of skipped entries, taken before a listing starts.
 pub(super) struct SkippedBaseline {
@@ -25,7 +25,7 @@ impl SkippedBaseline {
     }
 
     /// Returns one message for each entry under the path that was skipped since the baseline.
-    pub(super) async fn since(&self, state: &Directory) -> Result<Vec<CliError>, CliError> {
+    pub(super) async fn since(&self, state: &Directory) -> Result<Vec<String>, CliError> {
         let mut skipped = Vec::new();
         for OmittedReport { why, occurrences: met, latest, .. } in
             reports(state, &self.path).await?
@@ -46,14 +46,12 @@ impl SkippedBaseline {
                 skipped.push(message("too many files to show"));
             }
         }
-        Ok(skipped.into_iter().map(|message| CliError::new(Exit::Failed, message)).collect())
+        Ok(skipped)
     }
 }
 
 async fn reports(state: &Directory, path: &Path) -> Result<Vec<OmittedReport>, CliError> {
-    let status: StatusDocument =
-        ControlClient::connect(state).await?.get("/v1/status", &[]).await?;
-    let mounts = status.workers.into_iter().flat_map(|worker| worker.mounts);
+    let mounts = server::status(state).await?.workers.into_iter().flat_map(|worker| worker.mounts);
     let of_path = mounts.filter(|mount| mount.record.name == path.mount);
     Ok(of_path.flat_map(|mount| mount.omitted).collect())
 }

@@ -53,7 +53,7 @@ pub(super) async fn run(
             let path = relative_to_mount(mount.as_str(), &path).to_owned();
             if detach {
                 let work = JobKind::Snapshot { path: format!("/{mount}/{path}"), name, keep };
-                return start_detached(ControlClient::connect(state).await?, work, format).await;
+                return start_detached(state, work, format).await;
             }
             SnapshotRequest::Create { snapshot, path, keep }
         }
@@ -84,11 +84,7 @@ pub(super) async fn run(
         }
     };
     let is_list = matches!(request, SnapshotRequest::List(_));
-    send_request(state, &request, format, |info| match format {
-        Format::Json => output::json(&info),
-        Format::Text => print_snapshot(&info, is_list),
-    })
-    .await
+    send_request(state, &request, format, |it| format.print(&it, &describe(&it, is_list))).await
 }
 
 /// Sends a snapshot request and prints its findings. Any finding results in exit code 1.
@@ -98,10 +94,8 @@ async fn send_request(
     format: Format,
     mut each: impl FnMut(SnapshotInfo) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let (mut lines, mut outcome) = (
-        ControlClient::connect(state).await?.post_stream("/v1/snapshots", request).await?.lines(),
-        Ok(()),
-    );
+    let response = ControlClient::connect(state).await?.post_stream("/v1/snapshots", request);
+    let (mut lines, mut outcome) = (response.await?.lines(), Ok(()));
     while let Some(line) = lines.next().await? {
         match line {
             SnapshotEvent::Working => {}
@@ -110,10 +104,7 @@ async fn send_request(
             SnapshotEvent::Finding(finding) => {
                 outcome = Err(CliError::silent(Exit::Failed));
                 let Finding { what, path, why } = &finding;
-                match format {
-                    Format::Json => output::json(&finding)?,
-                    Format::Text => output::line(format!("{what:8} {path}  {why}").trim_end())?,
-                }
+                format.print(&finding, format!("{what:8} {path}  {why}").trim_end())?;
             }
             SnapshotEvent::End(failure) => {
                 return failure.map_or(outcome, |(kind, why)| Err(Error::new(kind, why).into()));
@@ -128,17 +119,9 @@ async fn send_request(
     Err(CliError::new(Exit::Unavailable, message))
 }
 
-fn print_snapshot(info: &SnapshotInfo, is_short: bool) -> Result<(), CliError> {
-    let SnapshotInfo {
-        name,
-        id,
-        path,
-        files,
-        unprotected_files: unprotected,
-        changed_files: changed,
-        native_path: own,
-        ..
-    } = info;
+fn describe(info: &SnapshotInfo, is_short: bool) -> String {
+    let SnapshotInfo { name, id, path, files, native_path: own, .. } = info;
+    let (unprotected, changed) = (&info.unprotected_files, &info.changed_files);
     let mut lines = vec![
         format!(
             "{name:20} {}  {}, {} of /{path}",
@@ -159,17 +142,14 @@ fn print_snapshot(info: &SnapshotInfo, is_short: bool) -> Result<(), CliError> {
     lines.extend((*changed > 0).then(|| {
         count(*changed, "file") + " changed while the snapshot was taken; use --json to list them"
     }));
-    output::line(&lines[..if is_short { 1 } else { lines.len() }].join("\n"))
+    lines[..if is_short { 1 } else { lines.len() }].join("\n")
 }
 
 fn print_removal(removal: &RemovalPlan, format: Format) -> Result<(), CliError> {
-    if format == Format::Json {
-        return output::json(removal);
-    }
     let (copies, bytes) = (removal.copies, ByteSize(removal.bytes));
     let own = if removal.removes_native { ", and the store's own snapshot" } else { "" };
     let noun = if copies == 1 { "copy" } else { "copies" };
-    output::line(&format!("would remove the manifest and {copies} {noun} ({bytes}){own}"))
+    format.print(removal, &format!("would remove the manifest and {copies} {noun} ({bytes}){own}"))
 }
 
 async fn restore(

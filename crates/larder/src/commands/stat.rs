@@ -4,10 +4,7 @@
 use larder_control::{ControlClient, StatResponse};
 
 use super::display;
-use crate::{
-    exit::CliError,
-    output::{self, Format},
-};
+use crate::{exit::CliError, output::Format};
 
 pub(super) async fn run(
     control: ControlClient,
@@ -15,9 +12,6 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<(), CliError> {
     let answer: StatResponse = control.get("/v1/stat", &[("path", path)]).await?;
-    if format == Format::Json {
-        return output::json(&answer);
-    }
     let status = &answer.status;
     let mut lines = vec![
         format!("path      {}", answer.path),
@@ -31,5 +25,5 @@ pub(super) async fn run(
         let user = attributes.user.iter();
         lines.extend(user.map(|(name, value)| format!("meta      {name}: {value}")));
     }
-    output::line(&lines.join("\n"))
+    format.print(&answer, &lines.join("\n"))
 }

@@ -22,7 +22,7 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> Result
     let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
     let removes_extra = delete.then_some(max_delete.percent());
     if let Some(warning) = max_delete.warning() {
-        output::message(&format!("larder: warning: {warning}"));
+        output::warning(warning);
     }
     let work = JobKind::Copy(CopySpec { from, to, moves: false, by_date: true, removes_extra });
     let choose = &mut kind.apply_to(choose);
@@ -48,15 +48,6 @@ pub(super) async fn check(state: &Path, options: &Load, format: Format) -> Resul
     let Load { path, detach, choose } = options;
     let (kind, missing) = (LocationKind::detect(state, path).await?, &no_files_message(path));
     let ((path, seen), choose) = (resolve_source(path, kind)?, &kind.apply_to(choose));
-    JobSubmission {
-        state,
-        work: JobKind::Check { path },
-        seen,
-        choose,
-        missing,
-        detach: *detach,
-        format,
-    }
-    .run()
-    .await
+    let work = JobKind::Check { path };
+    JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }

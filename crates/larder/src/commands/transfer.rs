@@ -4,8 +4,10 @@
 use std::{convert::Infallible, path::Path, time::Duration};
 
 use indicatif::ProgressBar;
-use larder_control::{ControlClient, ControlError, TransferReport};
+use larder_control::{ControlError, TransferReport};
 use larder_core::Clock;
+
+use super::server;
 
 /// Interval between requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,9 +52,7 @@ impl<'a> TransferBar<'a> {
         loop {
             clock.sleep(POLL_INTERVAL).await;
             // The transfer's own request reports any error that matters.
-            if let Ok(control) = ControlClient::connect(self.state).await
-                && let Ok(report) = control.get("/v1/transfer", &query).await
-            {
+            if let Ok(report) = server::get(self.state, "/v1/transfer", &query).await {
                 self.advance_to(bytes(report));
             }
         }

@@ -145,7 +145,7 @@ impl<'a> Resolver<'a> {
             let message = format!("{text} is ambiguous; write {from_root}, or {other}");
             return Err(CliError::new(Exit::Usage, message));
         }
-        output::message(&format!("larder: warning: {text} refers to {from_root}; write {other}"));
+        output::warning(format!("{text} refers to {from_root}; write {other}"));
         Ok(())
     }
 
@@ -284,8 +284,8 @@ fn replace(text: &mut String, path: Option<String>) {
 }
 
 fn warn(text: &str, mount: &str, other: &str) {
-    output::message(&format!(
-        "larder: warning: {text} refers to the mount {mount}; for the path under the mount point, \
+    output::warning(format!(
+        "{text} refers to the mount {mount}; for the path under the mount point, \
          write {other}"
     ));
 }

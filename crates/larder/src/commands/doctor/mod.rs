@@ -20,7 +20,7 @@ use crate::{
     arguments::{ArgSources, GlobalArgs, Overrides},
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, Exit},
-    output::{self, Format},
+    output::Format,
     state::STORES,
 };
 
@@ -63,13 +63,10 @@ fn store_context(state: &Path) -> StoreContext {
 }
 
 fn print_check(check: &Check, format: Format) -> Result<(), CliError> {
-    if format == Format::Json {
-        return output::json(check);
-    }
     let verdict = match check.verdict {
         Verdict::Ok => "ok",
         Verdict::Warn => "warn",
         Verdict::Fail => "fail",
     };
-    output::line(&format!("{verdict:5} {:12} {}", check.subject, sanitize(&check.finding)))
+    format.print(check, &format!("{verdict:5} {:12} {}", check.subject, sanitize(&check.finding)))
 }

@@ -12,13 +12,12 @@ use std::{
 use larder_control::{Check, ControlClient, ControlError, Diagnosis, StatusDocument, Verdict};
 use larder_core::{ByteSize, Result};
 use larder_ufs::location::canonical;
-use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{before_start, store_context};
 use crate::{
     arguments::Overrides,
-    commands::{display::count, status::problems_of},
+    commands::{display::count, server, status::problems_of},
     config::Config,
     diagnosis::{disks, fuse, host, stores},
     effective::EffectiveConfig,
@@ -49,12 +48,14 @@ pub(super) async fn checks(
     };
     let finding = format!("{shown}: larder {} is running, pid {}", before.version, before.pid);
     let mut checks = vec![Check::new(Verdict::Ok, "state", finding)];
-    let diagnosis = post(state, "/v1/doctor", CHECKS_WAIT_MAX).await.unwrap_or_else(|why| {
+    let diagnosis = within(CHECKS_WAIT_MAX, server::post(state, "/v1/doctor", &())).await;
+    let diagnosis = diagnosis.unwrap_or_else(|why| {
         let message = format!("the server did not check its disks and stores: {why}");
         Diagnosis { file: None, checks: vec![Check::new(Verdict::Warn, "state", message)] }
     });
     // The diagnosis has brought the health checks up to date.
-    let status = read_status(state).await.unwrap_or_else(|_| before.clone());
+    let status = within(STATUS_WAIT_MAX, server::status(state)).await;
+    let status = status.unwrap_or_else(|_| before.clone());
     let mut advice = diagnosis.checks;
     advice.retain(|check| check.verdict != Verdict::Fail || status.problems.is_none());
     checks.extend(advice.into_iter().chain(in_order(&status)).chain(recovered(&before, &status)));
@@ -64,7 +65,7 @@ pub(super) async fn checks(
     }));
     checks.extend(hidden_mount(&status).filter(|_| !has_failed(&checks, "fuse")));
     let wait = if has_failed(&checks, "mount") { FAILING_STORE_WAIT_MAX } else { CHECKS_WAIT_MAX };
-    let inconclusive = post(state, "/v1/stores/probe", wait).await;
+    let inconclusive = within(wait, server::post(state, "/v1/stores/probe", &())).await;
     let inconclusive =
         inconclusive.unwrap_or_else(|why| BTreeMap::from([("writable mounts".to_owned(), why)]));
     checks.extend(stores::capabilities(&store_context(state), inconclusive));
@@ -181,15 +182,6 @@ fn hidden_mount(status: &StatusDocument) -> Option<Check> {
 
 fn has_failed(checks: &[Check], subject: &str) -> bool {
     checks.iter().any(|check| check.verdict == Verdict::Fail && check.subject == subject)
-}
-
-async fn read_status(state: &Path) -> Result<StatusDocument, String> {
-    let request = async { ControlClient::connect(state).await?.get("/v1/status", &[]).await };
-    within(STATUS_WAIT_MAX, request).await
-}
-
-async fn post<T: DeserializeOwned>(state: &Path, route: &str, wait: Duration) -> Result<T, String> {
-    within(wait, async { ControlClient::connect(state).await?.post(route, &()).await }).await
 }
 
 /// Awaits a request for at most `wait`. The error is the reason why there is no response.
