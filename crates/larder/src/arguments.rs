@@ -53,7 +53,7 @@ pub(crate) enum Command {
     /// which changes nothing, and with 1 if a change failed. SIGHUP reloads too.
     Reload,
     Restart(crate::commands::RestartArgs),
-    Keep(crate::keeper::KeepArgs),
+    Keep(crate::commands::KeepArgs),
     Csi(crate::csi::CsiArgs),
     /// Show whether all is well, on one screen.
     ///

@@ -17,7 +17,6 @@ mod file_list;
 mod help;
 mod import_arguments;
 mod job_arguments;
-mod keeper;
 mod key_arguments;
 mod logging;
 mod machine;

@@ -22,8 +22,6 @@ use larder_protocol::member::WorkerId;
 use rand::{TryRng, rngs::SysRng};
 use rustix::fs::FlockOperation;
 
-use crate::keeper;
-
 /// How long to wait for the lock of a server that may just have been killed.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// File that holds the node's ID.
@@ -155,7 +153,7 @@ fn read_worker_id(directory: &Path) -> Result<Option<WorkerId>> {
 fn acquire(lock: &File, directory: &Path) -> bool {
     let clock = Clock::system();
     while rustix::fs::flock(lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-        if clock.elapsed() > LOCK_WAIT_MAX || !directory.join(keeper::SOCKET).exists() {
+        if clock.elapsed() > LOCK_WAIT_MAX || !directory.join(larder_keeper::SOCKET).exists() {
             return false;
         }
         thread::park_timeout(Duration::from_millis(5));

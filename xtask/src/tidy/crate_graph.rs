@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 30] = [
+const ALLOWED: [(&str, &[&str]); 31] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -46,6 +46,7 @@ const ALLOWED: [(&str, &[&str]); 30] = [
             "larder-snapshots",
         ],
     ),
+    ("larder-keeper", &["larder-core", "larder-fuse"]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -103,6 +104,7 @@ const LIBRARIES: &[&str] = &[
     "larder-client",
     "larder-staging",
     "larder-worker",
+    "larder-keeper",
     "larder-fuse",
     "larder-s3",
     "larder-jobs",

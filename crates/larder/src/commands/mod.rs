@@ -22,6 +22,7 @@ mod free;
 mod history;
 mod import_alluxio;
 mod jobs;
+mod keep;
 mod keys;
 mod layout;
 mod leave;
@@ -51,11 +52,11 @@ use crate::{
     arguments::{ArgSources, Arguments, Command, Copy, Explain, Free, GlobalArgs, Remove, Up},
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, Exit},
-    keeper,
     output::Format,
     paths, up,
 };
 use cp::SourceAction;
+pub(crate) use keep::KeepArgs;
 pub(crate) use restart::RestartArgs;
 use single_file::run_on_file;
 use status::Detail;
@@ -101,7 +102,7 @@ fn dispatch(
         Command::Config(subcommand) => config::run(&subcommand, format, everywhere, sources),
         Command::Up(it) => start(load_config(Some(&it.overrides))?, &it, format),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
-        Command::Keep(it) => keeper::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
+        Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Csi(it) => crate::csi::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
         Command::Doctor(overrides) => doctor::run(&everywhere, &overrides, sources, format),
         Command::Reload => block_on(reload::run(&state()?, format)),

@@ -18,14 +18,13 @@ use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use larder_core::{Clock, listen::bind_error};
+use larder_core::{Clock, Error, Result, listen::bind_error};
 use tokio::{
     net::{TcpListener, UnixListener},
     task::JoinHandle,
 };
 
 use super::{grpc, service::NodeService};
-use crate::exit::{CliError, Exit};
 
 /// The directory that the kubelet watches for the sockets of plugins.
 const REGISTRY: &str = "plugins_registry";
@@ -42,14 +41,14 @@ pub(super) struct PluginSocket {
 }
 
 impl PluginSocket {
-    pub(super) fn new(kubelet: &Path, driver_name: &str) -> Result<Self, CliError> {
+    pub(super) fn new(kubelet: &Path, driver_name: &str) -> Result<Self> {
         let registry = kubelet.join(REGISTRY);
         if !registry.is_dir() {
             let shown = registry.display();
             let message = format!(
                 "{shown} is not a directory; set --kubelet-dir to the kubelet's --root-dir"
             );
-            return Err(CliError::new(Exit::Usage, message));
+            return Err(Error::invalid(message));
         }
         // The kubelet sends the socket's percent-encoded path as the HTTP/2 authority. Escapes are
         // valid only in the user information of an authority, which ends at the `@`.
@@ -59,7 +58,7 @@ impl PluginSocket {
 
     /// Replaces the socket of any other plugin, which makes the kubelet register this one. Only the
     /// keeper may call this.
-    pub(super) fn listen(&mut self, service: &Arc<NodeService>) -> Result<(), CliError> {
+    pub(super) fn listen(&mut self, service: &Arc<NodeService>) -> Result<()> {
         let create = || -> io::Result<_> {
             let _ = fs::remove_file(&self.hidden);
             let listener = UnixListener::bind(&self.hidden)?;
@@ -69,7 +68,7 @@ impl PluginSocket {
         };
         let (inode, listener) = create().map_err(|error| {
             let shown = self.path.display();
-            CliError::new(Exit::Failed, format!("cannot create the socket {shown}: {error}"))
+            Error::internal(format!("cannot create the socket {shown}: {error}"))
         })?;
         let accepting = tokio::spawn(accept(listener, Arc::clone(service)));
         self.listening.replace((inode, accepting)).inspect(|(_, previous)| previous.abort());
@@ -95,10 +94,10 @@ async fn accept(listener: UnixListener, service: Arc<NodeService>) {
     }
 }
 
-pub(super) fn bind_health(address: SocketAddr) -> Result<TcpListener, CliError> {
+pub(super) fn bind_health(address: SocketAddr) -> Result<TcpListener> {
     let listener = std::net::TcpListener::bind(address)
         .and_then(|it| it.set_nonblocking(true).and_then(|()| TcpListener::from_std(it)));
-    Ok(listener.map_err(|error| bind_error("health", "--health-listen", address, error))?)
+    listener.map_err(|error| bind_error("health", "--health-listen", address, error))
 }
 
 /// Answers health probes. Never returns.

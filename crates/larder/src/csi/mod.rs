@@ -26,14 +26,14 @@ use std::{
 };
 
 use clap::builder::NonEmptyStringValueParser;
+use larder_keeper::PluginEnding;
 pub(crate) use mount_table::{detach_key_mounts, key_mounts_directory};
 
 use crate::{
     config::LogFormat,
     exit::{CliError, Exit},
-    keeper::{self, PluginEnding},
     logging,
-    machine::{TerminationFlag, raise_descriptor_limit},
+    machine::{catch_termination, raise_descriptor_limit},
 };
 use endpoints::PluginSocket;
 use publish::Publisher;
@@ -75,7 +75,7 @@ fn driver_name(name: &str) -> Result<String, String> {
 
 /// Runs the plugin until it receives SIGTERM or SIGINT.
 pub(crate) fn run(state: &Path, arguments: &CsiArgs) -> Result<(), CliError> {
-    let termination = TerminationFlag::install();
+    let stop = catch_termination();
     let mut socket = PluginSocket::new(&arguments.kubelet_dir, &arguments.driver_name)?;
     let _log = logging::start("info", LogFormat::Text)?;
     raise_descriptor_limit();
@@ -93,7 +93,7 @@ pub(crate) fn run(state: &Path, arguments: &CsiArgs) -> Result<(), CliError> {
     // Probes wait in the listener's queue until the plugin has taken over.
     let mut health = arguments.health_listen.map(endpoints::bind_health).transpose()?;
     let mut sweeper = None;
-    let ending = keeper::run_in_plugin(state, &termination, |is_active| {
+    let ending = larder_keeper::run_in_plugin(state, stop, |is_active| {
         sweeper.take().inspect(tokio::task::JoinHandle::<()>::abort);
         if is_active {
             socket.listen(&service)?;

@@ -14,7 +14,4 @@ pub(crate) use descriptors::{DescriptorLimit, raise_descriptor_limit};
 pub(crate) use disk::{DiskInfo, default_cache_size, larder_mount_point, mounted_at};
 pub(crate) use encryption::encryption_of;
 pub(crate) use memory::{default_budget, disable_huge_pages, memory_limit};
-pub(crate) use process::{
-    DeferredSignals, OpenDescriptors, TerminationFlag, has_hung_up, notify_ready,
-    wait_until_readable,
-};
+pub(crate) use process::{DeferredSignals, OpenDescriptors, catch_termination, notify_ready};

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Process plumbing that needs no async runtime: polling, inherited descriptors, termination
-//! signals and the service manager's notification socket.
+//! Process plumbing that needs no async runtime: inherited descriptors, termination signals and the
+//! service manager's notification socket.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
     fs, io,
     mem::MaybeUninit,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
+        fd::RawFd,
         linux::net::SocketAddrExt,
         unix::{
             ffi::OsStrExt,
@@ -16,7 +16,6 @@ use std::{
         },
     },
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
-    time::Duration,
 };
 
 static IS_TERMINATED: AtomicBool = AtomicBool::new(false);
@@ -34,36 +33,6 @@ pub(crate) struct DeferredSignals(());
 /// The descriptors above stderr that were open at some moment.
 #[derive(Debug)]
 pub(crate) struct OpenDescriptors(pub(crate) BTreeSet<RawFd>);
-
-/// Records SIGTERM and SIGINT. Either signal also interrupts [`wait_until_readable`].
-#[derive(Debug)]
-pub(crate) struct TerminationFlag(());
-
-/// Waits until a descriptor is readable or has hung up, and returns for each whether it is so.
-pub(crate) fn wait_until_readable(
-    descriptors: &[BorrowedFd<'_>],
-    timeout: Duration,
-) -> io::Result<Vec<bool>> {
-    poll(descriptors, libc::POLLIN, timeout)
-}
-
-/// Returns whether the other end of a socket, or the connection of a FUSE device, is gone.
-pub(crate) fn has_hung_up(descriptor: impl AsFd) -> bool {
-    poll(&[descriptor.as_fd()], 0, Duration::ZERO).is_ok_and(|ready| ready == [true])
-}
-
-fn poll(descriptors: &[BorrowedFd<'_>], events: i16, timeout: Duration) -> io::Result<Vec<bool>> {
-    let entry = |it: &BorrowedFd<'_>| libc::pollfd { fd: it.as_raw_fd(), events, revents: 0 };
-    let mut entries: Vec<_> = descriptors.iter().map(entry).collect();
-    let timeout = timeout.as_millis().try_into().unwrap_or(c_int::MAX);
-    // SAFETY: the pointer and the length describe `entries`.
-    #[expect(unsafe_code, reason = "rustix is built without its `event` feature")]
-    let count = unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, timeout) };
-    match io::Error::last_os_error() {
-        error if count < 0 && error.kind() != io::ErrorKind::Interrupted => Err(error),
-        _ => Ok(entries.iter().map(|entry| entry.revents != 0).collect()),
-    }
-}
 
 impl OpenDescriptors {
     pub(crate) fn list() -> Self {
@@ -94,23 +63,18 @@ impl OpenDescriptors {
     }
 }
 
-impl TerminationFlag {
-    /// Installs the handlers. Without them, the first process of a container ignores both signals.
-    pub(crate) fn install() -> Self {
-        extern "C" fn record(_: c_int) {
-            IS_TERMINATED.store(true, Ordering::Relaxed);
-        }
-        for signal in [libc::SIGTERM, libc::SIGINT] {
-            // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
-            #[expect(unsafe_code, reason = "there is no safe way to set a signal handler")]
-            let _ = unsafe { libc::signal(signal, record as *const () as libc::sighandler_t) };
-        }
-        Self(())
+/// Returns a flag that SIGTERM and SIGINT set from now on. Without handlers, the first process of a
+/// container ignores both signals.
+pub(crate) fn catch_termination() -> &'static AtomicBool {
+    extern "C" fn record(_: c_int) {
+        IS_TERMINATED.store(true, Ordering::Relaxed);
     }
-
-    pub(crate) fn is_set(&self) -> bool {
-        IS_TERMINATED.load(Ordering::Relaxed)
+    for signal in [libc::SIGTERM, libc::SIGINT] {
+        // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
+        #[expect(unsafe_code, reason = "there is no safe way to set a signal handler")]
+        let _ = unsafe { libc::signal(signal, record as *const () as libc::sighandler_t) };
     }
+    &IS_TERMINATED
 }
 
 impl DeferredSignals {

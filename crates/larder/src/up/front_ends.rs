@@ -13,6 +13,7 @@ use larder_core::{Error, Result};
 use larder_fuse::MountWatch;
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
 use larder_mounts::WorkerSnapshotHost;
+use larder_keeper::KeeperLink;
 use larder_notifications::Feeds;
 use larder_s3::S3FrontEnd;
 use larder_snapshots::Snapshots;
@@ -37,7 +38,6 @@ use crate::{
     credentials,
     effective::EffectiveConfig,
     exit::{CliError, Exit},
-    keeper::KeeperLink,
     state::{STAGING, StateDirectory, UPLOADS},
 };
 

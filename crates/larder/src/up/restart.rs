@@ -21,6 +21,7 @@ use futures::FutureExt;
 use larder_control::{MountContinuity, ServerRun};
 use larder_core::{Error, Random, Result};
 use larder_http::RestartHook;
+use larder_keeper::KeeperLink;
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
@@ -35,7 +36,6 @@ use super::{
 use crate::{
     effective::EffectiveConfig,
     exit::{CliError, Exit},
-    keeper::KeeperLink,
     machine::{DeferredSignals, OpenDescriptors},
 };
 

@@ -19,6 +19,7 @@ use larder_core::{Error, Result, listen::bind_error};
 use larder_fuse::{BareMountpoint, FuseFrontEnd, MountDescriptors};
 use larder_http::PublicFrontEnd;
 use larder_mounts::{Rejection, TableObserver};
+use larder_keeper::{BARE, DEVICE, Holdings, JOURNAL, KeeperLink};
 use larder_protocol::member::WorkerId;
 use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
@@ -28,12 +29,7 @@ use super::{
     signals::Ending,
     volumes::{KeyMountParts, KeyMounts},
 };
-use crate::{
-    config::Config,
-    csi::detach_key_mounts,
-    keeper::{BARE, DEVICE, Holdings, JOURNAL, KeeperLink},
-    state::StateDirectory,
-};
+use crate::{config::Config, csi::detach_key_mounts, state::StateDirectory};
 
 /// The name of the S3 listener's descriptor.
 const S3: &str = "s3";

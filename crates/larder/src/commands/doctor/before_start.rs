@@ -11,7 +11,6 @@ use crate::{
     config::Config,
     diagnosis::{disks, fuse, host, stores},
     effective::EffectiveConfig,
-    keeper,
     up::{add_saved_mounts, check, open_stores, probe_preconditions},
 };
 
@@ -26,12 +25,12 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
         caches.push((state.join("cache"), None));
     }
     checks.extend(disks::caches(&caches, state));
-    let is_kept = keeper::is_holding(state);
+    let is_kept = larder_keeper::is_holding(state);
     if is_kept {
         checks.push(Check::new(
             Verdict::Fail,
             "keeper",
-            format!("{}; start larder", keeper::HOLDING),
+            format!("{}; start larder", larder_keeper::HOLDING),
         ));
     } else {
         checks.push(host::port("s3", config.s3.listen.0));

@@ -15,7 +15,6 @@ use serde::Serialize;
 use super::failed_uploads::{self, FailedUpload};
 use crate::{
     exit::CliError,
-    keeper,
     output::{self, Format, Terminal},
 };
 pub(super) use details::disks;
@@ -41,8 +40,8 @@ pub(super) enum Detail {
 
 pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> Result<(), CliError> {
     let control = ControlClient::connect(state).await.map_err(|error| match error {
-        ControlError::NotRunning(why) if keeper::is_holding(state) => {
-            ControlError::NotRunning(format!("{why}; {}", keeper::HOLDING))
+        ControlError::NotRunning(why) if larder_keeper::is_holding(state) => {
+            ControlError::NotRunning(format!("{why}; {}", larder_keeper::HOLDING))
         }
         other => other,
     })?;

@@ -21,13 +21,11 @@ use larder_client::Filesystem;
 use larder_control::VolumeSource;
 use larder_core::{Error, Result};
 use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
+use larder_keeper::{DEVICE, Holdings, JOURNAL, KeeperLink, of_key};
 use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
 use tokio::runtime;
 
-use crate::{
-    csi::{detach_key_mounts, key_mounts_directory},
-    keeper::{DEVICE, Holdings, JOURNAL, KeeperLink, of_key},
-};
+use crate::csi::{detach_key_mounts, key_mounts_directory};
 
 /// Maximum number of mounts. The keeper's messages have room for their descriptors, and a node runs
 /// 110 pods by default.

@@ -19,13 +19,14 @@ use std::{
 use larder_core::{Clock, Error, Result};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use super::{
+use crate::{
     BARE, DEVICE, Holdings, JOURNAL,
+    poll::has_hung_up,
     process::LOCK,
     socket::{Connection, Message, REPLY_WAIT_MAX, SocketDirectory},
 };
-use crate::machine::has_hung_up;
 
+const LOG: &str = "larder::keeper::link";
 /// Interval between checks of the keeper and the mount.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between attempts to reach a keeper while there is none.
@@ -39,7 +40,7 @@ const HANDOVER_KEEP_MIN: Duration = Duration::from_secs(60);
 
 /// The server's handle to its keeper. Dropping it leaves the keeper waiting for the next server.
 #[derive(Debug, Clone)]
-pub(crate) struct KeeperLink(Arc<Mutex<Link>>);
+pub struct KeeperLink(Arc<Mutex<Link>>);
 
 #[derive(Debug)]
 struct Link {
@@ -66,7 +67,7 @@ impl KeeperLink {
     ///
     /// # Errors
     /// If a keeper is running but does not hand over.
-    pub(crate) fn open(state: &Path) -> Result<(Self, Holdings)> {
+    pub fn open(state: &Path) -> Result<(Self, Holdings)> {
         let failed = |error: io::Error| {
             let pid = fs::read_to_string(state.join(LOCK)).unwrap_or_default();
             Error::already_exists(format!(
@@ -90,13 +91,13 @@ impl KeeperLink {
 
     /// Tells the keeper to close all but `holdings`. Its deadline keeps running, so that a server
     /// that fails at every start cannot keep programs waiting for ever.
-    pub(crate) fn retain(&self, holdings: &Holdings) {
+    pub fn retain(&self, holdings: &Holdings) {
         // A keeper that has died holds nothing either.
         let _ = self.lock().request(Message::Hold { is_serving: false }, holdings);
     }
 
     /// Gives the keeper what this server is serving, and keeps a keeper running from then on.
-    pub(crate) fn hold(&self, holdings: Holdings) {
+    pub fn hold(&self, holdings: Holdings) {
         let mut link = self.lock();
         link.holdings = holdings;
         let mut is_failing = link.update().inspect_err(warn).is_err();
@@ -121,20 +122,20 @@ impl KeeperLink {
     }
 
     /// Changes what the keeper holds.
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Holdings)) {
+    pub fn change(&self, change: impl FnOnce(&mut Holdings)) {
         let mut link = self.lock();
         change(&mut link.holdings);
         let _ = link.update().inspect_err(warn);
     }
 
     /// Returns whether the keeper was started separately.
-    pub(crate) fn is_separate(&self) -> bool {
+    pub fn is_separate(&self) -> bool {
         self.lock().is_separate()
     }
 
     /// Waits up to `limit` for a keeper that outlives this server's container to hold the mount,
     /// and returns whether one does. `is_serving` tells it whether this server still answers.
-    pub(crate) fn wait_for_separate(&self, is_serving: bool, limit: Duration) -> bool {
+    pub fn wait_for_separate(&self, is_serving: bool, limit: Duration) -> bool {
         let clock = Clock::system();
         loop {
             let mut link = self.lock();
@@ -157,7 +158,7 @@ impl KeeperLink {
     ///
     /// # Errors
     /// If no keeper can be started.
-    pub(crate) fn prepare_handover(&self) -> Result<()> {
+    pub fn prepare_handover(&self) -> Result<()> {
         let mut link = self.lock();
         link.is_handing_over = true;
         link.holdings.keep_for = link.holdings.keep_for.max(HANDOVER_KEEP_MIN);
@@ -168,7 +169,7 @@ impl KeeperLink {
     }
 
     /// Tells the keeper to close everything, and waits for a transient keeper to exit.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         let mut link = self.lock();
         link.holdings = Holdings::default();
         link.release();
@@ -180,7 +181,10 @@ impl KeeperLink {
 }
 
 fn warn(error: &io::Error) {
-    tracing::warn!(%error, "no keeper is running, so a crash would break the mount; retrying");
+    tracing::warn!(
+        target: LOG, %error,
+        "no keeper is running, so a crash would break the mount; retrying"
+    );
 }
 
 impl Link {
@@ -202,7 +206,7 @@ impl Link {
         }
         match &self.keeper {
             Some(keeper) if !has_hung_up(&keeper.connection) => return Ok(()),
-            Some(_) => tracing::warn!("the keeper has exited; replacing it"),
+            Some(_) => tracing::warn!(target: LOG, "the keeper has exited; replacing it"),
             None => {}
         }
         self.disconnect();

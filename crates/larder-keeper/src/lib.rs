@@ -12,11 +12,12 @@
 //! The CSI node plugin is such a keeper, and gives way to the plugin that replaces it.
 //!
 //! `process` is the keeper, `plugin` runs it in the node plugin, `link` is the server's side, and
-//! `socket` is the protocol between them.
+//! `socket` is the protocol between them. `abort` frees a server that hangs while it exits.
 
 mod abort;
 mod link;
 mod plugin;
+mod poll;
 mod process;
 mod socket;
 
@@ -28,54 +29,52 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use link::KeeperLink;
-pub(crate) use plugin::{PluginEnding, run_in_plugin};
-pub(crate) use process::{KeepArgs, run};
-pub(crate) use socket::SOCKET;
-
-use crate::machine::has_hung_up;
+pub use link::KeeperLink;
+pub use plugin::{PluginEnding, run_in_plugin};
+pub use process::{Keeper, Role};
+pub use socket::SOCKET;
 
 /// The name of the FUSE device's descriptor.
-pub(crate) const DEVICE: &str = "fuse-device";
+pub const DEVICE: &str = "fuse-device";
 /// The name of the descriptor of the mount's journal.
-pub(crate) const JOURNAL: &str = "fuse-journal";
+pub const JOURNAL: &str = "fuse-journal";
 /// The name of the descriptor of the directory that the mount hides.
-pub(crate) const BARE: &str = "fuse-directory";
+pub const BARE: &str = "fuse-directory";
 
 /// Returns the name of the descriptor `name` of the mount that serves an access key.
-pub(crate) fn of_key(name: &str, key: &str) -> String {
+pub fn of_key(name: &str, key: &str) -> String {
     format!("{name}:{key}")
 }
 
 /// What it means if a keeper [holds anything](is_holding) while no server is running.
-pub(crate) const HOLDING: &str = "clients are waiting for the next server, because the keeper \
+pub const HOLDING: &str = "clients are waiting for the next server, because the keeper \
                                   holds the ports and any mount of the last one";
 
 /// Returns whether the keeper of the state directory holds anything.
-pub(crate) fn is_holding(state: &std::path::Path) -> bool {
+pub fn is_holding(state: &std::path::Path) -> bool {
     KeeperLink::open(state).is_ok_and(|(_, held)| !held.descriptors.is_empty())
 }
 
 /// What a keeper holds.
 #[derive(Debug, Default)]
-pub(crate) struct Holdings {
+pub struct Holdings {
     /// The descriptors by name. A keeper also holds those whose names it does not know.
-    pub(crate) descriptors: BTreeMap<String, OwnedFd>,
+    pub descriptors: BTreeMap<String, OwnedFd>,
     /// Where the FUSE device is mounted.
-    pub(crate) mountpoint: Option<PathBuf>,
+    pub mountpoint: Option<PathBuf>,
     /// How long to hold the descriptors without a server.
-    pub(crate) keep_for: Duration,
+    pub keep_for: Duration,
 }
 
 impl Holdings {
     /// Adds a duplicate of `descriptor`.
-    pub(crate) fn add(&mut self, name: &str, descriptor: impl AsFd) -> io::Result<()> {
+    pub fn add(&mut self, name: &str, descriptor: impl AsFd) -> io::Result<()> {
         self.descriptors.insert(name.to_owned(), descriptor.as_fd().try_clone_to_owned()?);
         Ok(())
     }
 
     /// Returns the access keys whose mounts are held.
-    pub(crate) fn keys(&self) -> Vec<String> {
+    pub fn keys(&self) -> Vec<String> {
         let prefix = of_key(DEVICE, "");
         self.descriptors.keys().filter_map(|it| it.strip_prefix(&prefix)).map(Into::into).collect()
     }
@@ -86,6 +85,6 @@ impl Holdings {
 
     /// Returns whether the kernel has ended the mount's connection.
     fn has_mount_ended(&self) -> bool {
-        self.descriptors.get(DEVICE).is_some_and(has_hung_up)
+        self.descriptors.get(DEVICE).is_some_and(poll::has_hung_up)
     }
 }

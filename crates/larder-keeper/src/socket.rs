@@ -31,10 +31,10 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Holdings;
+use crate::Holdings;
 
 /// The name of the socket in the state directory.
-pub(crate) const SOCKET: &str = "keeper.sock";
+pub const SOCKET: &str = "keeper.sock";
 /// The version of the protocol.
 const VERSION: u32 = 1;
 /// Maximum size of a message. It has room for a mount point of `PATH_MAX` bytes, and the name of
@@ -43,12 +43,12 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of descriptors in a message: the kernel's `SCM_MAX_FD`.
 const DESCRIPTORS_MAX: usize = 253;
 /// How long either side waits for the other.
-pub(super) const REPLY_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const REPLY_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A message, without the holdings that accompany it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub(super) enum Message {
+pub(crate) enum Message {
     /// The keeper's greeting, with all that it holds.
     Holding { pid: u32, is_transient: bool },
     /// Replaces the keeper's holdings. If the sender is serving them, the keeper's deadline is
@@ -80,24 +80,24 @@ struct Versioned {
 /// The open state directory. Its files are reached through the descriptor, so that neither the
 /// working directory nor the length limit of socket paths matters.
 #[derive(Debug)]
-pub(super) struct SocketDirectory(File);
+pub(crate) struct SocketDirectory(File);
 
 /// A connection between a keeper and a server.
 #[derive(Debug)]
-pub(super) struct Connection(OwnedFd);
+pub(crate) struct Connection(OwnedFd);
 
 impl SocketDirectory {
-    pub(super) fn open(state: &Path) -> io::Result<Self> {
+    pub(crate) fn open(state: &Path) -> io::Result<Self> {
         File::open(state).map(Self)
     }
 
     /// Returns a path to the file `name`, valid in this process.
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         format!("/proc/self/fd/{}/{name}", self.0.as_raw_fd()).into()
     }
 
     /// Creates the listening socket in place of any other. The caller must hold the keeper's lock.
-    pub(super) fn listen(&self) -> io::Result<OwnedFd> {
+    pub(crate) fn listen(&self) -> io::Result<OwnedFd> {
         let (path, listener) = (self.path(SOCKET), socket(SocketFlags::NONBLOCK)?);
         let _ = fs::remove_file(&path);
         net::bind(&listener, &SocketAddrUnix::new(&path)?)?;
@@ -108,7 +108,7 @@ impl SocketDirectory {
     }
 
     /// Connects to the keeper, or returns `None` if none is listening.
-    pub(super) fn connect(&self) -> io::Result<Option<Connection>> {
+    pub(crate) fn connect(&self) -> io::Result<Option<Connection>> {
         let connection = Connection::new(socket(SocketFlags::empty())?)?;
         let address = SocketAddrUnix::new(self.path(SOCKET))?;
         match retry_on_intr(|| net::connect(&connection, &address)) {
@@ -125,7 +125,7 @@ fn socket(flags: SocketFlags) -> io::Result<OwnedFd> {
 }
 
 impl Connection {
-    pub(super) fn accept(listener: &OwnedFd) -> io::Result<Self> {
+    pub(crate) fn accept(listener: &OwnedFd) -> io::Result<Self> {
         Self::new(net::accept_with(listener, SocketFlags::CLOEXEC)?)
     }
 
@@ -136,7 +136,7 @@ impl Connection {
     }
 
     /// Sends a request and waits until the keeper has carried it out.
-    pub(super) fn request(&self, message: Message, holdings: &Holdings) -> io::Result<()> {
+    pub(crate) fn request(&self, message: Message, holdings: &Holdings) -> io::Result<()> {
         self.send(message, holdings)?;
         match self.receive()?.0 {
             Message::Done => Ok(()),
@@ -144,7 +144,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn send(&self, message: Message, holdings: &Holdings) -> io::Result<()> {
+    pub(crate) fn send(&self, message: Message, holdings: &Holdings) -> io::Result<()> {
         let text = serde_json::to_vec(&Packet {
             version: VERSION,
             message,
@@ -164,7 +164,7 @@ impl Connection {
     }
 
     /// Waits for the next message. Fails with `ConnectionReset` if the other side has disconnected.
-    pub(super) fn receive(&self) -> io::Result<(Message, Holdings)> {
+    pub(crate) fn receive(&self) -> io::Result<(Message, Holdings)> {
         let mut text = vec![0; MESSAGE_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
         let mut control = RecvAncillaryBuffer::new(&mut space);

@@ -12,25 +12,22 @@ use std::{
         unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
 
-use larder_core::Clock;
+use larder_core::{Clock, Error, Result};
 
-use super::{
+use crate::{
     Holdings,
     abort::{abort_mount, is_peer_exiting},
+    poll::wait_until_readable,
     socket::{Connection, Message, REPLY_WAIT_MAX, SOCKET, SocketDirectory},
-};
-use crate::{
-    exit::{CliError, Exit},
-    machine::{OpenDescriptors, TerminationFlag, notify_ready, wait_until_readable},
-    output,
 };
 
 /// The file that the keeper locks. It contains the keeper's PID.
-pub(super) const LOCK: &str = "keeper.lock";
+pub(crate) const LOCK: &str = "keeper.lock";
 /// Maximum number of connections. A server has one.
 const CONNECTIONS_MAX: usize = 8;
 /// Interval between checks of the deadline and the mount while no server is serving.
@@ -40,21 +37,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to take the lock.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Hold the FUSE mount and the listeners while the server restarts.
-///
-/// `larder up --fuse` starts a keeper by itself. Run this command only to keep it in a service or
-/// container of its own, as the server's user and with the server's state directory. It then runs
-/// until it receives SIGTERM or SIGINT.
-#[derive(Debug, clap::Args)]
-pub(crate) struct KeepArgs {
-    /// Detach from the session, and exit when there is nothing to hold.
-    #[arg(long, hide = true)]
-    transient: bool,
-}
-
 /// Who runs a keeper. This decides which running keeper it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub enum Role {
     /// The server started it. It replaces none.
     Transient,
     /// `larder keep`, which replaces a transient keeper.
@@ -65,7 +50,9 @@ pub(super) enum Role {
     Standby,
 }
 
-pub(super) struct Keeper {
+/// The keeper of a state directory.
+pub struct Keeper {
+    state: PathBuf,
     directory: SocketDirectory,
     listener: OwnedFd,
     /// The inode of the socket file.
@@ -77,14 +64,14 @@ pub(super) struct Keeper {
     /// means an unmount.
     seen_mount: Option<u64>,
     /// The mount point of the last mount that was held.
-    pub(super) last_mountpoint: Option<PathBuf>,
+    pub(crate) last_mountpoint: Option<PathBuf>,
     clock: Clock,
     /// When a server was last serving, or else when the keeper started.
     last_served: Duration,
     /// Whether any server has sent a request or disconnected.
     was_used: bool,
     /// Whether another plugin has taken over.
-    pub(super) has_yielded: bool,
+    pub(crate) has_yielded: bool,
     _lock: File,
 }
 
@@ -93,35 +80,14 @@ struct Client {
     is_serving: bool,
 }
 
-/// Runs the keeper of the state directory `state`.
-pub(crate) fn run(state: &Path, arguments: &KeepArgs) -> Result<(), CliError> {
-    let failed = |error| failure(state, &error);
-    // Without this, a pipe, a lock or a file on the mount would stay open.
-    OpenDescriptors::list().close_inherited();
-    if arguments.transient {
-        let _ = rustix::process::setsid();
-    }
-    let _ = rustix::thread::set_name(c"larder-keeper");
-    let termination = TerminationFlag::install();
-    let role = if arguments.transient { Role::Transient } else { Role::Separate };
-    let mut keeper = Keeper::start(state, role).map_err(failed)?;
-    let _ = notify_ready();
-    while !termination.is_set() && !keeper.is_finished() {
-        keeper.step(state)?;
-    }
-    keeper.close();
-    Ok(())
-}
-
 /// Describes why the keeper of `state` cannot run.
-pub(super) fn failure(state: &Path, error: &io::Error) -> CliError {
+fn failure(state: &Path, error: &io::Error) -> Error {
     let shown = state.display();
     match error.kind() {
-        io::ErrorKind::AlreadyExists => CliError::new(
-            Exit::InUse,
-            format!("a keeper is already running with the state directory {shown}; stop it first"),
-        ),
-        _ => CliError::new(Exit::Failed, format!("cannot run a keeper in {shown}: {error}")),
+        io::ErrorKind::AlreadyExists => Error::already_exists(format!(
+            "a keeper is already running with the state directory {shown}; stop it first"
+        )),
+        _ => Error::internal(format!("cannot run a keeper in {shown}: {error}")),
     }
 }
 
@@ -162,7 +128,23 @@ impl Keeper {
     ///
     /// # Errors
     /// `AlreadyExists` if it has a keeper that one of this role does not replace.
-    pub(super) fn start(state: &Path, role: Role) -> io::Result<Self> {
+    pub fn start(state: &Path, role: Role) -> Result<Self> {
+        Self::open(state, role).map_err(|error| failure(state, &error))
+    }
+
+    /// Keeps until `stop` is set, or until a transient keeper has nothing to hold.
+    ///
+    /// # Errors
+    /// If the socket is removed or fails.
+    pub fn run(mut self, stop: &AtomicBool) -> Result<()> {
+        while !stop.load(Ordering::Relaxed) && !self.is_finished() {
+            self.step()?;
+        }
+        self.close();
+        Ok(())
+    }
+
+    fn open(state: &Path, role: Role) -> io::Result<Self> {
         if role != Role::Transient {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(state)?;
         }
@@ -170,6 +152,7 @@ impl Keeper {
         let (lock, holdings) = lock(&directory, role)?;
         let (listener, clock) = (directory.listen()?, Clock::system());
         let mut keeper = Self {
+            state: state.to_owned(),
             socket_inode: fs::metadata(directory.path(SOCKET))?.ino(),
             directory,
             listener,
@@ -189,19 +172,19 @@ impl Keeper {
     }
 
     /// Handles what happens within the next second at most.
-    pub(super) fn step(&mut self, state: &Path) -> Result<(), CliError> {
+    pub(crate) fn step(&mut self) -> Result<()> {
         if !self.has_socket() {
-            let shown = state.display();
+            let shown = self.state.display();
             let message = format!("{shown}/{SOCKET} was removed, so no server can find the keeper");
-            return Err(CliError::new(Exit::Failed, message));
+            return Err(Error::internal(message));
         }
-        self.serve().map_err(|error| failure(state, &error))?;
+        self.serve().map_err(|error| failure(&self.state, &error))?;
         self.give_up_if_due();
         Ok(())
     }
 
     /// Removes the socket, and closes all descriptors.
-    pub(super) fn close(self) {
+    pub(crate) fn close(self) {
         let _ = fs::remove_file(self.directory.path(SOCKET));
     }
 
@@ -215,11 +198,11 @@ impl Keeper {
         fs::metadata(self.directory.path(SOCKET)).is_ok_and(|it| it.ino() == self.socket_inode)
     }
 
-    pub(super) fn is_served(&self) -> bool {
+    pub(crate) fn is_served(&self) -> bool {
         self.clients.iter().any(|client| client.is_serving)
     }
 
-    pub(super) fn is_orphaned(&self) -> bool {
+    pub(crate) fn is_orphaned(&self) -> bool {
         !self.is_served() && !self.holdings.descriptors.is_empty()
     }
 
@@ -304,12 +287,13 @@ impl Keeper {
             && self.clients.iter().any(|client| is_peer_exiting(&client.connection))
             && let Err(error) = abort_mount(&self.holdings, device)
         {
-            output::message(&format!(
+            let _ = writeln!(
+                io::stderr(),
                 "larder: cannot abort the mount of a server that hangs while exiting: {error}; \
                  mount fusectl on /sys/fs/fuse/connections and write to the mount's `abort` file"
-            ));
+            );
         }
         self.hold(Holdings::default());
-        output::message(&format!("larder: {cause}; closed the mount and the listeners"));
+        let _ = writeln!(io::stderr(), "larder: {cause}; closed the mount and the listeners");
     }
 }

@@ -6,16 +6,15 @@
 //! and returns if its successor dies.
 
 use std::{
-    io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
 
-use larder_core::Clock;
+use larder_core::{Clock, ErrorKind, Result};
 
-use super::process::{Keeper, Role, failure};
-use crate::{exit::CliError, machine::TerminationFlag};
+use crate::process::{Keeper, Role};
 
 /// Interval between the attempts of a plugin on standby to become the keeper again.
 const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +23,7 @@ const LINGER_MAX: Duration = Duration::from_secs(10);
 
 /// What is left when a plugin stops.
 #[derive(Debug)]
-pub(crate) enum PluginEnding {
+pub enum PluginEnding {
     /// Another plugin has taken over.
     Replaced,
     /// The server is running, and holds its mounts.
@@ -33,49 +32,48 @@ pub(crate) enum PluginEnding {
     Abandoned(Option<PathBuf>),
 }
 
-/// Runs the keeper of `state` until SIGTERM. Calls `set_active` whenever this process has become
-/// the keeper, or has ceased to be.
-pub(crate) fn run_in_plugin(
+/// Runs the keeper of `state` until `stop` is set. Calls `set_active` whenever this process has
+/// become the keeper, or has ceased to be.
+pub fn run_in_plugin(
     state: &Path,
-    termination: &TerminationFlag,
-    mut set_active: impl FnMut(bool) -> Result<(), CliError>,
-) -> Result<PluginEnding, CliError> {
-    let mut keeper = Keeper::start(state, Role::Plugin).map_err(|error| failure(state, &error))?;
+    stop: &AtomicBool,
+    mut set_active: impl FnMut(bool) -> Result<()>,
+) -> Result<PluginEnding> {
+    let mut keeper = Keeper::start(state, Role::Plugin)?;
     loop {
         set_active(true)?;
-        if let Some(ending) = keep(keeper, state, termination)? {
+        if let Some(ending) = keep(keeper, stop)? {
             return Ok(ending);
         }
         set_active(false)?;
-        tracing::info!("another plugin has taken over; standing by");
+        tracing::info!(
+            target: "larder::keeper::plugin",
+            "another plugin has taken over; standing by"
+        );
         keeper = loop {
             thread::park_timeout(STANDBY_INTERVAL);
-            if termination.is_set() {
+            if stop.load(Ordering::Relaxed) {
                 return Ok(PluginEnding::Replaced);
             }
             match Keeper::start(state, Role::Standby) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                started => break started.map_err(|error| failure(state, &error))?,
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                started => break started?,
             }
         };
     }
 }
 
 /// Keeps the mounts until the plugin stops. Returns `None` if it is replaced before that.
-fn keep(
-    mut keeper: Keeper,
-    state: &Path,
-    termination: &TerminationFlag,
-) -> Result<Option<PluginEnding>, CliError> {
-    while !termination.is_set() && !keeper.has_yielded {
-        keeper.step(state)?;
+fn keep(mut keeper: Keeper, stop: &AtomicBool) -> Result<Option<PluginEnding>> {
+    while !stop.load(Ordering::Relaxed) && !keeper.has_yielded {
+        keeper.step()?;
     }
     let clock = Clock::system();
     while !keeper.has_yielded
         && (keeper.is_served() || keeper.is_orphaned())
         && clock.elapsed() < LINGER_MAX
     {
-        keeper.step(state)?;
+        keeper.step()?;
     }
     let ending = match keeper.is_served() {
         _ if keeper.has_yielded => None,

@@ -16,14 +16,14 @@ use rustix::{
     mount::{UnmountFlags, unmount},
 };
 
-use super::Holdings;
+use crate::Holdings;
 
 /// `PF_EXITING` in the flags of `/proc/PID/stat`.
 const EXITING: u64 = 4;
 
 /// Returns whether the process at the other end of `socket` has begun to exit. A process in another
 /// PID namespace may be invisible.
-pub(super) fn is_peer_exiting(socket: impl AsFd) -> bool {
+pub(crate) fn is_peer_exiting(socket: impl AsFd) -> bool {
     let mut peer = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut length = libc::socklen_t::try_from(size_of_val(&peer)).unwrap_or(0);
     let (socket, value) = (socket.as_fd().as_raw_fd(), (&raw mut peer).cast());
@@ -40,7 +40,7 @@ pub(super) fn is_peer_exiting(socket: impl AsFd) -> bool {
 }
 
 /// Aborts the connection of the held mount, whose device number is `device`.
-pub(super) fn abort_mount(holdings: &Holdings, device: u64) -> io::Result<()> {
+pub(crate) fn abort_mount(holdings: &Holdings, device: u64) -> io::Result<()> {
     let path = format!("/sys/fs/fuse/connections/{}/abort", minor(device));
     let control = OpenOptions::new().write(true).open(path);
     // The number of a connection that has ended may belong to another mount.
