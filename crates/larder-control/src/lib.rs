@@ -33,4 +33,4 @@ pub use problem::Problem;
 pub use requests::{ExplainResponse, WaitingRequest, WaitingRequests};
 pub use restart::{MountContinuity, ServerRun};
 pub use status::{FrontEndAddress, StatusDocument};
-pub use volumes::{VolumeRequest, VolumeSource, VolumesInUse};
+pub use volumes::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};

@@ -4,7 +4,18 @@
 
 use std::{fmt, path::PathBuf};
 
+use futures::future::BoxFuture;
+use larder_core::Result;
 use serde::{Deserialize, Serialize};
+
+/// Provides the FUSE mounts from which volumes are bound.
+pub trait VolumeControl: fmt::Debug + Send + Sync {
+    /// Checks the request's token and rights, and returns the mount of its key.
+    fn admit(&self, request: VolumeRequest) -> BoxFuture<'_, Result<VolumeSource>>;
+
+    /// Unmounts the mounts that are not needed any more.
+    fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>>;
+}
 
 /// Asks for a directory with the rights of a token's key: the body of `POST /v1/volumes`.
 #[derive(Clone, Serialize, Deserialize)]

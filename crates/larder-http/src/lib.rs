@@ -21,9 +21,7 @@ mod status;
 mod timing;
 mod webhook;
 
-pub use control::{
-    AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe, VolumeControl,
-};
+pub use control::{AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe};
 pub use public::{HttpSettings, PublicFrontEnd};
 pub use readiness::Readiness;
 pub use status::HttpContext;

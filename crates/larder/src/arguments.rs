@@ -54,7 +54,7 @@ pub(crate) enum Command {
     Reload,
     Restart(crate::commands::RestartArgs),
     Keep(crate::commands::KeepArgs),
-    Csi(crate::csi::CsiArgs),
+    Csi(crate::commands::CsiArgs),
     /// Show whether all is well, on one screen.
     ///
     /// Prints the overall health and any problems first, then the endpoints, mounts and nodes.

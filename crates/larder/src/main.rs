@@ -9,7 +9,6 @@ mod cache_arguments;
 mod commands;
 mod config;
 mod credentials;
-mod csi;
 mod diagnosis;
 mod effective;
 mod exit;

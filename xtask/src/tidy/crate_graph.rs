@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 31] = [
+const ALLOWED: [(&str, &[&str]); 32] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -47,6 +47,19 @@ const ALLOWED: [(&str, &[&str]); 31] = [
         ],
     ),
     ("larder-keeper", &["larder-core", "larder-fuse"]),
+    (
+        "larder-csi",
+        &[
+            "larder-core",
+            "larder-client",
+            "larder-control",
+            "larder-fuse",
+            "larder-keeper",
+            "larder-staging",
+            "larder-pages",
+            "larder-worker",
+        ],
+    ),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -105,6 +118,7 @@ const LIBRARIES: &[&str] = &[
     "larder-staging",
     "larder-worker",
     "larder-keeper",
+    "larder-csi",
     "larder-fuse",
     "larder-s3",
     "larder-jobs",

@@ -22,4 +22,3 @@ pub use restart::RestartHook;
 pub(crate) use routes::{JsonResult, PathQuery, QueryResult, overview, parse_body, parse_query};
 pub use socket::ControlFrontEnd;
 pub use stores::StoreProbe;
-pub use volumes::VolumeControl;

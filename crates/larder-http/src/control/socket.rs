@@ -10,6 +10,7 @@ use std::{
 };
 
 use larder_client::{Caller, FrontEndKind, Principal};
+use larder_control::VolumeControl;
 use larder_core::{Error, Result};
 use tokio::net::{UnixListener, UnixStream};
 
@@ -18,7 +19,7 @@ use super::{
     restart::{self, RestartHook},
     routes::router,
     stores::{StoreProbe, add_route},
-    volumes::{self, VolumeControl},
+    volumes,
 };
 use crate::{HttpContext, audit::with_access_log, serve::serve, timing::with_timing};
 

@@ -1,24 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The routes of the CSI node plugin. The binary does the work.
+//! The routes of the CSI node plugin.
 
-use std::{fmt::Debug, sync::Arc};
+use std::sync::Arc;
 
 use axum::{Json, Router, extract::State, routing::post};
-use futures::future::BoxFuture;
-use larder_control::{VolumeRequest, VolumeSource, VolumesInUse};
-use larder_core::Result;
+use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 
 use super::{JsonResult, parse_body};
 use crate::problem::ApiError;
-
-/// Provides the FUSE mounts from which volumes are bound.
-pub trait VolumeControl: Debug + Send + Sync {
-    /// Checks the request's token and rights, and returns the mount of its key.
-    fn admit(&self, request: VolumeRequest) -> BoxFuture<'_, Result<VolumeSource>>;
-
-    /// Unmounts the mounts that are not needed any more.
-    fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>>;
-}
 
 pub(super) fn add_routes(router: Router, volumes: Option<Arc<dyn VolumeControl>>) -> Router {
     let Some(volumes) = volumes else { return router };

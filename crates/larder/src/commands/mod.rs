@@ -11,6 +11,7 @@ mod config;
 mod config_check;
 mod config_show;
 mod cp;
+mod csi;
 mod display;
 mod doctor;
 mod explain;
@@ -56,6 +57,7 @@ use crate::{
     paths, up,
 };
 use cp::SourceAction;
+pub(crate) use csi::CsiArgs;
 pub(crate) use keep::KeepArgs;
 pub(crate) use restart::RestartArgs;
 use single_file::run_on_file;
@@ -103,7 +105,7 @@ fn dispatch(
         Command::Up(it) => start(load_config(Some(&it.overrides))?, &it, format),
         Command::Restart(it) => block_on(restart::run(&state()?, &it, format)),
         Command::Keep(it) => keep::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
-        Command::Csi(it) => crate::csi::run(&everywhere.state.clone().map_or_else(state, Ok)?, &it),
+        Command::Csi(it) => csi::run(everywhere.state.clone().map_or_else(state, Ok)?, it),
         Command::Doctor(overrides) => doctor::run(&everywhere, &overrides, sources, format),
         Command::Reload => block_on(reload::run(&state()?, format)),
         Command::Top { since } => block_on(history::top(&state()?, &since, format)),

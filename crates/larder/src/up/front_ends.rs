@@ -10,6 +10,7 @@ use futures::FutureExt;
 use larder_cluster::ClusterKey;
 use larder_control::FrontEndAddress;
 use larder_core::{Error, Result};
+use larder_csi::Volumes;
 use larder_fuse::MountWatch;
 use larder_http::{ControlFrontEnd, HttpContext, PublicFrontEnd, Readiness};
 use larder_mounts::WorkerSnapshotHost;
@@ -31,7 +32,6 @@ use super::{
     takeover::{KeptMount, Takeover},
     tls::TlsConfigs,
     validation::Predecessor,
-    volumes::Volumes,
 };
 use crate::{
     config::Config,

@@ -36,7 +36,6 @@ mod signals;
 mod takeover;
 mod tls;
 mod validation;
-mod volumes;
 mod worker;
 
 use std::{sync::Arc, time::Duration};

@@ -16,6 +16,7 @@ use std::{
 use larder_client::{Filesystem, MountRecord};
 use larder_control::MountContinuity;
 use larder_core::{Error, Result, listen::bind_error};
+use larder_csi::{KeyMountParts, KeyMounts, detach_key_mounts};
 use larder_fuse::{BareMountpoint, FuseFrontEnd, MountDescriptors};
 use larder_http::PublicFrontEnd;
 use larder_mounts::{Rejection, TableObserver};
@@ -24,12 +25,8 @@ use larder_protocol::member::WorkerId;
 use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
 
-use super::{
-    restart::Invocation,
-    signals::Ending,
-    volumes::{KeyMountParts, KeyMounts},
-};
-use crate::{config::Config, csi::detach_key_mounts, state::StateDirectory};
+use super::{restart::Invocation, signals::Ending};
+use crate::{config::Config, state::StateDirectory};
 
 /// The name of the S3 listener's descriptor.
 const S3: &str = "s3";

@@ -13,11 +13,11 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use larder_core::{Error, ErrorKind};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::net::UnixStream;
 
 use super::service::NodeService;
+use crate::status::{Code, Status};
 
 /// Maximum size of a request. Kubernetes limits its objects to about this much.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -27,52 +27,6 @@ const MESSAGE_CHARS_MAX: usize = 1_000;
 const PREFIX_BYTES: usize = 5;
 /// The characters that are escaped in `grpc-message`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-
-/// The gRPC status codes that the plugin uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Code {
-    InvalidArgument = 3,
-    NotFound = 5,
-    AlreadyExists = 6,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    Aborted = 10,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-}
-
-/// A failed call. The kubelet shows the message as an event of the pod.
-#[derive(Debug)]
-pub(super) struct Status {
-    pub(super) code: Code,
-    pub(super) message: String,
-}
-
-impl Code {
-    pub(super) fn because(self, message: impl Into<String>) -> Status {
-        Status { code: self, message: message.into() }
-    }
-}
-
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
-        let code = match error.kind() {
-            ErrorKind::NotFound => Code::NotFound,
-            ErrorKind::Invalid | ErrorKind::NotADirectory => Code::InvalidArgument,
-            ErrorKind::Denied => Code::PermissionDenied,
-            ErrorKind::Exhausted => Code::ResourceExhausted,
-            ErrorKind::Unavailable | ErrorKind::Stale => Code::Unavailable,
-            ErrorKind::Corrupt | ErrorKind::Internal => Code::Internal,
-            ErrorKind::Unsupported
-            | ErrorKind::AlreadyExists
-            | ErrorKind::IsADirectory
-            | ErrorKind::NotEmpty => Code::FailedPrecondition,
-        };
-        code.because(error.to_string())
-    }
-}
 
 /// Serves one connection.
 pub(super) async fn serve(stream: UnixStream, service: Arc<NodeService>) {
@@ -86,7 +40,7 @@ pub(super) async fn serve(stream: UnixStream, service: Arc<NodeService>) {
     });
     let builder = http2::Builder::new(TokioExecutor::new());
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), answer).await {
-        tracing::debug!(%error, "a gRPC connection failed");
+        tracing::debug!(target: "larder::csi::grpc", %error, "a gRPC connection failed");
     }
 }
 

@@ -72,7 +72,10 @@ impl PluginSocket {
         })?;
         let accepting = tokio::spawn(accept(listener, Arc::clone(service)));
         self.listening.replace((inode, accepting)).inspect(|(_, previous)| previous.abort());
-        tracing::info!(socket = %self.path.display(), "waiting for the kubelet");
+        tracing::info!(
+            target: "larder::csi::endpoints", socket = %self.path.display(),
+            "waiting for the kubelet"
+        );
         Ok(())
     }
 

@@ -25,8 +25,9 @@ use larder_keeper::{DEVICE, Holdings, JOURNAL, KeeperLink, of_key};
 use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
 use tokio::runtime;
 
-use crate::csi::{detach_key_mounts, key_mounts_directory};
+use crate::mount_table::{detach_key_mounts, key_mounts_directory};
 
+const LOG: &str = "larder::up::volumes::key_mounts";
 /// Maximum number of mounts. The keeper's messages have room for their descriptors, and a node runs
 /// 110 pods by default.
 const MOUNTS_MAX: usize = 120;
@@ -36,20 +37,24 @@ const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// What the mounts are made from.
 #[derive(Debug)]
-pub(crate) struct KeyMountParts {
+pub struct KeyMountParts {
     /// The settings of the server's main mount.
-    pub(crate) settings: Settings,
+    pub settings: Settings,
     /// Its mount point.
-    pub(crate) mountpoint: PathBuf,
-    pub(crate) filesystem: Arc<Filesystem>,
-    pub(crate) backlog: Arc<StagingBacklog>,
-    pub(crate) keeper: KeeperLink,
-    pub(crate) runtime: runtime::Handle,
+    pub mountpoint: PathBuf,
+    /// What the mounts serve.
+    pub filesystem: Arc<Filesystem>,
+    /// Reports their pending uploads.
+    pub backlog: Arc<StagingBacklog>,
+    /// Holds their descriptors.
+    pub keeper: KeeperLink,
+    /// Runs their requests.
+    pub runtime: runtime::Handle,
 }
 
 /// The mounts of all keys.
 #[derive(Debug)]
-pub(crate) struct KeyMounts {
+pub struct KeyMounts {
     parts: KeyMountParts,
     /// By key. `None` once the server is stopping.
     mounts: Mutex<Option<BTreeMap<Arc<str>, KeyMount>>>,
@@ -65,11 +70,7 @@ struct KeyMount {
 impl KeyMounts {
     /// Adopts the mounts in `inherited`, and removes dead ones. Keys with files that are not
     /// uploaded yet are mounted too, which uploads them. Adds all descriptors to `own`.
-    pub(crate) fn start(
-        parts: KeyMountParts,
-        inherited: &mut Holdings,
-        own: &mut Holdings,
-    ) -> Self {
+    pub fn start(parts: KeyMountParts, inherited: &mut Holdings, own: &mut Holdings) -> Self {
         let this = Self { parts, mounts: Mutex::default() };
         let mut keys = BTreeSet::from_iter(inherited.keys());
         let kept: Vec<_> = keys.iter().map(|key| this.mountpoint(key)).collect();
@@ -86,7 +87,9 @@ impl KeyMounts {
                     hold(own, &key, descriptors);
                     mounts.insert(key, mount);
                 }
-                Err(error) => tracing::error!(%key, %error, "cannot serve the volumes of a key"),
+                Err(error) => {
+                    tracing::error!(target: LOG, %key, %error, "cannot serve the volumes of a key")
+                }
             }
         }
         *this.lock() = Some(mounts);
@@ -135,7 +138,7 @@ impl KeyMounts {
     }
 
     /// Call this after each change of the mount table.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         for mount in self.lock().iter().flat_map(BTreeMap::values) {
             // These mounts are always writable, so there is no remount that could fail.
             let _ = mount.front_end.updater().update(false);
@@ -143,12 +146,12 @@ impl KeyMounts {
     }
 
     /// Unmounts all mounts.
-    pub(crate) fn unmount(&self) {
+    pub fn unmount(&self) {
         self.end(KeyMount::unmount);
     }
 
     /// Leaves all mounts to the next server.
-    pub(crate) fn hand_over(&self) {
+    pub fn hand_over(&self) {
         self.end(|it| if it.is_kept { it.front_end.hand_over() } else { it.unmount() });
     }
 
@@ -212,7 +215,7 @@ impl KeyMount {
         let point = self.front_end.mountpoint().to_owned();
         match self.front_end.unmount() {
             Ok(()) => drop(fs::remove_dir(point)),
-            Err(error) => tracing::warn!(%error, "unmounting failed"),
+            Err(error) => tracing::warn!(target: LOG, %error, "unmounting failed"),
         }
     }
 }

@@ -7,19 +7,20 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use larder_client::{Filesystem, rights::Issuer};
-use larder_control::{VolumeRequest, VolumeSource, VolumesInUse};
+use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::{Error, ErrorKind, Path, Result};
-use larder_http::VolumeControl;
 
-pub(super) use key_mounts::{KeyMountParts, KeyMounts};
+pub use key_mounts::{KeyMountParts, KeyMounts};
 
 /// Answers the CSI node plugin.
 #[derive(Debug)]
-pub(super) struct Volumes {
-    pub(super) filesystem: Arc<Filesystem>,
-    pub(super) issuers: Arc<[Issuer]>,
+pub struct Volumes {
+    /// Evaluates the keys' policies.
+    pub filesystem: Arc<Filesystem>,
+    /// The issuers whose tokens are trusted.
+    pub issuers: Arc<[Issuer]>,
     /// `None` if the server has no FUSE mount point.
-    pub(super) mounts: Option<Arc<KeyMounts>>,
+    pub mounts: Option<Arc<KeyMounts>>,
 }
 
 impl Volumes {

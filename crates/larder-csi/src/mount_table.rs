@@ -11,14 +11,14 @@ use std::{
 use larder_fuse::{MountLine, mount_table};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::grpc::{Code, Status};
+use crate::status::{Code, Status};
 
 /// The end of the name of the directory that holds the key mounts.
 const SUFFIX: &str = "-volumes";
 
 /// What is mounted on a volume's target.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum TargetState {
+pub(crate) enum TargetState {
     Unmounted,
     Published {
         is_writable: bool,
@@ -61,7 +61,7 @@ fn check_is_ours(line: &MountLine) -> Result<(), Status> {
     )))
 }
 
-pub(super) fn state_of(target: &Path) -> Result<TargetState, Status> {
+pub(crate) fn state_of(target: &Path) -> Result<TargetState, Status> {
     let (table, target) = (mount_table()?, resolve(target));
     let Some(line) = table.iter().rfind(|line| line.point == target) else {
         return Ok(TargetState::Unmounted);
@@ -76,13 +76,13 @@ pub(super) fn state_of(target: &Path) -> Result<TargetState, Status> {
 }
 
 /// Returns the device numbers of the Larder mounts that are mounted anywhere but at their source.
-pub(super) fn devices_in_use() -> Result<Vec<u64>, Status> {
+pub(crate) fn devices_in_use() -> Result<Vec<u64>, Status> {
     let others = mount_table()?.into_iter().filter(|it| it.is_larder() && !is_key_mount(it));
     Ok(others.filter_map(|line| line.device_number()).collect())
 }
 
 /// Detaches the Larder mounts that are stacked on `target`.
-pub(super) fn detach_all_at(target: &Path) -> Result<(), Status> {
+pub(crate) fn detach_all_at(target: &Path) -> Result<(), Status> {
     let target = resolve(target);
     while let Some(line) = mount_table()?.iter().rfind(|line| line.point == target) {
         check_is_ours(line)?;
@@ -104,18 +104,20 @@ fn key_mounts(mountpoint: &Path) -> Vec<MountLine> {
 fn remove(line: &MountLine) {
     match detach_all_at(&line.point) {
         Ok(()) => drop(fs::remove_dir(&line.point)),
-        Err(Status { message, .. }) => tracing::warn!("{message}"),
+        Err(Status { message, .. }) => {
+            tracing::warn!(target: "larder::csi::mount_table", "{message}")
+        }
     }
 }
 
 /// Detaches the key mounts of the server whose main mount is at `mountpoint`, except those at
 /// `spared`.
-pub(crate) fn detach_key_mounts(mountpoint: &Path, spared: &[PathBuf]) {
+pub fn detach_key_mounts(mountpoint: &Path, spared: &[PathBuf]) {
     key_mounts(mountpoint).iter().filter(|it| !spared.contains(&it.point)).for_each(remove);
 }
 
 /// Detaches the main mount at `mountpoint`, the key mounts and their volumes.
-pub(super) fn detach_everything(mountpoint: &Path) {
+pub(crate) fn detach_everything(mountpoint: &Path) {
     let devices: Vec<_> = key_mounts(mountpoint).iter().map(MountLine::device_number).collect();
     let table = mount_table().unwrap_or_default();
     table.iter().rev().filter(|line| devices.contains(&line.device_number())).for_each(remove);

@@ -17,9 +17,11 @@ use tokio::time::timeout;
 
 use super::{
     bind::{self, DetachedMount},
-    grpc::{Code, Status},
-    mount_table::{self, TargetState},
     volume::Volume,
+};
+use crate::{
+    mount_table::{self, TargetState},
+    status::{Code, Status},
 };
 
 /// How long a publication waits for the server, and then for the directory. Together they stay
@@ -83,7 +85,10 @@ impl Publisher {
         let cloning = blocking(move || DetachedMount::of(&source, &names, creates, options));
         let mount = timeout(STEP_WAIT_MAX, cloning).await.map_err(|_| self.no_answer())??;
         blocking(move || mount.attach(&target)).await?;
-        tracing::info!(pod = volume.pod, path, key, "published a volume");
+        tracing::info!(
+            target: "larder::csi::publish", pod = volume.pod, path, key,
+            "published a volume"
+        );
         Ok(())
     }
 

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    grpc::{Code, Status},
     messages::{
         GetPluginInfoResponse, NodeGetInfoResponse, NodeUnpublishVolumeRequest, PluginInfo,
         ProbeResponse, RegistrationStatus,
@@ -15,6 +14,9 @@ use super::{
     publish::Publisher,
     volume::{Volume, parse_target},
 };
+use crate::status::{Code, Status};
+
+const LOG: &str = "larder::csi::service";
 
 pub(super) struct NodeService {
     pub(super) driver_name: String,
@@ -35,11 +37,11 @@ impl NodeService {
             "/pluginregistration.Registration/NotifyRegistrationStatus" => {
                 match decode(request)? {
                     RegistrationStatus { plugin_registered: true, .. } => {
-                        tracing::info!(driver = name, "registered with the kubelet");
+                        tracing::info!(target: LOG, driver = name, "registered with the kubelet");
                     }
                     RegistrationStatus { error, .. } => {
                         tracing::warn!(
-                            error,
+                            target: LOG, error,
                             "the kubelet did not register the driver; it retries"
                         );
                     }
@@ -62,7 +64,10 @@ impl NodeService {
                 let volume = Volume::parse(&decode(request)?)?;
                 let published = self.publisher.publish(&volume).await;
                 published.map(|()| Vec::new()).inspect_err(|Status { message, .. }| {
-                    tracing::warn!(pod = volume.pod, error = message, "cannot publish a volume");
+                    tracing::warn!(
+                        target: LOG, pod = volume.pod, error = message,
+                        "cannot publish a volume"
+                    );
                 })
             }
             "/csi.v1.Node/NodeUnpublishVolume" => {

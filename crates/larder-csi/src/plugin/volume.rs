@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 use super::{
     bind::BindOptions,
-    grpc::{Code, Status},
     messages::{NodePublishVolumeRequest, VolumeCapability},
 };
+use crate::status::{Code, Status};
 
 /// The attribute or secret in which the kubelet passes the pod's tokens.
 const TOKENS: &str = "csi.storage.k8s.io/serviceAccount.tokens";

@@ -20,9 +20,9 @@ use rustix::{
     mount::{MountAttrFlags, MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
 };
 
-use super::{
-    grpc::{Code, Status},
+use crate::{
     mount_table::detach_all_at,
+    status::{Code, Status},
 };
 
 /// Opens a directory without following a symlink, which could lead into the plugin's own files.
