@@ -26,7 +26,6 @@ mod paths;
 mod snapshot_arguments;
 mod state;
 mod table_arguments;
-mod telemetry;
 mod up;
 
 use std::process::ExitCode;

@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 32] = [
+const ALLOWED: [(&str, &[&str]); 33] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -60,6 +60,7 @@ const ALLOWED: [(&str, &[&str]); 32] = [
             "larder-worker",
         ],
     ),
+    ("larder-telemetry", &["larder-core", "larder-ufs"]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -119,6 +120,7 @@ const LIBRARIES: &[&str] = &[
     "larder-worker",
     "larder-keeper",
     "larder-csi",
+    "larder-telemetry",
     "larder-fuse",
     "larder-s3",
     "larder-jobs",

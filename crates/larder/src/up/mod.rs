@@ -50,6 +50,7 @@ use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
 use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
 use larder_overview::StatsRecorder;
+use larder_telemetry::Telemetry;
 use larder_ufs::mount::StoreContext;
 use larder_worker::{Rule, Worker};
 use tokio::task::JoinSet;
@@ -71,7 +72,6 @@ use crate::{
     },
     output::Format,
     state::{JOBS, STORES, StateDirectory, UPLOADS},
-    telemetry::Telemetry,
 };
 use components::ServerComponents;
 use front_ends::FrontEnds;

@@ -27,25 +27,25 @@ const RESPONSE_MAX: usize = 64 << 10;
 const GRPC_RETRYABLE: [&str; 7] = ["1", "4", "8", "10", "11", "14", "15"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     /// Protobuf over HTTP/1.1.
     Http,
     Grpc,
 }
 
 /// Where and how exports are sent.
-pub(super) struct CollectorSettings {
-    pub(super) url: Uri,
-    pub(super) protocol: Protocol,
-    pub(super) headers: HeaderMap,
+pub(crate) struct CollectorSettings {
+    pub(crate) url: Uri,
+    pub(crate) protocol: Protocol,
+    pub(crate) headers: HeaderMap,
     /// Certificate authorities to trust besides those of the system.
-    pub(super) ca_file: Option<PathBuf>,
+    pub(crate) ca_file: Option<PathBuf>,
     /// The time limit of one attempt.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// A client of an OpenTelemetry collector.
-pub(super) struct Collector {
+pub(crate) struct Collector {
     settings: CollectorSettings,
     tls: Option<TlsConnector>,
 }
@@ -53,7 +53,7 @@ pub(super) struct Collector {
 impl Collector {
     /// # Errors
     /// `Invalid` if the CA file is unusable.
-    pub(super) fn new(settings: CollectorSettings) -> Result<Self> {
+    pub(crate) fn new(settings: CollectorSettings) -> Result<Self> {
         if settings.url.scheme_str() != Some("https") {
             return Ok(Self { settings, tls: None });
         }
@@ -65,7 +65,7 @@ impl Collector {
     }
 
     /// Returns the collector's host and port, for the log.
-    pub(super) fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         self.settings.url.authority().map_or("", |authority| authority.as_str())
     }
 
@@ -73,7 +73,7 @@ impl Collector {
     ///
     /// # Errors
     /// `Unavailable` if a retry may succeed; `Invalid` if the collector rejected the request.
-    pub(super) async fn export(&self, message: Bytes) -> Result<()> {
+    pub(crate) async fn export(&self, message: Bytes) -> Result<()> {
         let attempt = timeout(self.settings.timeout, self.exchange(message)).await;
         attempt.map_err(|_| Error::unavailable("the collector did not respond in time"))?
     }

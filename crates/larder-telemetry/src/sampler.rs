@@ -7,17 +7,17 @@ use larder_core::{
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Sampler {
+pub(crate) struct Sampler {
     /// Whether the client's decision applies if it sent one.
-    pub(super) is_parent_based: bool,
+    pub(crate) is_parent_based: bool,
     /// The share of the other requests that is traced, from 0 to 1.
-    pub(super) ratio: f64,
+    pub(crate) ratio: f64,
 }
 
 impl Sampler {
     /// Returns a new span if the request is to be traced. Requests of peers, health checks and
     /// commands join a trace but never start one: they would drown the requests of applications.
-    pub(super) fn sample(
+    pub(crate) fn sample(
         self,
         info: &RequestInfo,
         parent: Option<TraceContext>,

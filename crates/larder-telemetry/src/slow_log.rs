@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const LINES: RateLimit = RateLimit { per_second: 1.0, burst: 20.0 };
 
 /// Logs slow requests from now on. Waiting ones are logged until the handle is dropped.
-pub(super) fn spawn(tracker: &Arc<RequestTracker>, clock: &Clock) -> AbortOnDropHandle<()> {
+pub(crate) fn spawn(tracker: &Arc<RequestTracker>, clock: &Clock) -> AbortOnDropHandle<()> {
     let ended = Mutex::new(LineLimiter::new(clock));
     tracker.set_slow_log(move |report, outcome| {
         let admitted = ended.lock().unwrap_or_else(PoisonError::into_inner).admit();
@@ -58,7 +58,7 @@ fn log(report: &RequestReport, outcome: Option<Outcome>, suppressed: u64) {
     let phase = |phase| millis(report.time_in(phase));
     let name = |wait: Option<Wait>| wait.map_or("other", Wait::as_str);
     tracing::warn!(
-        face = report.info.front_end.as_str(),
+        target: "larder::telemetry::slow_log", face = report.info.front_end.as_str(),
         operation = report.info.operation,
         path = Some(report.path.as_str()).filter(|path| !path.is_empty()),
         requester = report.info.requester.map(|requester| requester.to_string()),

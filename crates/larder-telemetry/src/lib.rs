@@ -6,6 +6,7 @@
 //! `tonic`, a second HTTP stack that the build time has no room for, and their span API would
 //! duplicate what request timing already records. What remains is a few protobuf messages (`otlp`)
 //! and one POST request (`collector`), made with libraries that are built anyway.
+//! `environment` reads the settings, `sampler` picks the requests, and `exporter` batches them.
 
 mod collector;
 mod environment;
@@ -22,8 +23,10 @@ use tokio_util::task::AbortOnDropHandle;
 use environment::TraceSettings;
 use exporter::ExportTask;
 
+const LOG: &str = "larder::telemetry";
+
 /// The background tasks of the slow-request log and the trace export.
-pub(crate) struct Telemetry {
+pub struct Telemetry {
     _slow_log: AbortOnDropHandle<()>,
     export: Option<ExportTask>,
 }
@@ -31,7 +34,7 @@ pub(crate) struct Telemetry {
 impl Telemetry {
     /// Starts the slow-request log, and the trace export if the environment enables it. A wrong
     /// variable is logged and never prevents the start.
-    pub(crate) fn start(
+    pub fn start(
         tracker: &Arc<RequestTracker>,
         slow_threshold: Duration,
         node: &str,
@@ -40,16 +43,17 @@ impl Telemetry {
         tracker.set_slow_threshold(slow_threshold);
         let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
         let (settings, warnings) = TraceSettings::read(&variable, node);
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        warnings.iter().for_each(|warning| tracing::warn!(target: LOG, "{warning}"));
         let export = settings.and_then(|settings| {
             let task = ExportTask::spawn(tracker, settings, clock);
-            task.inspect_err(|error| tracing::warn!(%error, "traces are disabled")).ok()
+            task.inspect_err(|error| tracing::warn!(target: LOG, %error, "traces are disabled"))
+                .ok()
         });
         Self { _slow_log: slow_log::spawn(tracker, clock), export }
     }
 
     /// Exports the last traces, if the collector accepts them promptly.
-    pub(crate) async fn stop(self) {
+    pub async fn stop(self) {
         if let Some(export) = self.export {
             export.flush().await;
         }

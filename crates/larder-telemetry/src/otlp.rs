@@ -16,15 +16,15 @@ const KIND_SERVER: i32 = 2;
 const STATUS_ERROR: i32 = 2;
 
 /// A traced request that has ended.
-pub(super) struct FinishedRequest {
-    pub(super) report: RequestReport,
-    pub(super) outcome: Outcome,
+pub(crate) struct FinishedRequest {
+    pub(crate) report: RequestReport,
+    pub(crate) outcome: Outcome,
     /// The time of its arrival, since the Unix epoch.
-    pub(super) started: Duration,
+    pub(crate) started: Duration,
 }
 
 /// Returns the body of an export request.
-pub(super) fn encode(
+pub(crate) fn encode(
     resource: &BTreeMap<String, String>,
     requests: &[FinishedRequest],
     random: &Random,

@@ -22,13 +22,14 @@ use larder_core::{
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use super::{
+use crate::{
     collector::Collector,
     environment::TraceSettings,
     otlp::{self, FinishedRequest},
     sampler::Sampler,
 };
 
+const LOG: &str = "larder::telemetry::exporter";
 const RETRIES: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(4)).with_retries_max(3);
 /// How long a shutdown waits for the last export.
@@ -37,7 +38,7 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_millis(250);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The running export. Dropping it ends the export.
-pub(super) struct ExportTask {
+pub(crate) struct ExportTask {
     task: AbortOnDropHandle<()>,
     state: Arc<ExportState>,
 }
@@ -71,14 +72,14 @@ impl ExportTask {
     ///
     /// # Errors
     /// `Invalid` if the CA file is unusable.
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         tracker: &RequestTracker,
         settings: TraceSettings,
         clock: &Clock,
     ) -> Result<Self> {
         let TraceSettings { collector, sampler, resource, delay, queue_max, batch_max } = settings;
         let (collector, state) = (Collector::new(collector)?, Arc::<ExportState>::default());
-        tracing::info!(collector = collector.address(), "exporting traces");
+        tracing::info!(target: LOG, collector = collector.address(), "exporting traces");
         let (queue, mut queued) = mpsc::channel(queue_max);
         tracker.set_tracer(QueueTracer { sampler, queue, state: Arc::clone(&state) });
         let mut exporter = Exporter {
@@ -98,7 +99,7 @@ impl ExportTask {
     }
 
     /// Exports what is queued, unless the collector is failing or does not keep up.
-    pub(super) async fn flush(self) {
+    pub(crate) async fn flush(self) {
         self.state.stopping.cancel();
         if !self.state.is_failing.load(Ordering::Relaxed) {
             let _traces_may_be_lost = timeout(FLUSH_WAIT_MAX, self.task).await;
@@ -160,7 +161,7 @@ impl Exporter {
         let has_lost = self.state.dropped.load(Ordering::Relaxed) > 0;
         if has_lost && is_due(&mut self.loss_warned_at, self.clock.elapsed()) {
             tracing::warn!(
-                requests = self.state.dropped.swap(0, Ordering::Relaxed),
+                target: LOG, requests = self.state.dropped.swap(0, Ordering::Relaxed),
                 "dropped traces; check the collector, or trace less with OTEL_TRACES_SAMPLER"
             );
         }
@@ -169,7 +170,10 @@ impl Exporter {
     fn note_failure(&mut self, error: &Error) {
         self.state.is_failing.store(true, Ordering::Relaxed);
         if is_due(&mut self.failure_warned_at, self.clock.elapsed()) {
-            tracing::warn!(collector = self.collector.address(), %error, "failed to export traces");
+            tracing::warn!(
+                target: LOG, collector = self.collector.address(), %error,
+                "failed to export traces"
+            );
         }
     }
 }

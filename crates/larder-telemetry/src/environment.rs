@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
-use super::{
+use crate::{
     collector::{CollectorSettings, Protocol},
     sampler::Sampler,
 };
@@ -20,16 +20,16 @@ const GRPC_METHOD: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/
 const NUMBER_MAX: u32 = 1_000_000;
 
 /// How traces are sampled and exported.
-pub(super) struct TraceSettings {
-    pub(super) collector: CollectorSettings,
-    pub(super) sampler: Sampler,
-    pub(super) resource: BTreeMap<String, String>,
+pub(crate) struct TraceSettings {
+    pub(crate) collector: CollectorSettings,
+    pub(crate) sampler: Sampler,
+    pub(crate) resource: BTreeMap<String, String>,
     /// How long a batch may wait to fill up.
-    pub(super) delay: Duration,
+    pub(crate) delay: Duration,
     /// The maximum number of requests waiting for export.
-    pub(super) queue_max: usize,
+    pub(crate) queue_max: usize,
     /// The maximum number of requests in one export.
-    pub(super) batch_max: usize,
+    pub(crate) batch_max: usize,
 }
 
 struct Variables<'a> {
@@ -39,7 +39,7 @@ struct Variables<'a> {
 
 impl TraceSettings {
     /// Returns the settings, or `None` if traces are off, and the warnings for the log.
-    pub(super) fn read(
+    pub(crate) fn read(
         lookup: &dyn Fn(&str) -> Option<String>,
         node: &str,
     ) -> (Option<Self>, Vec<String>) {
