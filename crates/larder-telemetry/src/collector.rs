@@ -126,10 +126,8 @@ impl Collector {
             Protocol::Grpc => {
                 let head = Request::post(url)
                     .header(header::TE, "trailers")
-                    .header(header::CONTENT_TYPE, "application/grpc");
-                // A message starts with a flag for compression and its length.
-                let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-                (head, [&[0][..], &length, &message].concat().into())
+                    .header(header::CONTENT_TYPE, larder_grpc::CONTENT_TYPE);
+                (head, larder_grpc::encode(&message))
             }
         };
         let request = head.header(header::USER_AGENT, USER_AGENT).body(Full::new(body));
@@ -156,7 +154,7 @@ async fn check(response: Response<Incoming>, protocol: Protocol) -> Result<()> {
         return Ok(());
     }
     let status = body.as_ref().ok().and_then(|body| body.trailers()).unwrap_or(&head.headers);
-    match status.get("grpc-status").map(HeaderValue::to_str) {
+    match status.get(larder_grpc::STATUS).map(HeaderValue::to_str) {
         Some(Ok("0")) => Ok(()),
         Some(Ok(code)) if !GRPC_RETRYABLE.contains(&code) => {
             Err(Error::invalid(format!("the collector returned gRPC status {code}")))

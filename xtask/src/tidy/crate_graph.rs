@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 33] = [
+const ALLOWED: [(&str, &[&str]); 34] = [
     ("larder-core", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
@@ -61,6 +61,7 @@ const ALLOWED: [(&str, &[&str]); 33] = [
         ],
     ),
     ("larder-telemetry", &["larder-core", "larder-ufs"]),
+    ("larder-grpc", &[]),
     ("larder-formats", &["larder-core"]),
     ("larder-snapshots", &["larder-core", "larder-ufs", "larder-client", "larder-formats"]),
     ("larder-tables", &["larder-core", "larder-client", "larder-formats"]),
@@ -104,7 +105,7 @@ const ALLOWED: [(&str, &[&str]); 33] = [
 
 /// Crates that hold one mechanism and depend on no workspace crate. Any crate that has workspace
 /// dependencies may use them, which keeps them out of `larder-core` and of each other.
-const MECHANISMS: &[&str] = &["larder-atomic-file", "larder-xml"];
+const MECHANISMS: &[&str] = &["larder-atomic-file", "larder-grpc", "larder-xml"];
 
 /// Every other library of the workspace.
 const LIBRARIES: &[&str] = &[

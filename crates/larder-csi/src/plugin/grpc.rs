@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Unary gRPC calls over HTTP/2. Source: `doc/PROTOCOL-HTTP2.md` in the gRPC repository.
+//! Serves unary gRPC calls over HTTP/2.
 
 use std::{convert::Infallible, sync::Arc};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use futures::stream;
-use http::{HeaderMap, HeaderValue, Request, Response, header::CONTENT_TYPE};
-use http_body_util::{BodyExt, Limited, StreamBody};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http_body_util::StreamBody;
 use hyper::{
     body::{Body, Frame, Incoming},
     server::conn::http2,
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use larder_grpc::{CONTENT_TYPE, FrameError, STATUS};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::net::UnixStream;
 
@@ -23,8 +24,6 @@ use crate::status::{Code, Status};
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 /// Maximum length of an error message. Clients limit the size of trailers.
 const MESSAGE_CHARS_MAX: usize = 1_000;
-/// The size of the compression flag and the length that precede a message.
-const PREFIX_BYTES: usize = 5;
 /// The characters that are escaped in `grpc-message`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -46,16 +45,17 @@ pub(super) async fn serve(stream: UnixStream, service: Arc<NodeService>) {
 
 async fn call(request: Request<Incoming>, service: Arc<NodeService>) -> Result<Vec<u8>, Status> {
     let (head, body) = request.into_parts();
-    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
-    let unreadable = |error| Code::InvalidArgument.because(format!("unreadable request: {error}"));
-    let mut body = body.map_err(unreadable)?.to_bytes();
-    match (body.try_get_u8(), body.try_get_u32()) {
-        (Ok(0), Ok(length)) if length as usize == body.len() => {
-            service.call(head.uri.path(), body).await
+    let message = larder_grpc::decode(body, REQUEST_BYTES_MAX).await;
+    let message = message.map_err(|error| match error {
+        FrameError::Unreadable(why) => {
+            Code::InvalidArgument.because(format!("unreadable request: {why}"))
         }
-        (Ok(1), _) => Err(Code::Unimplemented.because("compression is not supported")),
-        _ => Err(Code::InvalidArgument.because("the request is not one gRPC message")),
-    }
+        FrameError::Compressed => Code::Unimplemented.because("compression is not supported"),
+        FrameError::Malformed => {
+            Code::InvalidArgument.because("the request is not one gRPC message")
+        }
+    })?;
+    service.call(head.uri.path(), message).await
 }
 
 fn respond(
@@ -64,22 +64,18 @@ fn respond(
     let (mut frames, mut trailers) = (Vec::new(), HeaderMap::new());
     match result {
         Ok(message) => {
-            let mut data = Vec::with_capacity(PREFIX_BYTES + message.len());
-            data.put_u8(0);
-            data.put_u32(u32::try_from(message.len()).expect("replies are small"));
-            data.extend(message);
-            frames.push(Frame::data(Bytes::from(data)));
-            trailers.insert("grpc-status", HeaderValue::from(0));
+            frames.push(Frame::data(larder_grpc::encode(&message)));
+            trailers.insert(STATUS, HeaderValue::from(0));
         }
         Err(Status { code, message }) => {
             let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
             let message = utf8_percent_encode(message.trim(), ESCAPED).to_string();
-            trailers.insert("grpc-status", HeaderValue::from(code as u16));
+            trailers.insert(STATUS, HeaderValue::from(code as u16));
             trailers.insert("grpc-message", message.try_into().expect("printable ASCII"));
         }
     }
     frames.push(Frame::trailers(trailers));
     let mut response = Response::new(StreamBody::new(stream::iter(frames.into_iter().map(Ok))));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
     response
 }
