@@ -20,6 +20,8 @@ mod plugin;
 mod poll;
 mod process;
 mod socket;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
@@ -29,21 +31,23 @@ use std::{
     time::Duration,
 };
 
+use larder_fuse::MountDescriptors;
+
 pub use link::KeeperLink;
 pub use plugin::{PluginEnding, run_in_plugin};
 pub use process::{Keeper, Role};
 pub use socket::SOCKET;
 
 /// The name of the FUSE device's descriptor.
-pub const DEVICE: &str = "fuse-device";
+const DEVICE: &str = "fuse-device";
 /// The name of the descriptor of the mount's journal.
-pub const JOURNAL: &str = "fuse-journal";
+const JOURNAL: &str = "fuse-journal";
 /// The name of the descriptor of the directory that the mount hides.
 pub const BARE: &str = "fuse-directory";
 
-/// Returns the name of the descriptor `name` of the mount that serves an access key.
-pub fn of_key(name: &str, key: &str) -> String {
-    format!("{name}:{key}")
+/// Returns the names of the device and the journal of the mount of `key`, or of the main mount.
+fn mount_names(key: Option<&str>) -> [String; 2] {
+    [DEVICE, JOURNAL].map(|name| key.map_or(name.to_owned(), |key| format!("{name}:{key}")))
 }
 
 /// What it means if a keeper [holds anything](is_holding) while no server is running.
@@ -73,9 +77,22 @@ impl Holdings {
         Ok(())
     }
 
+    /// Removes and returns the descriptors of the mount of an access key, or of the main mount.
+    pub fn take_mount(&mut self, key: Option<&str>) -> Option<MountDescriptors> {
+        let [device, journal] = mount_names(key).map(|name| self.descriptors.remove(&name));
+        Some(MountDescriptors { device: device?, journal: journal? })
+    }
+
+    /// Replaces the descriptors of the mount of an access key, or of the main mount.
+    pub fn set_mount(&mut self, key: Option<&str>, mount: Option<MountDescriptors>) {
+        self.take_mount(key);
+        let descriptors = mount.into_iter().flat_map(|it| [it.device, it.journal]);
+        self.descriptors.extend(mount_names(key).into_iter().zip(descriptors));
+    }
+
     /// Returns the access keys whose mounts are held.
     pub fn keys(&self) -> Vec<String> {
-        let prefix = of_key(DEVICE, "");
+        let prefix = format!("{DEVICE}:");
         self.descriptors.keys().filter_map(|it| it.strip_prefix(&prefix)).map(Into::into).collect()
     }
 

@@ -20,7 +20,7 @@ use larder_core::{Clock, Error, Result};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::{
-    BARE, DEVICE, Holdings, JOURNAL,
+    BARE, Holdings,
     poll::has_hung_up,
     process::LOCK,
     socket::{Connection, Message, REPLY_WAIT_MAX, SocketDirectory},
@@ -198,9 +198,8 @@ impl Link {
             return Ok(());
         }
         if self.holdings.has_mount_ended() {
-            self.holdings
-                .descriptors
-                .retain(|name, _| ![DEVICE, JOURNAL, BARE].contains(&name.as_str()));
+            self.holdings.take_mount(None);
+            self.holdings.descriptors.remove(BARE);
             self.holdings.mountpoint = None;
             return self.update();
         }

@@ -208,37 +208,3 @@ impl AsFd for Connection {
         self.0.as_fd()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn pair() -> (Connection, Connection) {
-        let state = tempfile::tempdir().unwrap();
-        let directory = SocketDirectory::open(state.path()).unwrap();
-        assert!(directory.connect().unwrap().is_none());
-        let listener = directory.listen().unwrap();
-        (directory.connect().unwrap().unwrap(), Connection::accept(&listener).unwrap())
-    }
-
-    fn receive(text: &str) -> io::Result<Message> {
-        let (sender, receiver) = pair();
-        net::send(&sender, text.as_bytes(), SendFlags::empty()).unwrap();
-        receiver.receive().map(|(message, _)| message)
-    }
-
-    #[test]
-    fn version_1_is_understood_with_unknown_fields() {
-        let text = r#"{"version":1,"message":{"kind":"holding","pid":7,"is_transient":true,"x":1},
-            "names":[],"mountpoint":{"Unix":[47]},"keep_for_ms":5,"y":2}"#;
-        assert_eq!(receive(text).unwrap(), Message::Holding { pid: 7, is_transient: true });
-    }
-
-    #[test]
-    fn other_versions_and_missing_descriptors_are_errors() {
-        assert!(receive(r#"{"version":2}"#).unwrap_err().to_string().contains("version 2"));
-        let text = r#"{"version":1,"message":{"kind":"done"},"names":["s3"],"keep_for_ms":0}"#;
-        assert!(receive(text).unwrap_err().to_string().contains("lost"));
-        assert!(receive("not JSON").is_err());
-    }
-}

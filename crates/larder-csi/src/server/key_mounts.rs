@@ -21,7 +21,7 @@ use larder_client::Filesystem;
 use larder_control::VolumeSource;
 use larder_core::{Error, Result};
 use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
-use larder_keeper::{DEVICE, Holdings, JOURNAL, KeeperLink, of_key};
+use larder_keeper::{Holdings, KeeperLink};
 use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
 use tokio::runtime;
 
@@ -78,13 +78,9 @@ impl KeyMounts {
         keys.extend(this.parts.settings.staging.iter().flat_map(|it| keys_with_leftovers(it)));
         let mut mounts = BTreeMap::new();
         for key in keys.into_iter().map(Arc::<str>::from) {
-            let mut take = |name| inherited.descriptors.remove(&of_key(name, &key));
-            let kept = take(DEVICE).zip(take(JOURNAL));
-            match this
-                .mount(&key, kept.map(|(device, journal)| MountDescriptors { device, journal }))
-            {
+            match this.mount(&key, inherited.take_mount(Some(&key))) {
                 Ok((mount, descriptors)) => {
-                    hold(own, &key, descriptors);
+                    own.set_mount(Some(&key), descriptors);
                     mounts.insert(key, mount);
                 }
                 Err(error) => {
@@ -109,7 +105,7 @@ impl KeyMounts {
                 )));
             }
             let (mount, descriptors) = self.mount(key, None)?;
-            self.parts.keeper.change(|holdings| hold(holdings, key, descriptors));
+            self.parts.keeper.change(|holdings| holdings.set_mount(Some(key), descriptors));
             mounts.insert(Arc::clone(key), mount);
         }
         let mount = mounts.get_mut(key).expect("inserted above");
@@ -132,7 +128,7 @@ impl KeyMounts {
         };
         let mut mounts = self.lock();
         for (key, mount) in mounts.iter_mut().flat_map(|it| it.extract_if(.., is_unused)) {
-            self.parts.keeper.change(|holdings| hold(holdings, &key, None));
+            self.parts.keeper.change(|holdings| holdings.set_mount(Some(&key), None));
             mount.unmount();
         }
     }
@@ -218,12 +214,4 @@ impl KeyMount {
             Err(error) => tracing::warn!(target: LOG, %error, "unmounting failed"),
         }
     }
-}
-
-/// Replaces the descriptors of the mount of `key`.
-fn hold(holdings: &mut Holdings, key: &str, descriptors: Option<MountDescriptors>) {
-    let names = [of_key(DEVICE, key), of_key(JOURNAL, key)];
-    holdings.descriptors.retain(|name, _| !names.contains(name));
-    let descriptors = descriptors.into_iter().flat_map(|it| [it.device, it.journal]);
-    holdings.descriptors.extend(names.into_iter().zip(descriptors));
 }

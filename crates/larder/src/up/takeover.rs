@@ -17,10 +17,10 @@ use larder_client::{Filesystem, MountRecord};
 use larder_control::MountContinuity;
 use larder_core::{Error, Result, listen::bind_error};
 use larder_csi::{KeyMountParts, KeyMounts, detach_key_mounts};
-use larder_fuse::{BareMountpoint, FuseFrontEnd, MountDescriptors};
+use larder_fuse::{BareMountpoint, FuseFrontEnd};
 use larder_http::PublicFrontEnd;
+use larder_keeper::{BARE, Holdings, KeeperLink};
 use larder_mounts::{Rejection, TableObserver};
-use larder_keeper::{BARE, DEVICE, Holdings, JOURNAL, KeeperLink};
 use larder_protocol::member::WorkerId;
 use larder_staging::StagingBacklog;
 use tokio::{runtime, time::timeout};
@@ -172,12 +172,9 @@ impl Takeover {
         if let Some(bare) = &bare {
             bare.guard(&writable_names(&filesystem.mounts()));
         }
-        let (served, descriptors) = (Arc::clone(filesystem), &mut self.inherited.descriptors);
-        let mounted = match descriptors.remove(DEVICE).zip(descriptors.remove(JOURNAL)) {
-            Some((device, journal)) => {
-                let kept = MountDescriptors { device, journal };
-                FuseFrontEnd::adopt(settings, mountpoint, served, runtime.clone(), kept)
-            }
+        let served = Arc::clone(filesystem);
+        let mounted = match self.inherited.take_mount(None) {
+            Some(kept) => FuseFrontEnd::adopt(settings, mountpoint, served, runtime.clone(), kept),
             None => FuseFrontEnd::mount(settings, mountpoint, served, runtime.clone()),
         };
         let front_end = mounted.inspect_err(|_| {
@@ -188,8 +185,8 @@ impl Takeover {
             None
         });
         let is_kept = descriptors.is_some();
-        if let Some(MountDescriptors { device, journal }) = descriptors {
-            self.own.descriptors.extend([(DEVICE.into(), device), (JOURNAL.into(), journal)]);
+        self.own.set_mount(None, descriptors);
+        if is_kept {
             self.own.mountpoint = Some(front_end.mountpoint().to_owned());
             if let Some(Err(error)) = bare.as_ref().map(|it| self.own.add(BARE, it)) {
                 tracing::warn!(%error, "the next server will not update the placeholders");
