@@ -17,7 +17,7 @@ use crate::status::{Code, Status};
 const SUFFIX: &str = "-volumes";
 
 /// What is mounted on a volume's target.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TargetState {
     Unmounted,
     Published {
@@ -61,8 +61,8 @@ fn check_is_ours(line: &MountLine) -> Result<(), Status> {
     )))
 }
 
-pub(crate) fn state_of(target: &Path) -> Result<TargetState, Status> {
-    let (table, target) = (mount_table()?, resolve(target));
+pub(crate) fn state_of(table: &[MountLine], target: &Path) -> Result<TargetState, Status> {
+    let target = resolve(target);
     let Some(line) = table.iter().rfind(|line| line.point == target) else {
         return Ok(TargetState::Unmounted);
     };
@@ -76,9 +76,9 @@ pub(crate) fn state_of(target: &Path) -> Result<TargetState, Status> {
 }
 
 /// Returns the device numbers of the Larder mounts that are mounted anywhere but at their source.
-pub(crate) fn devices_in_use() -> Result<Vec<u64>, Status> {
-    let others = mount_table()?.into_iter().filter(|it| it.is_larder() && !is_key_mount(it));
-    Ok(others.filter_map(|line| line.device_number()).collect())
+pub(crate) fn devices_in_use(table: &[MountLine]) -> Vec<u64> {
+    let others = table.iter().filter(|it| it.is_larder() && !is_key_mount(it));
+    others.filter_map(MountLine::device_number).collect()
 }
 
 /// Detaches the Larder mounts that are stacked on `target`.
@@ -122,4 +122,72 @@ pub(crate) fn detach_everything(mountpoint: &Path) {
     let table = mount_table().unwrap_or_default();
     table.iter().rev().filter(|line| devices.contains(&line.device_number())).for_each(remove);
     larder_fuse::detach_mount(mountpoint);
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_fuse::parse_mount_table;
+    use rustix::fs::makedev;
+
+    use super::*;
+
+    /// A server with the keys `a` (device 0:51) and `idle`, and the volumes of several pods.
+    const TABLE: &str = "\
+        1 1 8:1 / / rw - ext4 /dev/sda rw\n\
+        2 1 0:50 / /node/mnt rw - fuse.larder larder rw\n\
+        3 1 0:51 / /node/.mnt-volumes/key-a rw - fuse.larder larder rw\n\
+        4 1 0:52 / /node/.mnt-volumes/key-idle rw - fuse.larder larder rw\n\
+        5 1 0:51 /lake /pods/writable rw - fuse.larder larder rw\n\
+        6 1 0:51 /lake /pods/read\\040only ro - fuse.larder larder rw\n\
+        7 1 0:51 /lake/x//deleted /pods/deleted rw - fuse.larder larder rw\n\
+        8 1 0:40 /lake /pods/dead rw - fuse.larder larder rw\n\
+        9 1 0:50 /lake /pods/of-main-mount rw - fuse.larder larder rw\n\
+        10 1 0:40 /lake /pods/stacked ro - fuse.larder larder rw\n\
+        11 10 0:51 /lake /pods/stacked rw - fuse.larder larder rw\n\
+        12 1 0:51 /lake /pods/covered rw - fuse.larder larder rw\n\
+        13 12 0:60 / /pods/covered rw - tmpfs tmpfs rw\n\
+        14 1 0:40 / /node/.mnt-volumes/key-foreign rw - tmpfs tmpfs rw\n";
+
+    fn state(target: &str) -> Result<TargetState, Status> {
+        state_of(&parse_mount_table(TABLE.as_bytes()), Path::new(target))
+    }
+
+    #[test]
+    fn the_topmost_mount_and_its_source_decide_a_targets_state() {
+        for (target, expected) in [
+            ("/pods/none", TargetState::Unmounted),
+            ("/pods/writable", TargetState::Published { is_writable: true }),
+            ("/pods/read only", TargetState::Published { is_writable: false }),
+            ("/pods/stacked", TargetState::Published { is_writable: true }),
+            ("/pods/deleted", TargetState::Deleted),
+            ("/pods/dead", TargetState::Dead),
+            ("/pods/of-main-mount", TargetState::Dead),
+        ] {
+            assert_eq!(state(target).unwrap(), expected, "{target}");
+        }
+    }
+
+    #[test]
+    fn another_file_system_on_the_target_is_refused() {
+        let Status { code, message } = state("/pods/covered").unwrap_err();
+        assert_eq!(code, Code::FailedPrecondition);
+        assert!(message.contains("(tmpfs)"), "{message}");
+    }
+
+    #[test]
+    fn a_target_is_found_through_a_symlink_in_its_parent() {
+        let directory = tempfile::tempdir().unwrap();
+        let real = directory.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink(&real, real.join("link")).unwrap();
+        let table = TABLE.replace("/pods", real.to_str().unwrap());
+        let state = state_of(&parse_mount_table(table.as_bytes()), &real.join("link/dead"));
+        assert_eq!(state.unwrap(), TargetState::Dead);
+    }
+
+    #[test]
+    fn a_key_mount_is_in_use_only_if_it_is_bound_elsewhere() {
+        let devices = devices_in_use(&parse_mount_table(TABLE.as_bytes()));
+        let is_used = |minor| devices.contains(&makedev(0, minor));
+        assert_eq!([51, 52, 60].map(is_used), [true, false, false]);
+    }
 }

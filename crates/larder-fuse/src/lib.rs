@@ -107,7 +107,7 @@ pub use bare::{
 pub use mount::FuseFrontEnd;
 pub use mount_updater::MountUpdater;
 pub use mount_watch::{MountLoss, MountWatch};
-pub use mountinfo::{MountLine, mount_table};
+pub use mountinfo::{MountLine, mount_table, parse_mount_table};
 pub use mountpoint::{MARK, is_mounted, mark, mount_device};
 pub use passthrough::{Passthrough, passthrough_unavailable_reason};
 pub use read_permits::WAITING_READS_MAX;

@@ -55,7 +55,7 @@ pub fn mount_table() -> Result<Vec<MountLine>> {
     let text = fs::read("/proc/self/mountinfo").map_err(|error| {
         Error::unavailable("cannot read /proc/self/mountinfo; is /proc mounted?").with_source(error)
     })?;
-    Ok(parse(&text))
+    Ok(parse_mount_table(&text))
 }
 
 /// Returns the topmost mount at exactly `point`, which must be absolute and free of symlinks.
@@ -83,8 +83,8 @@ pub(crate) fn covering<'a>(table: &'a [MountLine], line: &MountLine) -> Option<&
     })
 }
 
-/// Malformed lines are skipped.
-fn parse(text: &[u8]) -> Vec<MountLine> {
+/// Parses the text of `/proc/self/mountinfo`. Malformed lines are skipped.
+pub fn parse_mount_table(text: &[u8]) -> Vec<MountLine> {
     let parse_line = |line: &[u8]| {
         let mut fields = line.split(|&byte| byte == b' ');
         let mut number = || std::str::from_utf8(fields.next()?).ok()?.parse().ok();
@@ -131,7 +131,7 @@ mod tests {
                 "1 1 8:1 / / rw - ext4 a rw\n2 1 0:2 / /srv/a rw - tmpfs a rw\n\
                  3 2 0:3 / /srv/a/b/mnt rw - fuse.larder a rw\n4 {more} rw - tmpfs a rw\n"
             );
-            let table = parse(text.as_bytes());
+            let table = parse_mount_table(text.as_bytes());
             covering(&table, &table[2]).is_some()
         };
         for hides in ["3 0:4 / /srv/a/b/mnt", "2 0:4 / /srv/a/b", "2 0:4 / /srv/a", "1 0:4 / /srv"]
@@ -151,7 +151,7 @@ mod tests {
             nonsense\n\n- - -\n\
             41 27 0:51 / /mnt/a\\040b\\134 ro,nosuid - fuse.larder larder ro\n\
             42 27 0:52 / /mnt/a\\040b rw - tmpfs x\\0 rw\n";
-        let at = |point: &str| topmost(parse(text), Path::new(point));
+        let at = |point: &str| topmost(parse_mount_table(text), Path::new(point));
         let larder = MountLine {
             id: 41,
             parent: 27,

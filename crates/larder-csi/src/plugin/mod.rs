@@ -10,6 +10,8 @@ mod grpc;
 mod messages;
 mod publish;
 mod service;
+#[cfg(test)]
+mod tests;
 mod volume;
 
 use std::{
@@ -57,8 +59,8 @@ impl NodePlugin {
             Error::internal(format!("failed to start the async runtime: {error}"))
         })?;
         let entered = runtime.enter();
-        let publisher = Arc::new(Publisher::new(state.clone(), node_id.clone()));
-        let service = Arc::new(NodeService { driver_name, node_id, publisher: publisher.clone() });
+        let publisher = Arc::new(Publisher::new(state.clone(), node_id));
+        let service = Arc::new(NodeService { driver_name, publisher: Arc::clone(&publisher) });
         // Probes wait in the listener's queue until the plugin has taken over.
         let mut health = health_listen.map(endpoints::bind_health).transpose()?;
         let mut sweeper = None;

@@ -13,6 +13,7 @@ use std::{
 
 use larder_control::{ControlClient, ControlError, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::Clock;
+use larder_fuse::mount_table;
 use tokio::time::timeout;
 
 use super::{
@@ -20,7 +21,7 @@ use super::{
     volume::Volume,
 };
 use crate::{
-    mount_table::{self, TargetState},
+    mount_table::{TargetState, devices_in_use, state_of},
     status::{Code, Status},
 };
 
@@ -33,7 +34,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) struct Publisher {
     /// The server's state directory.
     state: PathBuf,
-    node: String,
+    pub(super) node: String,
     /// The targets of the calls in progress.
     busy: Mutex<BTreeSet<PathBuf>>,
 }
@@ -55,7 +56,7 @@ impl Publisher {
     pub(super) async fn publish(&self, volume: &Volume) -> Result<(), Status> {
         let _guard = self.claim(&volume.target)?;
         let target = volume.target.clone();
-        match blocking(move || mount_table::state_of(&target)).await? {
+        match blocking(move || state_of(&mount_table()?, &target)).await? {
             TargetState::Published { is_writable }
                 if is_writable != volume.options.is_read_only =>
             {
@@ -102,7 +103,7 @@ impl Publisher {
     pub(super) async fn report_volumes_in_use(self: Arc<Self>) {
         loop {
             Clock::system().sleep(REPORT_INTERVAL).await;
-            if let Ok(devices) = blocking(mount_table::devices_in_use).await {
+            if let Ok(devices) = blocking(|| Ok(devices_in_use(&mount_table()?))).await {
                 // The next report reaches a server that is absent now.
                 let _ = self.ask::<()>("/v1/volumes/in-use", &VolumesInUse { devices }).await;
             }

@@ -20,7 +20,6 @@ const LOG: &str = "larder::csi::service";
 
 pub(super) struct NodeService {
     pub(super) driver_name: String,
-    pub(super) node_id: String,
     pub(super) publisher: Arc<Publisher>,
 }
 
@@ -58,7 +57,7 @@ impl NodeService {
                 Ok(Vec::new())
             }
             "/csi.v1.Node/NodeGetInfo" => {
-                Ok(NodeGetInfoResponse { node_id: self.node_id.clone() }.encode_to_vec())
+                Ok(NodeGetInfoResponse { node_id: self.publisher.node.clone() }.encode_to_vec())
             }
             "/csi.v1.Node/NodePublishVolume" => {
                 let volume = Volume::parse(&decode(request)?)?;

@@ -56,6 +56,7 @@ pub struct KeyMountParts {
 #[derive(Debug)]
 pub struct KeyMounts {
     parts: KeyMountParts,
+    pub(super) mounts_max: usize,
     /// By key. `None` once the server is stopping.
     mounts: Mutex<Option<BTreeMap<Arc<str>, KeyMount>>>,
 }
@@ -71,7 +72,7 @@ impl KeyMounts {
     /// Adopts the mounts in `inherited`, and removes dead ones. Keys with files that are not
     /// uploaded yet are mounted too, which uploads them. Adds all descriptors to `own`.
     pub fn start(parts: KeyMountParts, inherited: &mut Holdings, own: &mut Holdings) -> Self {
-        let this = Self { parts, mounts: Mutex::default() };
+        let this = Self { parts, mounts_max: MOUNTS_MAX, mounts: Mutex::default() };
         let mut keys = BTreeSet::from_iter(inherited.keys());
         let kept: Vec<_> = keys.iter().map(|key| this.mountpoint(key)).collect();
         detach_key_mounts(&this.parts.mountpoint, &kept);
@@ -98,7 +99,7 @@ impl KeyMounts {
         let mounts = mounts.as_mut().ok_or_else(|| Error::unavailable("the server is stopping"))?;
         if mounts.get(key).is_none_or(|it| it.front_end.device_number().is_none()) {
             drop(mounts.remove(key));
-            if mounts.len() >= MOUNTS_MAX {
+            if mounts.len() >= self.mounts_max {
                 return Err(Error::exhausted(format!(
                     "the volumes on this node use {MOUNTS_MAX} keys, which is the limit; let \
                      service accounts share keys, or schedule the pod on another node"

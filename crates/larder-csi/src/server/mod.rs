@@ -2,6 +2,8 @@
 //! The server's side of CSI volumes: decides which key a pod gets, and provides that key's mount.
 
 mod key_mounts;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeSet, sync::Arc};
 
