@@ -7,7 +7,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     body::Incoming,
@@ -15,7 +15,7 @@ use hyper::{
     rt::Executor,
 };
 use hyper_util::rt::TokioIo;
-use larder_core::{Error, Result};
+use larder_core::{Error, ErrorKind, Result};
 use rustls::pki_types::ServerName;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
@@ -139,15 +139,13 @@ impl Collector {
 
 async fn check(response: Response<Incoming>, protocol: Protocol) -> Result<()> {
     let (head, body) = response.into_parts();
+    let rejected = |status: String, is_transient| {
+        let kind = if is_transient { ErrorKind::Unavailable } else { ErrorKind::Invalid };
+        Err(Error::new(kind, format!("the collector returned {status}")))
+    };
     if !head.status.is_success() {
-        let message = format!("the collector returned HTTP {}", head.status);
-        let is_transient = head.status == StatusCode::TOO_MANY_REQUESTS
-            || matches!(head.status.as_u16(), 502..=504);
-        return Err(if is_transient {
-            Error::unavailable(message)
-        } else {
-            Error::invalid(message)
-        });
+        let is_transient = matches!(head.status.as_u16(), 429 | 502..=504);
+        return rejected(format!("HTTP {}", head.status), is_transient);
     }
     let body = Limited::new(body, RESPONSE_MAX).collect().await;
     if protocol == Protocol::Http {
@@ -156,13 +154,8 @@ async fn check(response: Response<Incoming>, protocol: Protocol) -> Result<()> {
     let status = body.as_ref().ok().and_then(|body| body.trailers()).unwrap_or(&head.headers);
     match status.get(larder_grpc::STATUS).map(HeaderValue::to_str) {
         Some(Ok("0")) => Ok(()),
-        Some(Ok(code)) if !GRPC_RETRYABLE.contains(&code) => {
-            Err(Error::invalid(format!("the collector returned gRPC status {code}")))
-        }
-        Some(Ok(code)) => {
-            Err(Error::unavailable(format!("the collector returned gRPC status {code}")))
-        }
-        _ => Err(Error::unavailable("the collector returned no gRPC status")),
+        Some(Ok(code)) => rejected(format!("gRPC status {code}"), GRPC_RETRYABLE.contains(&code)),
+        _ => rejected("no gRPC status".to_owned(), true),
     }
 }
 

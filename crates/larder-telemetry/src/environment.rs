@@ -317,4 +317,30 @@ mod tests {
             assert!(settings.unwrap().sampler.ratio >= 1.0);
         }
     }
+
+    #[test]
+    fn samplers_are_chosen_by_name() {
+        for (variables, is_parent_based, ratio) in [
+            ("TRACES_SAMPLER_ARG=0.5", true, 1.0),
+            ("TRACES_SAMPLER=always_off", false, 0.0),
+            ("TRACES_SAMPLER=traceidratio", false, 1.0),
+            ("TRACES_SAMPLER=parentbased_traceidratio TRACES_SAMPLER_ARG=0.25", true, 0.25),
+        ] {
+            let settings = read(&format!("E_ENDPOINT=http://c {variables}")).0.unwrap();
+            assert_eq!(settings.sampler, Sampler { is_parent_based, ratio }, "{variables}");
+        }
+    }
+
+    #[test]
+    fn lists_are_decoded_and_the_specific_variable_wins() {
+        let (settings, _) = read(
+            "E_ENDPOINT=http://c E_HEADERS=a=general E_TRACES_HEADERS=b=x%20y=,c=z SERVICE_NAME=s \
+             RESOURCE_ATTRIBUTES=service.name=r,host.name=h%2C1",
+        );
+        let TraceSettings { collector: CollectorSettings { headers, .. }, resource, .. } =
+            settings.unwrap();
+        assert!(headers.len() == 2 && headers["b"] == "x y=" && headers["b"].is_sensitive());
+        let values = ["service.name", "host.name", "service.instance.id"].map(|it| &resource[it]);
+        assert_eq!(values, ["s", "h,1", "node"]);
+    }
 }

@@ -14,6 +14,8 @@ mod exporter;
 mod otlp;
 mod sampler;
 mod slow_log;
+#[cfg(test)]
+mod tests;
 
 use std::{sync::Arc, time::Duration};
 

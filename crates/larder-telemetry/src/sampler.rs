@@ -69,4 +69,21 @@ mod tests {
         assert!((200..300).contains(&traced((true, 0.25), FrontEnd::Fuse, None)));
         assert_eq!(traced((true, 1.0), FrontEnd::Peer, None), 0);
     }
+
+    #[test]
+    fn a_span_joins_its_parent_and_all_nodes_decide_alike() {
+        let sampler = Sampler { is_parent_based: false, ratio: 0.5 };
+        let (front_end, class) = (FrontEnd::Peer, RequestClass::Read);
+        let info = RequestInfo { front_end, class, operation: "", requester: None };
+        for seed in 0..20 {
+            let sample = |trace_id| {
+                let parent = TraceContext { trace_id, span_id: 2, is_sampled: false };
+                sampler.sample(&info, Some(parent), &Random::seeded(seed))
+            };
+            let RequestTrace { context, parent_id } = sample(1 << 62).unwrap();
+            assert_eq!((context.trace_id, context.is_sampled, parent_id), (1 << 62, true, Some(2)));
+            assert_ne!(context.span_id, 2);
+            assert!(sample(3 << 62).is_none());
+        }
+    }
 }
