@@ -22,6 +22,6 @@ mod timing;
 mod webhook;
 
 pub use control::{AdminSlot, ControlFrontEnd, MountControl, NodeAdmin, RestartHook, StoreProbe};
-pub use public::{HttpSettings, PublicFrontEnd};
+pub use public::PublicFrontEnd;
 pub use readiness::Readiness;
 pub use status::HttpContext;

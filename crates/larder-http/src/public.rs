@@ -34,13 +34,6 @@ use crate::{
     webhook,
 };
 
-/// Settings of the public listener.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HttpSettings {
-    /// The listen address; port 0 picks a free port.
-    pub listen: SocketAddr,
-}
-
 /// The bound public listener.
 #[derive(Debug)]
 pub struct PublicFrontEnd {
@@ -50,18 +43,7 @@ pub struct PublicFrontEnd {
 }
 
 impl PublicFrontEnd {
-    /// Binds the address. No requests are served until [`PublicFrontEnd::run`] is called.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the address is in use, `Invalid` if it can't be bound.
-    pub async fn bind(settings: HttpSettings) -> Result<Self> {
-        let listen = settings.listen;
-        let listener =
-            TcpListener::bind(listen).await.map_err(|error| bind_error(listen, error))?;
-        listener.into_std().and_then(Self::with_listener).map_err(|error| bind_error(listen, error))
-    }
-
-    /// Like [`PublicFrontEnd::bind`], with a socket that is already listening. Needs a runtime.
+    /// Takes a listening socket, which [`PublicFrontEnd::run`] serves. Needs a runtime.
     ///
     /// # Errors
     /// If the socket is unusable.
@@ -96,10 +78,6 @@ impl PublicFrontEnd {
         )
         .await;
     }
-}
-
-fn bind_error(listen: SocketAddr, error: io::Error) -> Error {
-    larder_core::listen::bind_error("HTTP", "--http", listen, error)
 }
 
 struct PublicState {

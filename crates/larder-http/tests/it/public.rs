@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use larder_core::ErrorKind;
-use larder_http::{HttpSettings, PublicFrontEnd, Readiness};
+use larder_http::{PublicFrontEnd, Readiness};
 use tokio::{net::TcpStream, sync::oneshot};
 
 use crate::{Endpoint, send, test_context};
@@ -18,8 +17,8 @@ struct TestServer {
 
 async fn start() -> TestServer {
     let readiness = Readiness::default();
-    let settings = HttpSettings { listen: "127.0.0.1:0".parse().expect("legal") };
-    let front_end = PublicFrontEnd::bind(settings).await.expect("a free port");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let front_end = PublicFrontEnd::with_listener(listener).expect("a usable socket");
     let peer = Endpoint::Tcp(front_end.address());
     let (stop, stopped) = oneshot::channel();
     let run = front_end.run(test_context(&readiness, "/nonexistent".as_ref()), async {
@@ -81,15 +80,6 @@ async fn status_reveals_no_file_names_or_secrets() {
         assert_eq!(reply.json()["kind"], "NotFound");
     }
     assert_eq!(send(&running.peer, "POST", "/metrics", "").await.code, 405);
-}
-
-#[tokio::test]
-async fn port_in_use_has_a_clear_error() {
-    let running = start().await;
-    let Endpoint::Tcp(listen) = running.peer else { unreachable!("started on TCP") };
-    let error = PublicFrontEnd::bind(HttpSettings { listen }).await.expect_err("taken");
-    assert_eq!(error.kind(), ErrorKind::AlreadyExists);
-    assert!(error.to_string().contains("is already in use"), "{error}");
 }
 
 #[tokio::test]
