@@ -9,7 +9,7 @@ use larder_core::Result;
 use serde::{Deserialize, Serialize};
 
 /// Provides the FUSE mounts from which volumes are bound.
-pub trait VolumeControl: fmt::Debug + Send + Sync {
+pub trait VolumeControl: Send + Sync {
     /// Checks the request's token and rights, and returns the mount of its key.
     fn admit(&self, request: VolumeRequest) -> BoxFuture<'_, Result<VolumeSource>>;
 

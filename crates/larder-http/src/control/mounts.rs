@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The routes that list and change mounts.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use axum::{Json, Router, extract::State, routing::get};
 use futures::future::BoxFuture;
@@ -20,15 +20,8 @@ pub trait MountControl: Send + Sync {
     fn change(&self, change: MountChangeBody) -> BoxFuture<'static, Result<MountChangeResult>>;
 }
 
-impl fmt::Debug for dyn MountControl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("MountControl")
-    }
-}
-
-pub(super) fn add_routes(router: Router, mounts: Option<Arc<dyn MountControl>>) -> Router {
-    let Some(mounts) = mounts else { return router };
-    router.merge(Router::new().route("/v1/mounts", get(list).post(change)).with_state(mounts))
+pub(super) fn router(mounts: Arc<dyn MountControl>) -> Router {
+    Router::new().route("/v1/mounts", get(list).post(change)).with_state(mounts)
 }
 
 async fn list(State(mounts): State<Arc<dyn MountControl>>) -> Json<Vec<MountListing>> {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The routes of `larder restart`. The binary does the work.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use axum::{Json, Router, body::Bytes, extract::State, routing::get};
 use futures::future::BoxFuture;
@@ -27,16 +27,8 @@ struct RestartBody {
     remount: bool,
 }
 
-impl fmt::Debug for RestartHook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RestartHook").field("run", &self.run).finish_non_exhaustive()
-    }
-}
-
-pub(super) fn add_routes(router: Router, hook: Option<RestartHook>) -> Router {
-    let Some(hook) = hook else { return router };
-    let routes = Router::new().route("/v1/restart", get(describe).post(restart));
-    router.merge(routes.with_state(hook))
+pub(super) fn router(hook: RestartHook) -> Router {
+    Router::new().route("/v1/restart", get(describe).post(restart)).with_state(hook)
 }
 
 async fn describe(State(hook): State<RestartHook>) -> Json<ServerRun> {

@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use axum::Router;
 use larder_client::{Caller, FrontEndKind, Principal};
 use larder_control::VolumeControl;
 use larder_core::{Error, Result};
@@ -18,7 +19,7 @@ use super::{
     mounts::{self, MountControl},
     restart::{self, RestartHook},
     routes::router,
-    stores::{StoreProbe, add_route},
+    stores::{self, StoreProbe},
     volumes,
 };
 use crate::{HttpContext, audit::with_access_log, serve::serve, timing::with_timing};
@@ -31,10 +32,8 @@ const PATH_LENGTH_MAX: usize = 107;
 pub struct ControlFrontEnd {
     listener: UnixListener,
     file: SocketFile,
-    probe: Option<StoreProbe>,
-    mounts: Option<Arc<dyn MountControl>>,
-    restart: Option<RestartHook>,
-    volumes: Option<Arc<dyn VolumeControl>>,
+    /// The routes that the binary has enabled.
+    routes: Router,
 }
 
 /// Guard that removes the socket file when dropped.
@@ -77,31 +76,31 @@ impl ControlFrontEnd {
         // Until its mode is set, the socket is protected by the directory's mode, which is
         // sufficient.
         fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-        Ok(Self { listener, file, probe: None, mounts: None, restart: None, volumes: None })
+        Ok(Self { listener, file, routes: Router::new() })
     }
 
     /// Enables the route that probes the stores.
     #[must_use]
     pub fn with_probe(self, probe: StoreProbe) -> Self {
-        Self { probe: Some(probe), ..self }
+        Self { routes: self.routes.merge(stores::router(probe)), ..self }
     }
 
     /// Enables the routes that list and change mounts.
     #[must_use]
     pub fn with_mounts(self, mounts: Arc<dyn MountControl>) -> Self {
-        Self { mounts: Some(mounts), ..self }
+        Self { routes: self.routes.merge(mounts::router(mounts)), ..self }
     }
 
     /// Enables the routes that restart the server.
     #[must_use]
     pub fn with_restart(self, hook: RestartHook) -> Self {
-        Self { restart: Some(hook), ..self }
+        Self { routes: self.routes.merge(restart::router(hook)), ..self }
     }
 
     /// Enables the routes of the CSI node plugin.
     #[must_use]
     pub fn with_volumes(self, volumes: Arc<dyn VolumeControl>) -> Self {
-        Self { volumes: Some(volumes), ..self }
+        Self { routes: self.routes.merge(volumes::router(volumes)), ..self }
     }
 
     /// Returns the path of the socket.
@@ -112,10 +111,7 @@ impl ControlFrontEnd {
 
     /// Serves requests until `shutdown` resolves, then removes the socket.
     pub async fn run(self, context: HttpContext, shutdown: impl Future<Output = ()>) {
-        let routes = add_route(router(context.clone()), self.probe);
-        let routes = mounts::add_routes(routes, self.mounts);
-        let routes = restart::add_routes(routes, self.restart);
-        let routes = volumes::add_routes(routes, self.volumes);
+        let routes = router(context.clone()).merge(self.routes);
         let routes = with_access_log(routes, &context.filesystem, "CONTROL");
         let routes = with_timing(routes, &context.filesystem);
         serve(self.listener, None, routes, caller, shutdown).await;

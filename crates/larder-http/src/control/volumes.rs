@@ -9,12 +9,11 @@ use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 use super::{JsonResult, parse_body};
 use crate::problem::ApiError;
 
-pub(super) fn add_routes(router: Router, volumes: Option<Arc<dyn VolumeControl>>) -> Router {
-    let Some(volumes) = volumes else { return router };
-    let routes = Router::new()
+pub(super) fn router(volumes: Arc<dyn VolumeControl>) -> Router {
+    Router::new()
         .route("/v1/volumes", post(admit))
-        .route("/v1/volumes/in-use", post(release_unused));
-    router.merge(routes.with_state(volumes))
+        .route("/v1/volumes/in-use", post(release_unused))
+        .with_state(volumes)
 }
 
 async fn admit(
