@@ -90,10 +90,10 @@ pub struct JobStateBody {
     pub state: JobState,
 }
 
-/// A request to load a file, or everything below a prefix, into the cache.
+/// A request that names only a file or a prefix, such as one to load, remove or purge it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct LoadBody {
+pub struct PathBody {
     /// `/mount/key`.
     pub path: String,
 }
@@ -130,14 +130,6 @@ pub struct StatResponse {
     pub age: Duration,
     /// Whether the lookup needed the store.
     pub outcome: CacheOutcome,
-}
-
-/// A request to remove a file.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveBody {
-    /// `/mount/key`.
-    pub path: String,
 }
 
 /// A request to copy or move a file.

@@ -5,7 +5,6 @@ use std::{net::IpAddr, time::Duration};
 
 use axum::{
     Extension, Json, Router,
-    body::to_bytes,
     extract::{Request, State},
     middleware::{Next, from_fn, from_fn_with_state},
     response::Response,
@@ -21,7 +20,7 @@ use larder_client::{
     message::{ListRequest, ListStart},
 };
 use larder_control::{
-    ExplainResponse,
+    ExplainResponse, PathBody,
     job::{JobKind, JobReport},
 };
 use larder_core::{Error, ErrorKind, Path};
@@ -34,10 +33,9 @@ use crate::{
     HttpContext,
     audit::HttpAudit,
     auth,
-    control::{
-        JsonResult, PathQuery, QueryResult, free, overview, parse_body, parse_query, set_job_state,
-    },
-    problem::ApiError,
+    control::{free, overview, set_job_state},
+    extract::{Call, JsonBody, PathParam, read_body},
+    problem::{ApiError, JsonReply},
     timing::waiting_for,
 };
 
@@ -67,7 +65,7 @@ async fn authenticate(
     next: Next,
 ) -> Result<Response, ApiError> {
     let (mut head, body) = request.into_parts();
-    let body = timeout(TIMEOUT, to_bytes(body, BODY_MAX)).await.ok().and_then(Result::ok);
+    let body = read_body(body, BODY_MAX, TIMEOUT).await;
     let body = body.ok_or_else(|| Error::invalid("request body exceeds 64 KiB or timed out"))?;
     let principal = auth::by_signature(&facts.filesystem, &head, &body)?;
     let address = head.extensions.get::<Option<IpAddr>>().copied().flatten();
@@ -93,24 +91,16 @@ async fn require_owner(
     Ok(next.run(request).await)
 }
 
-fn visible_path(caller: &Caller, query: QueryResult<PathQuery>) -> Result<Path, ApiError> {
-    let path: Path = parse_query(query)?.path.parse()?;
-    if !Viewer::of(caller).sees(&path.to_string()) {
-        return Err(Error::denied(format!(
-            "this request must be signed with a key that may list {path}"
-        ))
-        .into());
+fn check_visible(caller: &Caller, path: &Path) -> Result<(), Error> {
+    if Viewer::of(caller).sees(&path.to_string()) {
+        return Ok(());
     }
-    Ok(path)
+    Err(Error::denied(format!("this request must be signed with a key that may list {path}")))
 }
 
-async fn explain(
-    State(facts): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    query: QueryResult<PathQuery>,
-) -> Result<Json<ExplainResponse>, ApiError> {
-    let path = visible_path(&caller, query)?;
-    let explanation = facts.filesystem.explain(&caller, &path).await?;
+async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainResponse> {
+    check_visible(&call.caller, &path)?;
+    let explanation = call.context.filesystem.explain(&call.caller, &path).await?;
     let below = ListRequest {
         mount: path.mount.clone(),
         prefix: format!("{}/", path.key.as_str().trim_end_matches('/')),
@@ -121,28 +111,22 @@ async fn explain(
         now: false,
     };
     let has_files = async {
-        let listed = timeout(TIMEOUT, facts.filesystem.list(&caller, below)).await;
+        let listed = timeout(TIMEOUT, call.context.filesystem.list(&call.caller, below)).await;
         matches!(listed, Ok(Ok(it)) if !it.page.entries.is_empty())
     };
     if path.key.is_root() || (explanation.status.is_none() && has_files.await) {
         let message = format!("{path} is a directory; specify a file in it");
         return Err(Error::new(ErrorKind::IsADirectory, message).into());
     }
-    let waiting_requests = waiting_for(&facts.filesystem, &path, &Viewer::of(&caller));
+    let waiting_requests = waiting_for(&call.context.filesystem, &path, &Viewer::of(&call.caller));
     Ok(Json(ExplainResponse { explanation, waiting_requests }))
 }
 
-async fn snapshots(
-    State(facts): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    query: QueryResult<PathQuery>,
-) -> Result<Json<Vec<SnapshotInfo>>, ApiError> {
-    let (mount, viewer) = (visible_path(&caller, query)?.mount, Viewer::of(&caller));
-    let service = facts
-        .snapshots
-        .ok_or_else(|| Error::unsupported("snapshots are not available on this node"))?;
-    let (mut lines, mut all) =
-        (service.submit(SnapshotRequest::List(mount.clone())).boxed(), Vec::new());
+async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<SnapshotInfo>> {
+    check_visible(&call.caller, &path)?;
+    let (mount, viewer) = (path.mount, Viewer::of(&call.caller));
+    let mut lines = call.context.snapshots()?.submit(SnapshotRequest::List(mount.clone())).boxed();
+    let mut all = Vec::new();
     while let Some(event) = lines.next().await {
         match event {
             SnapshotEvent::Snapshot(about) if viewer.sees(&format!("/{mount}/{}", about.path)) => {
@@ -155,11 +139,8 @@ async fn snapshots(
     Ok(Json(all))
 }
 
-async fn load(
-    State(facts): State<HttpContext>,
-    audit: HttpAudit,
-    body: JsonResult<PathQuery>,
-) -> Result<Json<JobReport>, ApiError> {
-    let path = parse_body(body)?.path.parse::<Path>()?.to_string();
-    Ok(Json(audit.job(facts.jobs.start(u32::MAX, JobSpec::new(JobKind::Load { path })).await?)))
+async fn load(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<JobReport> {
+    let Call { context, audit, .. } = call;
+    let path = body.path.parse::<Path>()?.to_string();
+    Ok(Json(audit.job(context.jobs.start(u32::MAX, JobSpec::new(JobKind::Load { path })).await?)))
 }

@@ -10,6 +10,7 @@ mod api;
 mod audit;
 mod auth;
 mod control;
+mod extract;
 mod hub;
 mod page;
 mod problem;

@@ -9,6 +9,9 @@ use http::{HeaderValue, StatusCode, header::RETRY_AFTER};
 use larder_control::Problem;
 use larder_core::{Error, ErrorKind};
 
+/// What most handlers return.
+pub(crate) type JsonReply<T> = Result<Json<T>, ApiError>;
+
 /// An error that a handler returns as its HTTP response.
 #[derive(Debug)]
 pub(crate) struct ApiError(Problem, LoggedError);

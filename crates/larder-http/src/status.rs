@@ -9,7 +9,7 @@ use larder_client::{
     rights::ReplicatedKeyStore,
 };
 use larder_control::{Check, FrontEndAddress, StatusDocument};
-use larder_core::{MountName, Result, StoreKind};
+use larder_core::{Error, MountName, Result, StoreKind};
 use larder_jobs::Jobs;
 use larder_overview::health;
 use larder_staging::StagingBacklog;
@@ -44,6 +44,11 @@ pub struct HttpContext {
 }
 
 impl HttpContext {
+    pub(crate) fn snapshots(&self) -> Result<Arc<larder_snapshots::Snapshots>> {
+        let missing = || Error::unsupported("snapshots are not available on this node");
+        self.snapshots.clone().ok_or_else(missing)
+    }
+
     /// Lets the dashboards of all nodes draw on this node's status.
     pub fn share_status(&self) {
         let context = self.clone();

@@ -3,7 +3,6 @@
 
 use axum::{
     Router,
-    body::to_bytes,
     extract::{Query, Request, State},
     routing::post,
 };
@@ -11,9 +10,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{header::AUTHORIZATION, request::Parts};
 use larder_core::Error;
 use serde::Deserialize;
-use tokio::time::timeout;
 
-use crate::{HttpContext, api::TIMEOUT, problem::ApiError};
+use crate::{HttpContext, api::TIMEOUT, extract::read_body, problem::ApiError};
 
 const BODY_MAX: usize = 16 << 20;
 
@@ -29,7 +27,7 @@ pub(crate) fn router<S>(context: HttpContext) -> Router<S> {
 async fn receive(State(context): State<HttpContext>, request: Request) -> Result<(), ApiError> {
     let (head, body) = request.into_parts();
     let message = async {
-        let body = timeout(TIMEOUT, to_bytes(body, BODY_MAX)).await.ok().and_then(Result::ok);
+        let body = read_body(body, BODY_MAX, TIMEOUT).await;
         body.ok_or_else(|| Error::invalid("request body exceeds 16 MiB or timed out"))
     };
     Ok(context.feeds.receive(&tokens(&head), message).await?)

@@ -14,7 +14,7 @@ use larder_control::{Check, Diagnosis, ReloadReport, RunningConfig};
 use larder_core::Error;
 use tokio::{sync::watch, time::timeout};
 
-use crate::{audit::HttpAudit, problem::ApiError};
+use crate::{audit::HttpAudit, problem::JsonReply};
 
 /// How long a request waits for the process to finish its startup.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -81,10 +81,7 @@ pub(super) fn router<S>(slot: AdminSlot) -> Router<S> {
         .with_state(slot)
 }
 
-async fn reload(
-    State(slot): State<AdminSlot>,
-    audit: HttpAudit,
-) -> Result<Json<ReloadReport>, ApiError> {
+async fn reload(State(slot): State<AdminSlot>, audit: HttpAudit) -> JsonReply<ReloadReport> {
     let report = slot.wait().await?.reload().await;
     if report.error.is_some() || !report.refused.is_empty() {
         audit.fail(&Error::invalid("reload failed; see the process's log"));
@@ -92,10 +89,10 @@ async fn reload(
     Ok(Json(report))
 }
 
-async fn config(State(slot): State<AdminSlot>) -> Result<Json<RunningConfig>, ApiError> {
+async fn config(State(slot): State<AdminSlot>) -> JsonReply<RunningConfig> {
     Ok(Json(slot.wait().await?.config().await))
 }
 
-async fn diagnose(State(slot): State<AdminSlot>) -> Result<Json<Diagnosis>, ApiError> {
+async fn diagnose(State(slot): State<AdminSlot>) -> JsonReply<Diagnosis> {
     Ok(Json(slot.wait().await?.diagnose().await))
 }

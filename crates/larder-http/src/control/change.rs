@@ -10,20 +10,21 @@ use std::{
 
 use axum::{
     Extension, Json, Router,
-    extract::{Request, State},
+    extract::Request,
     routing::{get, post, put},
 };
 use futures::{Stream, StreamExt, TryStreamExt};
 use http::header::CONTENT_LENGTH;
-use larder_client::{Caller, Grant, write::WriteRequest};
-use larder_control::{CopyBody, CopyResponse, RemoveBody};
+use larder_client::{Grant, write::WriteRequest};
+use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
 
-use super::{
-    routes::{JsonResult, PathQuery, QueryResult, parse_body, parse_query},
-    transfers::{self, Transfers},
+use super::transfers::{self, Transfers};
+use crate::{
+    HttpContext,
+    extract::{Call, JsonBody, PathParam},
+    problem::JsonReply,
 };
-use crate::{HttpContext, problem::ApiError};
 
 /// How long to drain the remaining request body after a write has failed.
 const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,13 +40,11 @@ pub(super) fn router() -> Router<HttpContext> {
 }
 
 async fn write(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
+    call: Call,
     Extension(transfers): Extension<Transfers>,
-    query: QueryResult<PathQuery>,
+    PathParam(path): PathParam,
     incoming: Request,
-) -> Result<Json<FileStatus>, ApiError> {
-    let path: Path = parse_query(query)?.path.parse()?;
+) -> JsonReply<FileStatus> {
     let length = incoming.headers().get(CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
     let length =
@@ -60,7 +59,7 @@ async fn write(
         let (path, attributes) = (path.clone(), Attributes::default());
         let request =
             WriteRequest { path, length, body, attributes, only_if: None, is_bulk: false };
-        context.filesystem.write(&Grant::deferred(caller), request).await
+        call.context.filesystem.write(&Grant::deferred(call.caller), request).await
     };
     let written = transfers.run(&path, Box::pin(write)).await;
     if written.is_err() {
@@ -84,35 +83,29 @@ impl<S: Stream + Unpin> Stream for SharedBody<S> {
     }
 }
 
-async fn remove(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    body: JsonResult<RemoveBody>,
-) -> Result<Json<()>, ApiError> {
-    let path: Path = parse_body(body)?.path.parse()?;
-    Ok(Json(context.filesystem.remove(&Grant::deferred(caller), path).await?))
+async fn remove(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<()> {
+    let path: Path = body.path.parse()?;
+    Ok(Json(call.context.filesystem.remove(&Grant::deferred(call.caller), path).await?))
 }
 
 async fn rename(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
+    call: Call,
     Extension(transfers): Extension<Transfers>,
-    body: JsonResult<CopyBody>,
-) -> Result<Json<CopyResponse>, ApiError> {
-    let CopyBody { from, to } = parse_body(body)?;
-    let (grant, from, to): (_, Path, Path) = (Grant::deferred(caller), from.parse()?, to.parse()?);
-    let transfer = context.filesystem.move_to(&grant, from, to.clone());
+    JsonBody(body): JsonBody<CopyBody>,
+) -> JsonReply<CopyResponse> {
+    let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
+    let grant = Grant::deferred(call.caller);
+    let transfer = call.context.filesystem.move_to(&grant, from, to.clone());
     Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
 }
 
 async fn copy(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
+    call: Call,
     Extension(transfers): Extension<Transfers>,
-    body: JsonResult<CopyBody>,
-) -> Result<Json<CopyResponse>, ApiError> {
-    let CopyBody { from, to } = parse_body(body)?;
-    let (grant, from, to): (_, Path, Path) = (Grant::deferred(caller), from.parse()?, to.parse()?);
-    let transfer = context.filesystem.copy_reporting(&grant, from, to.clone());
+    JsonBody(body): JsonBody<CopyBody>,
+) -> JsonReply<CopyResponse> {
+    let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
+    let grant = Grant::deferred(call.caller);
+    let transfer = call.context.filesystem.copy_reporting(&grant, from, to.clone());
     Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
 }

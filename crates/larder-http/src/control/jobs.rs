@@ -4,9 +4,9 @@
 use std::convert::Infallible;
 
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     body::Body,
-    extract::{DefaultBodyLimit, State},
+    extract::DefaultBodyLimit,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -18,15 +18,18 @@ use larder_client::{
     message::{FreeReply, FreeRequest, LeaveReport},
 };
 use larder_control::{
-    DirectoryIdentity, FreeBody, JobBody, JobStateBody, LoadBody, LoadLine, RetryBody,
+    DirectoryIdentity, FreeBody, JobBody, JobStateBody, LoadLine, PathBody, RetryBody,
     job::{JobKind, JobReport, JobState, LoadProgress},
 };
 use larder_core::{Error, Path};
 use larder_jobs::{JobSpec, free_reply};
 use serde::{Deserialize, Serialize};
 
-use super::routes::{JsonResult, QueryResult, parse_body, parse_query};
-use crate::{HttpContext, audit::HttpAudit, problem::ApiError};
+use crate::{
+    HttpContext,
+    extract::{Call, JsonBody, Params},
+    problem::{ApiError, JsonReply},
+};
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
@@ -55,26 +58,18 @@ pub(super) fn router() -> Router<HttpContext> {
         .route("/v1/leave", post(leave))
 }
 
-async fn list(
-    State(context): State<HttpContext>,
-    query: QueryResult<ListQuery>,
-) -> Result<Json<Vec<JobReport>>, ApiError> {
-    let mut reports = context.jobs.reports();
-    if !parse_query(query)?.all_kinds {
+async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<Vec<JobReport>> {
+    let mut reports = call.context.jobs.reports();
+    if !query.all_kinds {
         reports
             .retain(|it| !matches!(it.job.work, JobKind::Free { .. } | JobKind::Snapshot { .. }));
     }
     Ok(Json(reports))
 }
 
-async fn start(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    audit: HttpAudit,
-    body: JsonResult<JobBody>,
-) -> Result<Json<JobReport>, ApiError> {
-    let JobBody { work, seen, names_files, options, files } = parse_body(body)?;
-    audit.set("work", work.to_string());
+async fn start(call: Call, JsonBody(body): JsonBody<JobBody>) -> JsonReply<JobReport> {
+    let JobBody { work, seen, names_files, options, files } = body;
+    call.audit.set("work", work.to_string());
     if let Some(seen) = seen
         && DirectoryIdentity::from_path(&seen.path).ok().as_ref() != Some(&seen)
     {
@@ -82,32 +77,21 @@ async fn start(
         return Err(Error::unsupported(message).into());
     }
     let spec = JobSpec { work, options, files, reports_files: names_files };
-    Ok(Json(audit.job(context.jobs.start(uid(&caller), spec).await?)))
+    Ok(Json(call.audit.job(call.context.jobs.start(uid(&call.caller), spec).await?)))
 }
 
-async fn retry(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    audit: HttpAudit,
-    body: JsonResult<RetryBody>,
-) -> Result<Json<JobReport>, ApiError> {
-    let RetryBody { id, names_files } = parse_body(body)?;
-    Ok(Json(audit.job(context.jobs.retry(uid(&caller), &id, names_files).await?)))
+async fn retry(call: Call, JsonBody(body): JsonBody<RetryBody>) -> JsonReply<JobReport> {
+    let RetryBody { id, names_files } = body;
+    Ok(Json(call.audit.job(call.context.jobs.retry(uid(&call.caller), &id, names_files).await?)))
 }
 
-async fn follow(
-    State(context): State<HttpContext>,
-    query: QueryResult<JobQuery>,
-) -> Result<Response, ApiError> {
-    Ok(ndjson_response(context.jobs.follow(&parse_query(query)?.id)?))
+async fn follow(call: Call, Params(query): Params<JobQuery>) -> Result<Response, ApiError> {
+    Ok(ndjson_response(call.context.jobs.follow(&query.id)?))
 }
 
 /// Streams one line per file as it is processed, until the job ends.
-async fn files(
-    State(context): State<HttpContext>,
-    query: QueryResult<JobQuery>,
-) -> Result<Response, ApiError> {
-    let lines = context.jobs.files(&parse_query(query)?.id)?.inspect(|line| {
+async fn files(call: Call, Params(query): Params<JobQuery>) -> Result<Response, ApiError> {
+    let lines = call.context.jobs.files(&query.id)?.inspect(|line| {
         if let Err(error) = line {
             tracing::warn!(%error, "failed to stream the job's file report");
         }
@@ -116,24 +100,19 @@ async fn files(
 }
 
 pub(crate) async fn set_job_state(
-    State(context): State<HttpContext>,
-    audit: HttpAudit,
-    body: JsonResult<JobStateBody>,
-) -> Result<Json<JobReport>, ApiError> {
-    let JobStateBody { id, state } = parse_body(body)?;
+    call: Call,
+    JsonBody(body): JsonBody<JobStateBody>,
+) -> JsonReply<JobReport> {
+    let JobStateBody { id, state } = body;
     if state == JobState::Done {
         return Err(Error::invalid("a job can't be marked as done; stop it instead").into());
     }
-    Ok(Json(audit.job(context.jobs.set_state(&id, state).await?)))
+    Ok(Json(call.audit.job(call.context.jobs.set_state(&id, state).await?)))
 }
 
-async fn load(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    audit: HttpAudit,
-    body: JsonResult<LoadBody>,
-) -> Result<Response, ApiError> {
-    let work = JobKind::Load { path: parse_body(body)?.path };
+async fn load(call: Call, JsonBody(body): JsonBody<PathBody>) -> Result<Response, ApiError> {
+    let Call { context, caller, audit } = call;
+    let work = JobKind::Load { path: body.path };
     let started = audit.job(context.jobs.start(uid(&caller), JobSpec::new(work)).await?);
     Ok(ndjson_response(context.jobs.follow(&started.job.id)?.map(to_load_line)))
 }
@@ -149,31 +128,23 @@ fn to_load_line(report: JobReport) -> LoadLine {
 
 /// Evicts a file or a prefix from the cache, and replies when the eviction is complete. A prefix is
 /// evicted by a job.
-pub(crate) async fn free(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    audit: HttpAudit,
-    body: JsonResult<FreeBody>,
-) -> Result<Json<FreeReply>, ApiError> {
-    let FreeBody { path, recursive } = parse_body(body)?;
+pub(crate) async fn free(call: Call, JsonBody(body): JsonBody<FreeBody>) -> JsonReply<FreeReply> {
+    let FreeBody { path, recursive } = body;
     // Require a `/mount/key` path. Other jobs also accept `file://` URIs, but eviction does not.
     let parsed: Path = path.parse()?;
     if !recursive {
         let request = FreeRequest { path: parsed, recursive };
-        return Ok(Json(context.filesystem.free(&caller, request).await?));
+        return Ok(Json(call.context.filesystem.free(&call.caller, request).await?));
     }
     let spec = JobSpec::new(JobKind::Free { path, recursive });
-    let started = audit.job(context.jobs.start(uid(&caller), spec).await?);
-    Ok(Json(free_reply(context.jobs.wait(&started.job.id).await?)))
+    let started = call.audit.job(call.context.jobs.start(uid(&call.caller), spec).await?);
+    Ok(Json(free_reply(call.context.jobs.wait(&started.job.id).await?)))
 }
 
-async fn leave(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-) -> Result<Json<LeaveReport>, ApiError> {
-    let report = context.filesystem.leave(true).await?;
+async fn leave(call: Call) -> JsonReply<LeaveReport> {
+    let report = call.context.filesystem.leave(true).await?;
     if !report.done {
-        context.jobs.leave(uid(&caller)).await?;
+        call.context.jobs.leave(uid(&call.caller)).await?;
     }
     Ok(Json(report))
 }

@@ -19,6 +19,6 @@ pub use admin::{AdminSlot, NodeAdmin};
 pub(crate) use jobs::{free, set_job_state};
 pub use mounts::MountControl;
 pub use restart::RestartHook;
-pub(crate) use routes::{JsonResult, PathQuery, QueryResult, overview, parse_body, parse_query};
+pub(crate) use routes::overview;
 pub use socket::ControlFrontEnd;
 pub use stores::StoreProbe;

@@ -8,8 +8,7 @@ use futures::future::BoxFuture;
 use larder_control::{MountChangeBody, MountChangeResult, MountListing};
 use larder_core::{Error, Result};
 
-use super::routes::{JsonResult, parse_body};
-use crate::{audit::HttpAudit, problem::ApiError};
+use crate::{audit::HttpAudit, extract::JsonBody, problem::JsonReply};
 
 /// Lists and changes the mounts of a node and its cluster.
 pub trait MountControl: Send + Sync {
@@ -31,9 +30,9 @@ async fn list(State(mounts): State<Arc<dyn MountControl>>) -> Json<Vec<MountList
 async fn change(
     State(mounts): State<Arc<dyn MountControl>>,
     audit: HttpAudit,
-    body: JsonResult<MountChangeBody>,
-) -> Result<Json<MountChangeResult>, ApiError> {
-    let changed = mounts.change(parse_body(body)?).await?;
+    JsonBody(body): JsonBody<MountChangeBody>,
+) -> JsonReply<MountChangeResult> {
+    let changed = mounts.change(body).await?;
     // The settings are logged only once they are known to hold no secret.
     if let Some(mount) = &changed.mount {
         audit.set("mount", serde_json::json!({ "uri": mount.uri, "settings": mount.settings }));

@@ -9,7 +9,7 @@ use larder_control::ServerRun;
 use larder_core::{Error, Result};
 use serde::Deserialize;
 
-use crate::problem::ApiError;
+use crate::problem::JsonReply;
 
 /// Describes this run of the server, and restarts it.
 #[derive(Clone)]
@@ -35,10 +35,7 @@ async fn describe(State(hook): State<RestartHook>) -> Json<ServerRun> {
     Json(hook.run)
 }
 
-async fn restart(
-    State(hook): State<RestartHook>,
-    body: Bytes,
-) -> Result<Json<ServerRun>, ApiError> {
+async fn restart(State(hook): State<RestartHook>, body: Bytes) -> JsonReply<ServerRun> {
     let body: Option<RestartBody> = match body.is_empty() {
         true => None,
         false => serde_json::from_slice(&body)

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use axum::{
     Json, Router,
-    extract::{DefaultBodyLimit, State},
+    extract::DefaultBodyLimit,
     routing::{get, post},
 };
 use larder_client::{
@@ -16,12 +16,16 @@ use larder_client::{
         key_store::{ForgottenNode, KeyChange, KeyChangeResult, KeyReport, PurgeReceipt},
     },
 };
-use larder_core::{Error, Path, Result};
+use larder_control::PathBody;
+use larder_core::{Error, Path};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::routes::{JsonResult, PathQuery, QueryResult, parse_body, parse_query};
-use crate::{HttpContext, audit::HttpAudit, problem::ApiError};
+use crate::{
+    HttpContext,
+    extract::{Call, JsonBody, Params},
+    problem::JsonReply,
+};
 
 /// Maximum body size of one request for key changes, in bytes.
 const CHANGES_MAX: usize = 64 << 20;
@@ -48,16 +52,15 @@ pub(super) fn router() -> Router<HttpContext> {
         .route("/v1/forget", post(forget))
 }
 
-async fn keys(State(context): State<HttpContext>) -> Json<Vec<KeyReport>> {
-    Json(context.key_store.keys())
+async fn keys(call: Call) -> Json<Vec<KeyReport>> {
+    Json(call.context.key_store.keys())
 }
 
 async fn change(
-    State(context): State<HttpContext>,
-    audit: HttpAudit,
-    body: JsonResult<Vec<KeyChange>>,
-) -> Result<Json<KeyChangeResult>, ApiError> {
-    let changes = parse_body(body)?;
+    call: Call,
+    JsonBody(changes): JsonBody<Vec<KeyChange>>,
+) -> JsonReply<KeyChangeResult> {
+    let Call { context, audit, .. } = call;
     let requested = changes.iter().map(|it| json!({ "name": it.name, "verb": it.verb }));
     audit.set("keys", requested.collect::<Vec<_>>());
     let changed = context.key_store.change(changes).await?;
@@ -72,39 +75,33 @@ async fn change(
     Ok(Json(changed))
 }
 
-async fn purge(
-    State(context): State<HttpContext>,
-    audit: HttpAudit,
-    body: JsonResult<PathQuery>,
-) -> Result<Json<PurgeReceipt>, ApiError> {
-    let path: Path = parse_body(body)?.path.parse()?;
-    context.filesystem.discover(path.mount.as_str()).await?;
-    context.filesystem.mount(&path.mount)?;
-    let mut receipt = context.key_store.purge(&path).await?;
-    if let Some(snapshots) = &context.snapshots {
+async fn purge(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<PurgeReceipt> {
+    let path: Path = body.path.parse()?;
+    call.context.filesystem.discover(path.mount.as_str()).await?;
+    call.context.filesystem.mount(&path.mount)?;
+    let mut receipt = call.context.key_store.purge(&path).await?;
+    if let Some(snapshots) = &call.context.snapshots {
         receipt.warnings = snapshots.retained_copies(&path).await;
     }
-    audit.set("warnings", receipt.warnings.clone());
-    audit.set("nodes", json!(receipt.nodes));
+    call.audit.set("warnings", receipt.warnings.clone());
+    call.audit.set("nodes", json!(receipt.nodes));
     if !receipt.is_complete() {
-        audit
-            .fail(&Error::unavailable("a node has not responded, or still holds some of the data"));
+        let message = "a node has not responded, or still holds some of the data";
+        call.audit.fail(&Error::unavailable(message));
     }
     Ok(Json(receipt))
 }
 
-async fn forget(
-    State(context): State<HttpContext>,
-    body: JsonResult<ForgetBody>,
-) -> Result<Json<Vec<ForgottenNode>>, ApiError> {
-    Ok(Json(context.key_store.forget_nodes(&parse_body(body)?.nodes).await?))
+async fn forget(call: Call, JsonBody(body): JsonBody<ForgetBody>) -> JsonReply<Vec<ForgottenNode>> {
+    Ok(Json(call.context.key_store.forget_nodes(&body.nodes).await?))
 }
 
 async fn decisions(
-    State(context): State<HttpContext>,
-    query: QueryResult<DecisionQuery>,
-) -> Result<Json<BTreeMap<&'static str, PolicyDecision>>, ApiError> {
-    let DecisionQuery { key, path, from } = parse_query(query)?;
+    call: Call,
+    Params(query): Params<DecisionQuery>,
+) -> JsonReply<BTreeMap<&'static str, PolicyDecision>> {
+    let Call { context, .. } = call;
+    let DecisionQuery { key, path, from } = query;
     let (path, identity): (Path, _) =
         (path.parse()?, context.filesystem.rights().named_identity(&key));
     if identity.key().is_none() {

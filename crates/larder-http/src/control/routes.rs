@@ -5,12 +5,8 @@
 use std::time::Duration;
 
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     body::Body,
-    extract::{
-        Query, State,
-        rejection::{JsonRejection, QueryRejection},
-    },
     response::Response,
     routing::{get, post},
 };
@@ -20,16 +16,22 @@ use http::{
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
 use larder_client::{
-    Caller, ReadOptions,
+    ReadOptions,
     message::{CacheRequest, DiskReport, ListPage, ListRequest, ListStart, StatRequest},
 };
 use larder_control::{ExplainResponse, StatResponse, StatusDocument};
 use larder_core::{ByteRange, Error, Path, RangeSpec};
 use larder_overview::{Overview, Viewer};
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::Deserialize;
 
 use super::{admin, change, jobs, rights, snapshots};
-use crate::{HttpContext, problem::ApiError, status::status_document, timing::waiting_for};
+use crate::{
+    HttpContext,
+    extract::{Call, JsonBody, Params, PathParam},
+    problem::{ApiError, JsonReply},
+    status::status_document,
+    timing::waiting_for,
+};
 
 /// Maximum number of entries in a listing page, as in S3.
 const LIST_MAX: u32 = 1_000;
@@ -40,12 +42,6 @@ pub(crate) struct SinceQuery {
     seconds: Option<u64>,
     /// The id or address of the only node to include.
     node: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct PathQuery {
-    pub(crate) path: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -85,30 +81,18 @@ pub(super) fn router(context: HttpContext) -> Router {
         .with_state(context)
 }
 
-pub(crate) type QueryResult<T> = Result<Query<T>, QueryRejection>;
-pub(crate) type JsonResult<T> = Result<Json<T>, JsonRejection>;
-
-async fn status(State(context): State<HttpContext>) -> Result<Json<StatusDocument>, ApiError> {
-    Ok(Json(status_document(&context).await?))
+async fn status(call: Call) -> JsonReply<StatusDocument> {
+    Ok(Json(status_document(&call.context).await?))
 }
 
-pub(crate) async fn overview(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    query: QueryResult<SinceQuery>,
-) -> Result<Json<Overview>, ApiError> {
-    let SinceQuery { seconds, node } = parse_query(query)?;
+pub(crate) async fn overview(call: Call, Params(query): Params<SinceQuery>) -> JsonReply<Overview> {
+    let SinceQuery { seconds, node } = query;
     let since = Duration::from_secs(seconds.unwrap_or(24 * 3_600));
-    let (jobs, viewer) = (context.jobs.reports(), Viewer::of(&caller));
-    Ok(Json(context.observer.overview(since, node.as_deref(), jobs, &viewer).await?))
+    let (jobs, viewer) = (call.context.jobs.reports(), Viewer::of(&call.caller));
+    Ok(Json(call.context.observer.overview(since, node.as_deref(), jobs, &viewer).await?))
 }
 
-async fn list(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    params: QueryResult<ListQuery>,
-) -> Result<Json<ListPage>, ApiError> {
-    let query = parse_query(params)?;
+async fn list(call: Call, Params(query): Params<ListQuery>) -> JsonReply<ListPage> {
     let path: Path = query.path.parse()?;
     let request = ListRequest {
         mount: path.mount,
@@ -119,28 +103,19 @@ async fn list(
         current: false,
         now: query.now.unwrap_or(false),
     };
-    let reply = context.filesystem.list(&caller, request).await?;
+    let reply = call.context.filesystem.list(&call.caller, request).await?;
     Ok(Json((*reply.page).clone()))
 }
 
-async fn stat(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    query: QueryResult<PathQuery>,
-) -> Result<Json<StatResponse>, ApiError> {
-    let path: Path = parse_query(query)?.path.parse()?;
+async fn stat(call: Call, PathParam(path): PathParam) -> JsonReply<StatResponse> {
+    let Call { context, caller, .. } = call;
     let shown = path.to_string();
     let reply = context.filesystem.stat(&caller, StatRequest::with_attributes(path)).await?;
     let (status, age, outcome) = (reply.status, reply.age, reply.outcome);
     Ok(Json(StatResponse { path: shown, status, age, outcome }))
 }
 
-async fn cat(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    params: QueryResult<CatQuery>,
-) -> Result<Response, ApiError> {
-    let query = parse_query(params)?;
+async fn cat(call: Call, Params(query): Params<CatQuery>) -> Result<Response, ApiError> {
     let path: Path = query.path.parse()?;
     let span = match (query.offset.unwrap_or(0), query.length) {
         (0, None) => RangeSpec::All,
@@ -150,7 +125,7 @@ async fn cat(
         }
     };
     let options = ReadOptions { span, ..ReadOptions::default() };
-    let stream = context.filesystem.read(&caller, &path, options).await?;
+    let stream = call.context.filesystem.read(&call.caller, &path, options).await?;
     let length = stream.head.range.map_or(0, ByteRange::length);
     // An error while streaming aborts the connection, so the client gets fewer bytes than
     // announced. The headers are already sent, so the cause can only be logged.
@@ -166,28 +141,12 @@ async fn cat(
     Ok(response)
 }
 
-async fn explain(
-    State(context): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    query: QueryResult<PathQuery>,
-) -> Result<Json<ExplainResponse>, ApiError> {
-    let path: Path = parse_query(query)?.path.parse()?;
-    let explanation = context.filesystem.explain(&caller, &path).await?;
-    let waiting_requests = waiting_for(&context.filesystem, &path, &Viewer::of(&caller));
+async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainResponse> {
+    let explanation = call.context.filesystem.explain(&call.caller, &path).await?;
+    let waiting_requests = waiting_for(&call.context.filesystem, &path, &Viewer::of(&call.caller));
     Ok(Json(ExplainResponse { explanation, waiting_requests }))
 }
 
-async fn cache(
-    State(context): State<HttpContext>,
-    body: JsonResult<CacheRequest>,
-) -> Result<Json<Vec<DiskReport>>, ApiError> {
-    Ok(Json(context.filesystem.cache(parse_body(body)?).await?))
-}
-
-pub(crate) fn parse_query<T: DeserializeOwned>(query: QueryResult<T>) -> Result<T, ApiError> {
-    query.map(|Query(value)| value).map_err(|error| Error::invalid(error.body_text()).into())
-}
-
-pub(crate) fn parse_body<T>(body: JsonResult<T>) -> Result<T, ApiError> {
-    body.map(|Json(value)| value).map_err(|error| ApiError::malformed(error.body_text()))
+async fn cache(call: Call, JsonBody(body): JsonBody<CacheRequest>) -> JsonReply<Vec<DiskReport>> {
+    Ok(Json(call.context.filesystem.cache(body).await?))
 }

@@ -3,20 +3,21 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use axum::{Extension, body::Body, extract::State};
+use axum::body::Body;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use larder_client::{Caller, access::FinalStatus};
+use larder_client::access::FinalStatus;
 use larder_control::job::JobKind;
 use larder_core::{Error, MountName, SnapshotName};
 use larder_jobs::{JobSpec, Jobs, snapshot_finding};
 use larder_snapshots::{SnapshotEvent, SnapshotRequest, Snapshots};
 use tokio::sync::mpsc;
 
-use super::{
-    jobs::uid,
-    routes::{JsonResult, parse_body},
+use super::jobs::uid;
+use crate::{
+    audit::HttpAudit,
+    extract::{Call, JsonBody},
+    problem::ApiError,
 };
-use crate::{HttpContext, audit::HttpAudit, problem::ApiError};
 
 /// Maximum number of lines buffered for the client.
 const QUEUED_MAX: usize = 16;
@@ -35,17 +36,14 @@ struct Creation {
 }
 
 pub(super) async fn handle_request(
-    State(facts): State<HttpContext>,
-    Extension(caller): Extension<Caller>,
-    audit: HttpAudit,
-    body: JsonResult<SnapshotRequest>,
+    call: Call,
+    JsonBody(body): JsonBody<SnapshotRequest>,
 ) -> Result<Body, ApiError> {
-    let snapshots = facts
-        .snapshots
-        .ok_or_else(|| Error::unsupported("snapshots are not available on this node"))?;
-    let mut lines = match parse_body(body)? {
+    let Call { context, caller, audit } = call;
+    let snapshots = context.snapshots()?;
+    let mut lines = match body {
         SnapshotRequest::Create { snapshot, path, keep } => {
-            let (jobs, audit, uid) = (facts.jobs, audit.clone(), uid(&caller));
+            let (jobs, audit, uid) = (context.jobs, audit.clone(), uid(&caller));
             Creation { jobs, snapshots, audit, uid, snapshot, path, keep }.events().boxed()
         }
         request => snapshots.submit(request).boxed(),

@@ -10,8 +10,7 @@ use axum::{Extension, Json};
 use larder_control::TransferReport;
 use larder_core::{Error, Path, TransferProgress};
 
-use super::routes::{PathQuery, QueryResult, parse_query};
-use crate::problem::ApiError;
+use crate::{extract::PathParam, problem::JsonReply};
 
 /// The transfers in progress, by destination. Bounded by the number of connections.
 #[derive(Debug, Clone, Default)]
@@ -42,9 +41,8 @@ impl Drop for Registration<'_> {
 
 pub(super) async fn report(
     Extension(transfers): Extension<Transfers>,
-    query: QueryResult<PathQuery>,
-) -> Result<Json<TransferReport>, ApiError> {
-    let path: Path = parse_query(query)?.path.parse()?;
+    PathParam(path): PathParam,
+) -> JsonReply<TransferReport> {
     let progress = transfers.lock().get(&path.to_string()).cloned();
     let progress =
         progress.ok_or_else(|| Error::not_found(format!("no transfer to {path} is running")))?;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use axum::{Json, Router, extract::State, routing::post};
 use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
 
-use super::{JsonResult, parse_body};
-use crate::problem::ApiError;
+use crate::{extract::JsonBody, problem::JsonReply};
 
 pub(super) fn router(volumes: Arc<dyn VolumeControl>) -> Router {
     Router::new()
@@ -18,14 +17,14 @@ pub(super) fn router(volumes: Arc<dyn VolumeControl>) -> Router {
 
 async fn admit(
     State(volumes): State<Arc<dyn VolumeControl>>,
-    body: JsonResult<VolumeRequest>,
-) -> Result<Json<VolumeSource>, ApiError> {
-    Ok(Json(volumes.admit(parse_body(body)?).await?))
+    JsonBody(body): JsonBody<VolumeRequest>,
+) -> JsonReply<VolumeSource> {
+    Ok(Json(volumes.admit(body).await?))
 }
 
 async fn release_unused(
     State(volumes): State<Arc<dyn VolumeControl>>,
-    body: JsonResult<VolumesInUse>,
-) -> Result<Json<()>, ApiError> {
-    Ok(Json(volumes.release_unused(parse_body(body)?).await?))
+    JsonBody(body): JsonBody<VolumesInUse>,
+) -> JsonReply<()> {
+    Ok(Json(volumes.release_unused(body).await?))
 }

@@ -103,8 +103,7 @@ pub(super) fn tree(commit: &Commit, directory: &str, query: &str) -> Option<Resp
 
 /// Returns the entries for the paths listed in a form body.
 pub(super) async fn paths_info(commit: &Commit, form: Body) -> Result<Response> {
-    let form = tokio::time::timeout(FORM_TIMEOUT, axum::body::to_bytes(form, FORM_MAX)).await;
-    let form = form.ok().and_then(Result::ok);
+    let form = crate::extract::read_body(form, FORM_MAX, FORM_TIMEOUT).await;
     let form = form.ok_or_else(|| Error::invalid("form body is too large or timed out"))?;
     let form = String::from_utf8_lossy(&form).replace('+', " ");
     let paths = form.split('&').filter_map(|it| it.strip_prefix("paths="));

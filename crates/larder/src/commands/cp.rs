@@ -9,7 +9,7 @@ use std::{
 
 use futures::stream;
 use larder_control::{
-    ControlClient, CopyBody, CopyResponse, RemoveBody, StatResponse,
+    ControlClient, CopyBody, CopyResponse, PathBody, StatResponse,
     job::{CopySpec as CopyAll, JobKind},
 };
 use larder_core::{ByteSize, Key, Path};
@@ -160,7 +160,7 @@ pub(super) async fn remove(
             // Stat the file first: stores report success when deleting a missing file, which would
             // hide a typo.
             let length = length(state, &path).await?;
-            let body = RemoveBody { path: path.clone() };
+            let body = PathBody { path: path.clone() };
             let _: () =
                 ControlClient::connect(state).await?.post_long_running("/v1/remove", &body).await?;
             Ok(length)
