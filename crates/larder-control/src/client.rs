@@ -95,11 +95,8 @@ impl ControlClient {
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (sender, connection) =
             handshake.map_err(|error| not_running(&socket, &error.to_string()))?;
-        tokio::spawn(async move {
-            // Ignore the result: a connection error is also returned by the request that uses the
-            // connection.
-            let _ = connection.await;
-        });
+        // Its result is ignored: a connection error is also returned by the request.
+        tokio::spawn(connection);
         Ok(Self { sender })
     }
 

@@ -35,24 +35,17 @@ impl MetricsExporter {
         metrics.register(&mut registry);
         let build = Info::new(vec![("version", version)]);
         registry.register("larder_build", "The version of the binary", build);
-        let (nodes_away, stores_failing) = (Gauge::default(), Gauge::default());
-        registry.register("larder_nodes_away", "Nodes that are unreachable", nodes_away.clone());
-        registry.register(
-            "larder_stores_failing",
-            "Mounts whose last request failed",
-            stores_failing.clone(),
-        );
-        let (jobs_failed, schedules_failing) = (Gauge::default(), Gauge::default());
-        registry.register(
-            "larder_jobs_failed",
-            "Unscheduled jobs with failures that no later run has resolved",
-            jobs_failed.clone(),
-        );
-        registry.register(
-            "larder_schedules_failing",
-            "Schedules whose last job failed or could not start",
-            schedules_failing.clone(),
-        );
+        let [nodes_away, stores_failing, jobs_failed, schedules_failing] = [
+            ("larder_nodes_away", "Nodes that are unreachable"),
+            ("larder_stores_failing", "Mounts whose last request failed"),
+            ("larder_jobs_failed", "Unscheduled jobs with failures that no later run has resolved"),
+            ("larder_schedules_failing", "Schedules whose last job failed or could not start"),
+        ]
+        .map(|(name, help)| {
+            let gauge = Gauge::default();
+            registry.register(name, help, gauge.clone());
+            gauge
+        });
         let problems = Family::default();
         registry.register(
             "larder_health_problems",
@@ -91,7 +84,7 @@ impl MetricsExporter {
         // job and a failure to start the next one.
         let schedules: BTreeSet<&str> =
             failures.iter().filter(|it| it.is_scheduled).map(|it| it.what.as_str()).collect();
-        self.schedules_failing.set(i64::try_from(schedules.len()).unwrap_or(i64::MAX));
+        self.schedules_failing.set(signed(schedules.len() as u64));
     }
 
     fn refresh_worker(&self, report: &WorkerReport) {
@@ -141,7 +134,6 @@ pub(crate) fn pseudonymize_snapshots(text: &str, filesystem: &Filesystem) -> Str
 
 /// Updates the gauges from the worker's report.
 fn refresh_sizes(metrics: &Metrics, report: &WorkerReport) {
-    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     metrics.pages_resident_bytes.set(signed(report.resident_bytes));
     metrics.pages_capacity_bytes.set(signed(report.capacity_bytes));
     metrics.memory_used_bytes.set(signed(report.memory_used_bytes));
@@ -156,10 +148,13 @@ fn refresh_pending(metrics: &Metrics, waiting: &WaitingReport) {
         ("kept", kept.count, kept.bytes),
         ("upload", uploads.count, uploads.bytes),
     ];
-    let gauge = |value| i64::try_from(value).unwrap_or(i64::MAX);
     for (kind, count, bytes) in kinds {
         let labels = WaitingKind { kind };
-        metrics.not_uploaded.get_or_create(&labels).set(gauge(count));
-        metrics.not_uploaded_bytes.get_or_create(&labels).set(gauge(bytes));
+        metrics.not_uploaded.get_or_create(&labels).set(signed(count));
+        metrics.not_uploaded_bytes.get_or_create(&labels).set(signed(bytes));
     }
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
 }

@@ -2,9 +2,7 @@
 //! Control routes that write, remove, copy and move files.
 
 use std::{
-    pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    task::{Context, Poll},
     time::Duration,
 };
 
@@ -13,7 +11,7 @@ use axum::{
     extract::Request,
     routing::{get, post, put},
 };
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_LENGTH;
 use larder_client::{Grant, write::WriteRequest};
 use larder_control::{CopyBody, CopyResponse, PathBody};
@@ -53,9 +51,16 @@ async fn write(
         Error::unavailable("upload was interrupted before the end of the file").with_source(error)
     };
     let incoming = Arc::new(Mutex::new(incoming.into_body().into_data_stream().map_err(broken)));
+    // Each reader continues where the previous one stopped.
+    let rest = || {
+        let incoming = Arc::clone(&incoming);
+        stream::poll_fn(move |context| {
+            incoming.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+        })
+    };
     let write = async {
         let record = TransferProgress::current().chunk_recorder(0);
-        let body = SharedBody(Arc::clone(&incoming)).inspect_ok(record).boxed();
+        let body = rest().inspect_ok(record).boxed();
         let (path, attributes) = (path.clone(), Attributes::default());
         let request =
             WriteRequest { path, length, body, attributes, only_if: None, is_bulk: false };
@@ -65,22 +70,9 @@ async fn write(
     if written.is_err() {
         // Drain the body: a client that is still sending when the connection closes never sees the
         // error.
-        let rest = SharedBody(incoming).for_each(|_| async {});
-        let _ = tokio::time::timeout(BODY_DRAIN_TIMEOUT, rest).await;
+        let _ = tokio::time::timeout(BODY_DRAIN_TIMEOUT, rest().count()).await;
     }
     Ok(Json(written?))
-}
-
-/// A request body shared between readers; each continues where the previous one stopped.
-struct SharedBody<S>(Arc<Mutex<S>>);
-
-impl<S: Stream + Unpin> Stream for SharedBody<S> {
-    type Item = S::Item;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        let mut body = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        body.poll_next_unpin(context)
-    }
 }
 
 async fn remove(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<()> {

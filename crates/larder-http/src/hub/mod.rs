@@ -246,7 +246,7 @@ impl HubApi {
         if let Some(served) = self.0.get(&(name.clone(), uri.clone(), sha.to_owned())) {
             return Ok(served);
         }
-        read_document(filesystem, mount, records::HISTORY_KEY, sha).await?;
+        read_to_end(mount.read(filesystem, records::HISTORY_KEY, sha).await?).await?;
         self.commit((name, uri), mount.read(filesystem, records::COMMIT_KEY, sha).await?).await
     }
 
@@ -258,9 +258,7 @@ impl HubApi {
         let key = |id: String| (mount.clone(), uri.to_owned(), id);
         self.0
             .get_or_insert_async(&key(stream.head.status.version.to_string()), async {
-                let commit = serde_json::from_slice(
-                    &stream.into_stream().try_collect::<Vec<_>>().await?.concat(),
-                );
+                let commit = serde_json::from_slice(&read_to_end(stream).await?);
                 let commit: Arc<Commit> =
                     commit.map_err(|_| Error::internal("failed to parse a commit"))?;
                 self.0.insert(key(commit.sha.clone()), Arc::clone(&commit));
@@ -316,14 +314,7 @@ fn optional<T>(result: Result<T>) -> Result<Option<T>> {
     }
 }
 
-/// Reads one of the mount's metadata files under `.git/`.
-async fn read_document(
-    filesystem: &Arc<Filesystem>,
-    mount: &MountedRepository,
-    key: &str,
-    sha: &str,
-) -> Result<Vec<u8>> {
-    let stream = mount.read(filesystem, key, sha).await?;
+async fn read_to_end(stream: ReadStream) -> Result<Vec<u8>> {
     Ok(stream.into_stream().try_collect::<Vec<_>>().await?.concat())
 }
 
@@ -333,9 +324,9 @@ async fn description(
     filesystem: &Arc<Filesystem>,
     mount: &MountedRepository,
 ) -> Result<Option<Description>> {
-    let text = optional(
-        read_document(filesystem, mount, records::DESCRIPTION_KEY, &mount.commit.sha).await,
-    )?;
+    let key = records::DESCRIPTION_KEY;
+    let text = async { read_to_end(mount.read(filesystem, key, &mount.commit.sha).await?).await };
+    let text = optional(text.await)?;
     let description = text.map(|it| serde_json::from_slice(&it)).transpose();
     description.map_err(|_| Error::internal("failed to parse the repository description"))
 }
