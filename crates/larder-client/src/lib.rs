@@ -3,7 +3,7 @@
 //! pages, and returns the bytes.
 //!
 //! This crate knows neither public protocols (the front ends do) nor the disk layout (the page
-//! store does). It reaches the worker only through [`larder_protocol::wire::service::Service`].
+//! store does). It reaches the worker only through [`larder_protocol::wire::service`].
 //!
 //! [`Filesystem`] only wires up components and passes calls to them. Each component owns its state
 //! and holds only the components it calls. A module depends only on those in the rows below it:

@@ -5,8 +5,11 @@
 use std::sync::Arc;
 
 use larder_core::{Error, Result};
-use larder_protocol::wire::message::{
-    ListPage, ListReply, ListRequest, ListStart, PartReply, PartRequest, StatReply, StatRequest,
+use larder_protocol::wire::{
+    message::{
+        ListPage, ListReply, ListRequest, ListStart, PartReply, PartRequest, StatReply, StatRequest,
+    },
+    service::MetadataService,
 };
 use larder_rights::{AccessRequest, Scope, action};
 
@@ -29,7 +32,7 @@ const HIDDEN_MAX: usize = 1_000;
 /// Serves metadata and listings by key.
 #[derive(Debug)]
 pub(crate) struct Namespace {
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn MetadataService>>,
     mounts: Arc<MountTable>,
     authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
@@ -42,7 +45,7 @@ impl Namespace {
         delegated: &Arc<DelegatedAuth>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.metadata, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             authorizer: Arc::clone(authorizer),
             delegated: Arc::clone(delegated),

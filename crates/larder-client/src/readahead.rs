@@ -5,7 +5,10 @@
 use std::sync::Arc;
 
 use larder_core::{ByteRange, FileId, FileStatus, Freshness, MemoryBudget, Path, Result};
-use larder_protocol::wire::message::{CacheOutcome, LoadPart, LoadReply, LoadRequest, ReadHead};
+use larder_protocol::wire::{
+    message::{CacheOutcome, LoadPart, LoadReply, LoadRequest, ReadHead},
+    service::LoadService,
+};
 use tokio::runtime;
 
 use crate::{
@@ -20,7 +23,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Prefetcher {
     ranges: RangeReadTracker,
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn LoadService>>,
     mounts: Arc<MountTable>,
     siblings: Arc<SiblingPrefetcher>,
     budget: MemoryBudget,
@@ -31,7 +34,7 @@ impl Prefetcher {
     pub(crate) fn new(resources: &Resources, transfers: &Arc<TransferLimiter>) -> Arc<Self> {
         Arc::new(Self {
             ranges: RangeReadTracker::default(),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.loads, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             siblings: Arc::clone(&resources.siblings),
             budget: resources.budget.clone(),

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use larder_core::{Clock, MemoryBudget, Metrics};
+use larder_protocol::wire::service::Services;
 use larder_rights::AccessControl;
 
 use crate::{
     corrupt_parquet::CorruptParquetFiles, mount_table::MountTable, prefetch::SiblingPrefetcher,
-    worker_link::WorkerLink,
 };
 
 /// The state that several components share. Components do not hold this struct: each constructor
 /// clones the fields it needs.
 #[derive(Debug)]
 pub(crate) struct Resources {
-    pub(crate) worker: Arc<WorkerLink>,
+    pub(crate) worker: Services,
     pub(crate) mounts: Arc<MountTable>,
     pub(crate) rights: Arc<AccessControl>,
     pub(crate) siblings: Arc<SiblingPrefetcher>,

@@ -6,24 +6,20 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use larder_core::{Clock, Error, Result};
 use larder_protocol::wire::{
     message::{ListReply, ListRequest, StatReply, StatRequest},
-    service::Service,
+    service::MetadataService,
 };
 
 /// Timeout for the start of a worker's reply.
 pub const REPLY_WAIT_MAX: Duration = Duration::from_secs(120);
 
-/// A handle to the worker. It dereferences to [`Service`], whose calls have no timeout.
+/// A handle to one of the worker's services. It dereferences to `S`, whose calls have no timeout.
 #[derive(Debug)]
-pub(crate) struct WorkerLink {
-    service: Arc<dyn Service>,
+pub(crate) struct WorkerLink<S: ?Sized> {
+    service: Arc<S>,
     clock: Clock,
 }
 
-impl WorkerLink {
-    pub(crate) fn new(service: Arc<dyn Service>, clock: Clock) -> Arc<Self> {
-        Arc::new(Self { service, clock })
-    }
-
+impl WorkerLink<dyn MetadataService> {
     /// Returns a file's metadata without an access check; the caller must already be admitted.
     pub(crate) async fn fetch_status(&self, request: StatRequest) -> Result<StatReply> {
         self.with_timeout(self.service.stat(request)).await
@@ -31,28 +27,42 @@ impl WorkerLink {
 
     /// Returns a listing page without an access check; the caller must already be admitted.
     pub(crate) async fn fetch_page(&self, request: ListRequest) -> Result<ListReply> {
-        self.with_timeout(self.service.list(request)).await
-    }
-
-    /// Waits for a reply, at most [`REPLY_WAIT_MAX`].
-    pub(crate) async fn with_timeout<T>(
-        &self,
-        reply: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        tokio::select! {
-            biased;
-            reply = reply => reply,
-            () = self.clock.sleep(REPLY_WAIT_MAX) => Err(Error::unavailable(format!(
-                "no reply from the worker within {} s", REPLY_WAIT_MAX.as_secs()
-            ))),
-        }
+        self.with_timeout(self.service.list(request, None)).await
     }
 }
 
-impl Deref for WorkerLink {
-    type Target = dyn Service;
+impl<S: ?Sized> WorkerLink<S> {
+    pub(crate) fn new(service: &Arc<S>, clock: &Clock) -> Arc<Self> {
+        Arc::new(Self { service: Arc::clone(service), clock: clock.clone() })
+    }
+
+    /// Waits for a reply, at most [`REPLY_WAIT_MAX`].
+    pub(crate) fn with_timeout<T>(
+        &self,
+        reply: impl Future<Output = Result<T>>,
+    ) -> impl Future<Output = Result<T>> {
+        with_timeout(&self.clock, reply)
+    }
+}
+
+impl<S: ?Sized> Deref for WorkerLink<S> {
+    type Target = S;
 
     fn deref(&self) -> &Self::Target {
-        &*self.service
+        &self.service
+    }
+}
+
+/// Waits for a reply of the worker, at most [`REPLY_WAIT_MAX`].
+pub(crate) async fn with_timeout<T>(
+    clock: &Clock,
+    reply: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    tokio::select! {
+        biased;
+        reply = reply => reply,
+        () = clock.sleep(REPLY_WAIT_MAX) => Err(Error::unavailable(format!(
+            "no reply from the worker within {} s", REPLY_WAIT_MAX.as_secs()
+        ))),
     }
 }

@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use larder_core::{
-    Error, FileStatus, Key, MountName, Path, Result, Version,
+    Error, FileStatus, Key, MountName, Path, Result,
     link::{EntryOperation, SymlinkEntry},
 };
-use larder_protocol::wire::write::{
-    BulkCopy, CopyRequest, Effect, ForwardReply, ForwardRequest, UploadRequest, WriteRequest,
+use larder_protocol::wire::{
+    service::WriteService,
+    write::{
+        BulkCopy, CopyRequest, Effect, ForwardReply, ForwardRequest, Removal, UploadRequest,
+        WriteRequest,
+    },
 };
 
 use crate::{
@@ -20,7 +24,6 @@ use crate::{
     buckets::{BucketCallback, BucketChanges},
     mount_table::MountTable,
     resources::Resources,
-    worker_link::WorkerLink,
 };
 
 /// Authorizes writes, copies and removals, and passes them to the worker.
@@ -28,7 +31,7 @@ use crate::{
 pub(crate) struct Writer {
     buckets: BucketChanges,
     mounts: Arc<MountTable>,
-    pub(crate) worker: Arc<WorkerLink>,
+    pub(crate) worker: Arc<dyn WriteService>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) transfers: Arc<TransferLimiter>,
 }
@@ -42,7 +45,7 @@ impl Writer {
         Arc::new(Self {
             buckets: BucketChanges::default(),
             mounts: Arc::clone(&resources.mounts),
-            worker: Arc::clone(&resources.worker),
+            worker: Arc::clone(&resources.worker.writes),
             authorizer: Arc::clone(authorizer),
             transfers: Arc::clone(transfers),
         })
@@ -80,9 +83,9 @@ impl Writer {
     }
 
     /// Removes a file. A missing file is not an error.
-    pub(crate) async fn remove(&self, grant: &Grant, path: Path) -> Result<()> {
+    pub(crate) async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
         let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
-        access.run(self.worker.remove(path)).await
+        access.run(self.worker.remove(path, removal)).await
     }
 
     /// Copies a file server-side within its mount.
@@ -187,17 +190,6 @@ impl Writer {
         access.set_source(&request.from);
         let check = self.unless_moved(&request.to.mount);
         access.run(self.worker.bulk_copy(request).map(check)).await
-    }
-
-    /// Removes a file.
-    pub(crate) async fn bulk_remove(
-        &self,
-        grant: &Grant,
-        path: Path,
-        version: Option<Version>,
-    ) -> Result<()> {
-        let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
-        access.run(self.worker.bulk_remove(path, version)).await
     }
 
     /// Sets the callback that creates and deletes buckets. Only the first call has an effect.

@@ -2,7 +2,7 @@
 //! The worker: owns the metadata and page stores, serves client requests and fetches missing data.
 //!
 //! The worker does not depend on the client or any front end; they call it through
-//! [`larder_protocol::wire::service::Service`], which [`Worker`] implements. `Worker` only wires up
+//! [`larder_protocol::wire::service`], which [`Worker`] implements. `Worker` only wires up
 //! components and dispatches to them. Each component owns its state and holds only the components
 //! it calls. A module depends only on those in the rows below it:
 //!

@@ -15,7 +15,7 @@ use larder_core::{
     ByteSize, Clock, Freshness, Key, MemoryBudget, Metrics, MountName, Path, Random,
 };
 use larder_pages::{DirectoryOptions, PageStoreOptions};
-use larder_protocol::{member::WorkerId, mounts::MountRecord};
+use larder_protocol::{member::WorkerId, mounts::MountRecord, wire::service::Services};
 use larder_ufs::{
     capabilities::CapabilityTable,
     layer::budget::Budgets,
@@ -84,10 +84,9 @@ impl Stack {
             metrics: Arc::clone(&metrics),
         })?;
         drop(guard);
-        let service = Arc::clone(&worker);
         let filesystem = Filesystem::new(FilesystemParts {
             mounts,
-            worker: service,
+            worker: Services::of(&worker),
             rights: Arc::default(),
             budget,
             clock,

@@ -16,6 +16,7 @@ use http::{
 use larder_core::{Clock, Credentials, Error, ErrorKind, MountName, Path, Result, Version};
 use larder_protocol::wire::{
     message::{StatReply, StatRequest},
+    service::{MetadataService, WriteService},
     write::{Effect, ForwardRequest},
 };
 use larder_rights::{AccessRequest, PolicyDecision, Scope, action};
@@ -53,7 +54,8 @@ impl Default for DelegatedAuthCache {
 #[derive(Debug)]
 pub(crate) struct DelegatedAuth {
     auth_cache: DelegatedAuthCache,
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn MetadataService>>,
+    forwarder: Arc<dyn WriteService>,
     mounts: Arc<MountTable>,
     clock: Clock,
     authorizer: Arc<Authorizer>,
@@ -63,7 +65,8 @@ impl DelegatedAuth {
     pub(crate) fn new(resources: &Resources, authorizer: &Arc<Authorizer>) -> Arc<Self> {
         Arc::new(Self {
             auth_cache: DelegatedAuthCache::default(),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.metadata, &resources.clock),
+            forwarder: Arc::clone(&resources.worker.writes),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
             authorizer: Arc::clone(authorizer),
@@ -184,7 +187,7 @@ impl DelegatedAuth {
             .request(&self.mounts.mount(mount)?.bucket.unwrap_or_default().prefix, credentials);
         let etag = version.as_ref().and_then(|it| HeaderValue::try_from(it.to_etag()).ok());
         request.headers.extend(etag.map(|etag| (IF_MATCH, etag)));
-        let reply = self.worker.with_timeout(self.worker.forward(request)).await?;
+        let reply = self.worker.with_timeout(self.forwarder.forward(request)).await?;
         let store_version =
             reply.headers.get(ETAG).and_then(|it| it.to_str().ok()).map(Version::from_etag);
         self.auth_cache.0.remove(&cache_key);

@@ -9,7 +9,7 @@ use larder_core::{
     Clock, Path, Result,
     request::{self, Wait},
 };
-use larder_protocol::wire::write::ByteStream;
+use larder_protocol::wire::{service::LoadService, write::ByteStream};
 use larder_rights::{AccessControl, AccessRequest, Identity, RequestContext, Scope};
 
 use super::authorizer::{Authorizer, permission_denied};
@@ -18,7 +18,6 @@ use crate::{
     access::{Action, AuthBasis},
     mount_table::MountTable,
     resources::Resources,
-    worker_link::WorkerLink,
 };
 
 /// The identity and action against which a running transfer is checked.
@@ -33,7 +32,7 @@ pub(crate) struct TransferGuard {
 /// Applies a key's rate limit, cache quota and current permissions to its transfers.
 #[derive(Debug)]
 pub(crate) struct TransferLimiter {
-    worker: Arc<WorkerLink>,
+    worker: Arc<dyn LoadService>,
     mounts: Arc<MountTable>,
     clock: Clock,
     authorizer: Arc<Authorizer>,
@@ -42,7 +41,7 @@ pub(crate) struct TransferLimiter {
 impl TransferLimiter {
     pub(crate) fn new(resources: &Resources, authorizer: &Arc<Authorizer>) -> Arc<Self> {
         Arc::new(Self {
-            worker: Arc::clone(&resources.worker),
+            worker: Arc::clone(&resources.worker.loads),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
             authorizer: Arc::clone(authorizer),

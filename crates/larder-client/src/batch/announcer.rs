@@ -17,6 +17,7 @@ use larder_core::{Clock, Error, MountName, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     batch::BatchScope,
     prefetch::{PrefetchRequest, Prefetched},
+    service::LoadService,
 };
 use larder_rights::{AccessRequest, Scope, action};
 use tokio::{
@@ -31,7 +32,6 @@ use crate::{
     auth::{Authorizer, DelegatedAuth, TransferLimiter},
     mount_table::MountTable,
     resources::Resources,
-    worker_link::WorkerLink,
 };
 
 /// Maximum prefetches in flight. A store's default limit admits a few more background requests.
@@ -75,7 +75,7 @@ pub struct AnnouncementReply {
 pub(crate) struct Announcer {
     state: Mutex<AnnouncerState>,
     announced: Notify,
-    worker: Arc<WorkerLink>,
+    worker: Arc<dyn LoadService>,
     mounts: Arc<MountTable>,
     clock: Clock,
     authorizer: Arc<Authorizer>,
@@ -120,7 +120,7 @@ impl Announcer {
                 is_dispatching: false,
             }),
             announced: Notify::new(),
-            worker: Arc::clone(&resources.worker),
+            worker: Arc::clone(&resources.worker.loads),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
             authorizer: Arc::clone(authorizer),

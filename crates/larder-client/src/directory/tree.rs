@@ -5,8 +5,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use larder_core::{Clock, Error, ErrorKind, Freshness, Key, Path, Result, request};
-use larder_protocol::wire::message::{
-    CacheOutcome, LeafRequest, ListPage, ListReply, ListRequest, ListStart, OnExpired, StatRequest,
+use larder_protocol::wire::{
+    message::{
+        CacheOutcome, LeafRequest, ListPage, ListReply, ListRequest, ListStart, OnExpired,
+        StatRequest,
+    },
+    service::MetadataService,
 };
 
 use super::{
@@ -30,7 +34,7 @@ pub(crate) struct DirectoryTree {
     pub(super) lookup_history: LookupHistory,
     pub(crate) opens: OpenPredictor,
     pub(super) slow_listings: SlowListings,
-    pub(super) worker: Arc<WorkerLink>,
+    pub(super) worker: Arc<WorkerLink<dyn MetadataService>>,
     mounts: Arc<MountTable>,
     siblings: Arc<SiblingPrefetcher>,
     pub(super) clock: Clock,
@@ -43,7 +47,7 @@ impl DirectoryTree {
             lookup_history: LookupHistory::default(),
             opens: OpenPredictor::default(),
             slow_listings: SlowListings::default(),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.metadata, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             siblings: Arc::clone(&resources.siblings),
             clock: resources.clock.clone(),
@@ -197,7 +201,7 @@ impl DirectoryTree {
         let (worker, siblings) = (Arc::clone(&self.worker), Arc::clone(&self.siblings));
         let directory = directory.clone();
         tokio::spawn(async move {
-            if let Ok(reply) = worker.with_timeout(worker.list(request)).await {
+            if let Ok(reply) = worker.fetch_page(request).await {
                 siblings.record_page(&directory, &start, &reply.page);
             }
         });
@@ -269,7 +273,7 @@ impl DirectoryTree {
         wanted: &str,
     ) -> Result<ListReply> {
         let request = ListRequest::for_directory(directory, start.clone());
-        let reply = self.worker.with_timeout(self.worker.list_for_lookup(request, wanted)).await?;
+        let reply = self.worker.with_timeout(self.worker.list(request, Some(wanted))).await?;
         self.record_listing(directory, &start, reply).await
     }
 

@@ -24,7 +24,7 @@ impl Filesystem {
         lookups: Lookups,
     ) -> Result<Attributes> {
         self.authorizer.admit(caller, Action::Stat, &path)?;
-        self.worker.look_up_attributes(path, known, lookups).await
+        self.worker.stores.look_up_attributes(path, known, lookups).await
     }
 
     /// Returns the defaults of a mount's store that matter for a copy of a file with `source`.
@@ -36,7 +36,7 @@ impl Filesystem {
         mount: &MountName,
         source: &Attributes,
     ) -> Result<StoreDefaults> {
-        self.worker.store_defaults(mount, source).await
+        self.worker.stores.store_defaults(mount, source).await
     }
 
     /// Describes the store of a mount. A snapshot has the store of its origin.

@@ -12,7 +12,7 @@ use larder_protocol::wire::{
 };
 
 use super::Filesystem;
-use crate::{Caller, access::Action};
+use crate::{Caller, access::Action, worker_link::with_timeout};
 
 impl Filesystem {
     /// Fetches the current bytes of a file from its store, bypassing the cache.
@@ -21,7 +21,7 @@ impl Filesystem {
     /// `Stale` if the version has changed; otherwise any error from the store.
     pub async fn fetch(&self, caller: &Caller, request: FetchRequest) -> Result<FetchReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
-        access.record_result(self.worker.with_timeout(self.worker.fetch(request)).await)
+        access.record_result(with_timeout(&self.clock, self.worker.stores.fetch(request)).await)
     }
 
     /// Loads a file into the cache, each part on the node that owns it.
@@ -31,7 +31,7 @@ impl Filesystem {
     pub async fn load_file(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
         let request = LoadRequest { at_owners: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.load(request).await)
+        access.record_result(self.worker.loads.load(request).await)
     }
 
     /// Like [`Filesystem::load_file`], for a file that the caller has not looked up: loads the
@@ -43,7 +43,7 @@ impl Filesystem {
         let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
         let request =
             LoadRequest { at_owners: true, revalidates: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.load(request).await)
+        access.record_result(self.worker.loads.load(request).await)
     }
 
     /// Loads a range of one file version into the cache of the nodes that own it.
@@ -58,7 +58,7 @@ impl Filesystem {
     ) -> Result<LoadReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
         let request = LoadRequest { part: Some(part), at_owners: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.load(request).await)
+        access.record_result(self.worker.loads.load(request).await)
     }
 
     /// Fetches the current metadata of a file from its store, including attributes.
@@ -67,7 +67,7 @@ impl Filesystem {
     /// Any error from the store.
     pub async fn bulk_stat(&self, caller: &Caller, path: Path) -> Result<FileStatus> {
         self.authorizer.admit(caller, Action::Stat, &path)?;
-        self.worker.bulk_stat(path).await
+        self.worker.stores.bulk_stat(path).await
     }
 
     /// Lists one page of a recursive listing of a directory mount.
@@ -86,18 +86,18 @@ impl Filesystem {
                 "a named key cannot list a directory tree for a job",
             )));
         }
-        access.record_result(self.worker.list_tree(mount, request).await)
+        access.record_result(self.worker.stores.list_tree(mount, request).await)
     }
 
     /// Returns the names that have been skipped in listings of a mount so far.
     #[must_use]
     pub fn skipped_names(&self, mount: &MountName) -> Vec<OmittedReport> {
-        self.worker.omitted_names(mount)
+        self.worker.stores.omitted_names(mount)
     }
 
     /// Returns the cache directories, which jobs must not touch.
     #[must_use]
     pub fn cache_directories(&self) -> Vec<std::path::PathBuf> {
-        self.worker.cache_directories()
+        self.worker.admin.cache_directories()
     }
 }

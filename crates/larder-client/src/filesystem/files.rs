@@ -12,7 +12,9 @@ use larder_protocol::wire::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
     },
     service::ChangeListener,
-    write::{BulkCopy, CopyRequest, ForwardReply, ForwardRequest, UploadRequest, WriteRequest},
+    write::{
+        BulkCopy, CopyRequest, ForwardReply, ForwardRequest, Removal, UploadRequest, WriteRequest,
+    },
 };
 
 use super::Filesystem;
@@ -32,7 +34,7 @@ impl Filesystem {
     /// # Errors
     /// `Stale` if a cached listing showed a different version.
     pub async fn check_listed(&self, path: &Path, status: &FileStatus) -> Result<()> {
-        self.worker.check_listed(path, status).await
+        self.worker.freshness.check_listed(path, status).await
     }
 
     /// Returns a file's cached metadata, if the mount's `stale_if_error` setting allows serving it.
@@ -40,13 +42,13 @@ impl Filesystem {
     /// avoid waiting for a second timeout.
     #[must_use]
     pub fn stale_status(&self, path: &Path) -> Option<FileStatus> {
-        self.worker.stale_status(path)
+        self.worker.freshness.stale_status(path)
     }
 
     /// Registers a listener that is called when a file is found to have been overwritten in its
-    /// store. See [`larder_protocol::wire::service::Service::on_replaced`].
+    /// store. See [`larder_protocol::wire::service::FreshnessService::on_replaced`].
     pub fn on_replaced(&self, listener: &Arc<dyn ChangeListener>) {
-        self.worker.on_replaced(listener);
+        self.worker.freshness.on_replaced(listener);
     }
 
     /// Returns the creation time of a mount's bucket, if the store reports it.
@@ -57,7 +59,7 @@ impl Filesystem {
         if !self.shows_mount(caller, mount.as_str()) {
             return Err(unauthorized(mount));
         }
-        self.worker.bucket_creation_date(mount).await
+        self.worker.stores.bucket_creation_date(mount).await
     }
 
     /// Returns the metadata of a file.
@@ -295,7 +297,7 @@ impl Filesystem {
     /// # Errors
     /// As [`Filesystem::write`].
     pub fn remove(&self, grant: &Grant, path: Path) -> impl Future<Output = Result<()>> {
-        self.writer.remove(grant, path)
+        self.writer.remove(grant, path, Removal::Foreground)
     }
 
     /// Copies a file server-side within its mount.
@@ -397,7 +399,7 @@ impl Filesystem {
         path: Path,
         version: Option<Version>,
     ) -> impl Future<Output = Result<()>> {
-        self.writer.bulk_remove(grant, path, version)
+        self.writer.remove(grant, path, Removal::Bulk(version))
     }
 
     /// Sets the callback that creates and deletes buckets. Only the first call has an effect.

@@ -64,7 +64,7 @@ impl Filesystem {
         async move {
             let to = request.target();
             self.authorizer.admit_source(grant, &request.from, &to)?;
-            let method = self.worker.atomic_create(&to, request.content.length()).await?;
+            let method = self.worker.writes.atomic_create(&to, request.content.length()).await?;
             if method == AtomicCreate::Unsupported {
                 return Err(Error::unsupported(format!(
                     "cannot link {to}: the store was not seen to enforce If-None-Match; `larder \
@@ -146,7 +146,7 @@ impl Filesystem {
     /// not cover them.
     async fn check_no_directory(&self, name: &Path) -> Result<()> {
         let request = ListRequest { now: true, ..ListRequest::probe_directory(name) };
-        match self.worker.fetch_page(request).await {
+        match self.metadata.fetch_page(request).await {
             Ok(reply) if !reply.page.entries.is_empty() => {
                 Err(Error::already_exists(format!("{name} already exists as a directory")))
             }
@@ -224,7 +224,7 @@ impl Filesystem {
     /// Asks the store for the file at `path`, and returns it if it has this `id`.
     async fn find_own(&self, path: &Path, id: u64) -> Result<Option<FileStatus>> {
         let stat = StatRequest { now: true, ..StatRequest::with_user_metadata(path.clone()) };
-        match self.worker.fetch_status(stat).await {
+        match self.metadata.fetch_status(stat).await {
             Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => Err(Error::unavailable(
                 format!("cannot tell who created {path}: the store is unavailable"),
             )),

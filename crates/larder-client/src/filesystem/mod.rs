@@ -15,7 +15,10 @@ mod node;
 use std::sync::{Arc, Weak};
 
 use larder_core::{Clock, MemoryBudget, Metrics, MountName, Result};
-use larder_protocol::{mounts::MountRecord, wire::service::Service};
+use larder_protocol::{
+    mounts::MountRecord,
+    wire::service::{MetadataService, Services},
+};
 use larder_rights::AccessControl;
 
 use crate::{
@@ -44,7 +47,7 @@ pub struct FilesystemParts {
     /// The mounts. If two have the same name, the last one wins.
     pub mounts: Vec<MountRecord>,
     /// The worker in this process.
-    pub worker: Arc<dyn Service>,
+    pub worker: Services,
     /// The access control state: the named access keys, and the identities used for anonymous
     /// callers and for users of the FUSE mount.
     pub rights: Arc<AccessControl>,
@@ -59,7 +62,8 @@ pub struct FilesystemParts {
 /// Larder's namespace, shared by all front ends.
 #[derive(Debug)]
 pub struct Filesystem {
-    worker: Arc<WorkerLink>,
+    worker: Services,
+    metadata: Arc<WorkerLink<dyn MetadataService>>,
     mounts: Arc<MountTable>,
     corrupt_parquet: Arc<CorruptParquetFiles>,
     budget: MemoryBudget,
@@ -86,7 +90,7 @@ impl Filesystem {
     pub fn new(parts: FilesystemParts) -> Arc<Self> {
         let FilesystemParts { mounts, worker, rights, budget, clock, metrics } = parts;
         let resources = Resources {
-            worker: WorkerLink::new(worker, clock.clone()),
+            worker,
             mounts: MountTable::new(mounts),
             rights,
             siblings: Arc::default(),
@@ -121,6 +125,7 @@ impl Filesystem {
             authorizer,
             delegated,
             tree,
+            metadata: WorkerLink::new(&resources.worker.metadata, &resources.clock),
             worker: resources.worker,
             mounts: resources.mounts,
             corrupt_parquet: resources.corrupt_parquet,

@@ -9,7 +9,10 @@ use larder_protocol::wire::message::{
 use larder_protocol::wire::table::PinnedTables;
 
 use super::Filesystem;
-use crate::{Caller, access::Action, corrupt_parquet::FooterParser, models::HeaderParser};
+use crate::{
+    Caller, access::Action, corrupt_parquet::FooterParser, models::HeaderParser,
+    worker_link::with_timeout,
+};
 
 impl Filesystem {
     /// Drops the cached data of a file or, with `recursive`, of all files under the path's prefix.
@@ -18,7 +21,7 @@ impl Filesystem {
     /// `NotFound` for an unknown mount.
     pub async fn free(&self, caller: &Caller, request: FreeRequest) -> Result<FreeReply> {
         self.authorizer.admit(caller, Action::Stat, &request.path)?;
-        self.worker.free(request).await
+        self.worker.admin.free(request).await
     }
 
     /// Describes the cached state of a file, without contacting the store.
@@ -28,7 +31,7 @@ impl Filesystem {
     pub async fn explain(&self, caller: &Caller, path: &Path) -> Result<Explanation> {
         self.authorizer.admit(caller, Action::Stat, path)?;
         let request = StatRequest::new(path.clone());
-        self.worker.with_timeout(self.worker.explain(request)).await
+        with_timeout(&self.clock, self.worker.admin.explain(request)).await
     }
 
     /// Returns the peer address of the owner of each piece of a file of `length` bytes. Returns
@@ -36,18 +39,18 @@ impl Filesystem {
     #[must_use]
     pub fn locate(&self, caller: &Caller, path: &Path, length: u64) -> Vec<String> {
         let access = self.authorizer.admit(caller, Action::Stat, path);
-        access.map(|_| self.worker.locate(path, length)).unwrap_or_default()
+        access.map(|_| self.worker.admin.locate(path, length)).unwrap_or_default()
     }
 
     /// Has all nodes revalidate these files before their next use. Cached data is kept.
     pub async fn expire(&self, mount: &MountName, keys: Vec<Key>) {
-        self.worker.expire(mount, keys).await;
+        self.worker.freshness.expire(mount, keys).await;
     }
 
     /// Returns when a peer last passed on a call of [`Filesystem::expire`].
     #[must_use]
     pub fn last_expired_by_peer(&self) -> Option<UnixMillis> {
-        self.worker.last_expired_by_peer()
+        self.worker.freshness.last_expired_by_peer()
     }
 
     /// Replaces the pinned tables of this node. Blocks for a time that grows with their files.
@@ -55,16 +58,16 @@ impl Filesystem {
     /// # Errors
     /// If the page store has no free class.
     pub fn set_pinned_tables(&self, pinned: PinnedTables) -> Result<()> {
-        self.worker.set_pinned_tables(pinned)
+        self.worker.admin.set_pinned_tables(pinned)
     }
 
     /// Hands resident data over to other nodes and reports progress. See
-    /// [`larder_protocol::wire::service::Service::leave`].
+    /// [`larder_protocol::wire::service::AdminService::leave`].
     ///
     /// # Errors
     /// `Unsupported` if there is no other node.
     pub async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
-        self.worker.with_timeout(self.worker.leave(is_watched)).await
+        with_timeout(&self.clock, self.worker.admin.leave(is_watched)).await
     }
 
     /// Applies a management request to one of the local worker's cache directories, and returns the
@@ -73,7 +76,7 @@ impl Filesystem {
     /// # Errors
     /// If the directory is unknown or its disk is unusable.
     pub async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {
-        self.worker.with_timeout(self.worker.cache(request)).await
+        with_timeout(&self.clock, self.worker.admin.cache(request)).await
     }
 
     /// Returns the worker's status report.
@@ -81,7 +84,7 @@ impl Filesystem {
     /// # Errors
     /// `Unavailable` if the worker does not respond.
     pub async fn report(&self) -> Result<WorkerReport> {
-        self.worker.with_timeout(self.worker.report()).await
+        with_timeout(&self.clock, self.worker.admin.report()).await
     }
 
     /// Sets the footer parser, which enables footer validation for Parquet files as they are read.

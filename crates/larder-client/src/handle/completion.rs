@@ -11,13 +11,12 @@ use std::sync::{
 };
 
 use larder_core::{ByteRange, ContentId, FileContent};
+use larder_protocol::wire::service::LoadService;
 use quick_cache::sync::Cache;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::file::FileHandle;
-use crate::{
-    auth::TransferGuard, readahead::Prefetcher, resources::Resources, worker_link::WorkerLink,
-};
+use crate::{auth::TransferGuard, readahead::Prefetcher, resources::Resources};
 
 /// A file is completed once this multiple of its length has been read. At least half of it must be
 /// cached, so the completion adds at most a quarter of the bytes that were read.
@@ -36,7 +35,7 @@ const COMPLETIONS_MAX: usize = 4;
 pub(crate) struct FileCompleter {
     read_bytes: Cache<ContentId, Arc<AtomicU64>>,
     permits: Arc<Semaphore>,
-    worker: Arc<WorkerLink>,
+    worker: Arc<dyn LoadService>,
     prefetcher: Arc<Prefetcher>,
 }
 
@@ -45,7 +44,7 @@ impl FileCompleter {
         Arc::new(Self {
             read_bytes: Cache::new(FILES_MAX),
             permits: Arc::new(Semaphore::new(COMPLETIONS_MAX)),
-            worker: Arc::clone(&resources.worker),
+            worker: Arc::clone(&resources.worker.loads),
             prefetcher: Arc::clone(prefetcher),
         })
     }

@@ -13,7 +13,10 @@ use larder_core::{
     ByteRange, ContentId, Error, FileContent, FileStatus, PageIndex, Path, RangeSpec, Result,
     request,
 };
-use larder_protocol::wire::message::{ReadRequest, RepeatedReads};
+use larder_protocol::wire::{
+    message::{ReadRequest, RepeatedReads},
+    service::ReadService,
+};
 use tokio::runtime;
 
 use crate::{
@@ -24,7 +27,6 @@ use crate::{
     prefetch::{SequentialReads, StridePrefetcher},
     usage::UsageAccount,
     window::{self, ExtentWindow},
-    worker_link::WorkerLink,
 };
 
 /// Reads that bypassed the worker are reported to it with the next read request, or once this many
@@ -43,7 +45,7 @@ pub struct FileHandle {
     pub(super) mounts_revision: AtomicU64,
     pub(super) runtime: runtime::Handle,
     /// The link to the worker, used to report the reads that bypassed the worker.
-    pub(super) worker: Arc<WorkerLink>,
+    pub(super) worker: Arc<dyn ReadService>,
     /// The handle's read history. The lock is never held across a blocking operation.
     pub(super) reads: Mutex<ReadHistory>,
     /// Set at the first cache miss, if the file may be a model.

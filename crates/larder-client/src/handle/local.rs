@@ -35,7 +35,10 @@ use larder_core::{
     ByteRange, Clock, Error, Extent, Metrics, OpenFile, PageIndex, RangeSpec, Result, UnixMillis,
     request::{Wait, waiting},
 };
-use larder_protocol::wire::message::{ReadRequest, WholeFileRequest};
+use larder_protocol::wire::{
+    message::{ReadRequest, WholeFileRequest},
+    service::ReadService,
+};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
@@ -158,7 +161,7 @@ pub(crate) struct LocalFiles {
     checked: Arc<CheckedFiles>,
     completer: Arc<FileCompleter>,
     corrupt_parquet: Arc<CorruptParquetFiles>,
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn ReadService>>,
     clock: Clock,
     metrics: Arc<Metrics>,
 }
@@ -169,7 +172,7 @@ impl LocalFiles {
             checked: Arc::default(),
             completer,
             corrupt_parquet: Arc::clone(&resources.corrupt_parquet),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             clock: resources.clock.clone(),
             metrics: Arc::clone(&resources.metrics),
         })

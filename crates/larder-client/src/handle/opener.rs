@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use larder_core::{ContentId, FileContent, FileStatus, Path, Result};
-use larder_protocol::wire::message::StatRequest;
+use larder_protocol::wire::{message::StatRequest, service::ReadService};
 use tokio::runtime;
 
 use super::file::FileHandle;
@@ -15,13 +15,12 @@ use crate::{
     directory::DirectoryTree,
     mount_table::MountTable,
     resources::Resources,
-    worker_link::WorkerLink,
 };
 
 /// Creates file handles.
 #[derive(Debug)]
 pub(crate) struct FileOpener {
-    worker: Arc<WorkerLink>,
+    worker: Arc<dyn ReadService>,
     mounts: Arc<MountTable>,
     authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
@@ -38,7 +37,7 @@ impl FileOpener {
         tree: &Arc<DirectoryTree>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            worker: Arc::clone(&resources.worker),
+            worker: Arc::clone(&resources.worker.reads),
             mounts: Arc::clone(&resources.mounts),
             authorizer: Arc::clone(authorizer),
             delegated: Arc::clone(delegated),

@@ -11,6 +11,7 @@ use larder_core::{
 use larder_protocol::wire::{
     body::{Body, Chunk},
     message::{CacheOutcome, ReadReply},
+    service::ReadService,
 };
 use larder_rights::AccessControl;
 
@@ -40,7 +41,7 @@ enum ChunkResult {
 #[derive(Debug)]
 pub(crate) struct HandleReader {
     windows: WindowCache,
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn ReadService>>,
     mounts: Arc<MountTable>,
     rights: Arc<AccessControl>,
     corrupt_parquet: Arc<CorruptParquetFiles>,
@@ -59,7 +60,7 @@ impl HandleReader {
     ) -> Arc<Self> {
         Arc::new(Self {
             windows: WindowCache::new(&resources.budget),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             rights: Arc::clone(&resources.rights),
             corrupt_parquet: Arc::clone(&resources.corrupt_parquet),

@@ -10,7 +10,10 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use larder_core::{ByteRange, Clock, Error, MemoryBudget, Result};
-use larder_protocol::wire::message::LoadReply;
+use larder_protocol::wire::{
+    message::LoadReply,
+    service::{AdminService, ReadService},
+};
 use tokio::sync::Semaphore;
 
 use super::{ModelFile, share::CompetingFiles};
@@ -28,7 +31,8 @@ const HEADER_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Runs the background tasks of model files.
 #[derive(Debug)]
 pub(super) struct ModelLoader {
-    pub(super) worker: Arc<WorkerLink>,
+    pub(super) worker: Arc<WorkerLink<dyn ReadService>>,
+    admin: Arc<dyn AdminService>,
     pub(super) budget: MemoryBudget,
     prefetcher: Arc<Prefetcher>,
     clock: Clock,
@@ -38,10 +42,10 @@ pub(super) struct ModelLoader {
 
 impl ModelLoader {
     pub(super) fn new(resources: &Resources, prefetcher: &Arc<Prefetcher>) -> Arc<Self> {
-        let (worker, budget) = (Arc::clone(&resources.worker), resources.budget.clone());
         Arc::new(Self {
-            worker,
-            budget,
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
+            admin: Arc::clone(&resources.worker.admin),
+            budget: resources.budget.clone(),
             prefetcher: Arc::clone(prefetcher),
             clock: resources.clock.clone(),
             streams: Semaphore::new(STREAMS_MAX),
@@ -67,7 +71,7 @@ impl ModelLoader {
         let tensors = self.read_tensors_with_retries(file).await?;
         let lease = self.budget.try_acquire(tensors.memory());
         let _lease = lease.ok_or_else(|| Error::unavailable("no memory for the tensor table"))?;
-        let report = self.worker.with_timeout(self.worker.report()).await?;
+        let report = self.worker.with_timeout(self.admin.report()).await?;
         file.is_likely.store(true, Ordering::Relaxed);
         file.update(|planner| planner.start(tensors));
         self.run_loads(file, report.capacity_bytes).await

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use larder_core::{ByteRange, ErrorKind, FileStatus, Path, RangeSpec, Result};
-use larder_protocol::wire::message::ReadRequest;
+use larder_protocol::wire::{message::ReadRequest, service::ReadService};
 
 use super::{
     body::{BodyBytes, BodyReader},
@@ -45,7 +45,7 @@ pub struct ReadOptions {
 /// Starts streaming reads.
 #[derive(Debug)]
 pub(crate) struct StreamReader {
-    worker: Arc<WorkerLink>,
+    worker: Arc<WorkerLink<dyn ReadService>>,
     mounts: Arc<MountTable>,
     authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
@@ -63,7 +63,7 @@ impl StreamReader {
         prefetcher: &Arc<Prefetcher>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             authorizer: Arc::clone(authorizer),
             delegated: Arc::clone(delegated),

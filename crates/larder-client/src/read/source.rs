@@ -4,6 +4,7 @@
 use std::{ops::Range, sync::Arc};
 
 use larder_core::{ByteRange, Clock, Error, Extent, Lease, MemoryBudget, Result};
+use larder_protocol::wire::service::ReadService;
 use larder_rights::AccessControl;
 
 use crate::{
@@ -23,7 +24,7 @@ pub(super) const MAPPED_MIN: u64 = 16 << 10;
 pub(crate) struct BodySource {
     pub(super) buffers: BufferPool,
     pub(super) mmap_cache: MmapCache,
-    pub(super) worker: Arc<WorkerLink>,
+    pub(super) worker: Arc<WorkerLink<dyn ReadService>>,
     pub(super) rights: Arc<AccessControl>,
     pub(super) corrupt_parquet: Arc<CorruptParquetFiles>,
     pub(super) budget: MemoryBudget,
@@ -35,7 +36,7 @@ impl BodySource {
         Arc::new(Self {
             buffers: BufferPool::new(resources.budget.total()),
             mmap_cache: MmapCache::new(&resources.budget),
-            worker: Arc::clone(&resources.worker),
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             rights: Arc::clone(&resources.rights),
             corrupt_parquet: Arc::clone(&resources.corrupt_parquet),
             budget: resources.budget.clone(),

@@ -7,6 +7,7 @@
 mod directories;
 mod local;
 mod mock_worker;
+mod null_worker;
 mod reads;
 mod sending;
 mod small_reads;

@@ -24,14 +24,15 @@ use larder_protocol::{
     wire::{
         body::{Chunk, StreamedBytes},
         message::{
-            CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest,
-            LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart, LoadReply,
-            LoadRequest, PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads,
-            StatReply, StatRequest, WholeFileRequest, WorkerReport,
+            CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
+            PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
+            StatRequest, WholeFileRequest,
         },
-        service::Service,
+        service::{MetadataService, ReadService},
     },
 };
+
+use crate::null_worker::services;
 
 #[derive(Debug, Default)]
 pub(crate) struct MockWorker {
@@ -46,8 +47,6 @@ pub(crate) struct MockWorker {
     pub(crate) unversioned: Mutex<Vec<&'static str>>,
     /// Whether files are also offered as complete local files.
     pub(crate) whole: Mutex<bool>,
-    /// Whether loads hang forever.
-    pub(crate) loads_hang: Mutex<bool>,
     /// If set, extents carry a validity stamp from these generations.
     pub(crate) generations: Mutex<Option<Arc<Generations>>>,
     /// The number of repeated reads reported, and their total bytes.
@@ -90,7 +89,7 @@ pub(crate) fn filesystem_at(worker: &Arc<MockWorker>, clock: Clock) -> Arc<Files
     };
     Filesystem::new(FilesystemParts {
         mounts: vec![record],
-        worker: Arc::clone(worker) as Arc<dyn Service>,
+        worker: services(worker),
         rights: Arc::default(),
         budget: MemoryBudget::new(4 << 20),
         clock,
@@ -150,16 +149,7 @@ impl MockWorker {
 }
 
 #[async_trait]
-impl Service for MockWorker {
-    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
-        let status = self.entry(&request.path)?.status;
-        Ok(StatReply { status, age: Duration::ZERO, outcome: CacheOutcome::Hit })
-    }
-
-    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
-        Ok(None)
-    }
-
+impl ReadService for MockWorker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.reads.lock().unwrap().push(request.clone());
         self.corrupt.lock().unwrap().retain(|page| !request.suspects.contains(page));
@@ -181,7 +171,50 @@ impl Service for MockWorker {
         Ok(ReadReply { head, body: stream::iter(chunks).boxed() })
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListReply> {
+    fn record_reads(&self, reads: RepeatedReads) {
+        let mut repeated = self.repeated.lock().unwrap();
+        let bytes: u64 = reads.ranges.iter().map(|range| range.length()).sum();
+        *repeated = (repeated.0 + reads.ranges.len() as u64, repeated.1 + bytes);
+    }
+
+    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
+        let entry = self.entry(&request.path)?;
+        if entry.status.version != request.status.version || !*self.whole.lock().unwrap() {
+            return Ok(None);
+        }
+        let range = ByteRange::new(0, entry.status.length);
+        let checksums = entry.bytes.chunks(PAGE).map(crc32c).collect();
+        Ok(Some(Extent {
+            file: entry.file,
+            offset: 0,
+            range,
+            checksums,
+            hold: None,
+            validity: None,
+        }))
+    }
+
+    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl MetadataService for MockWorker {
+    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        let status = self.entry(&request.path)?.status;
+        Ok(StatReply { status, age: Duration::ZERO, outcome: CacheOutcome::Hit })
+    }
+
+    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
+        Ok(None)
+    }
+
+    async fn part(&self, _request: PartRequest) -> Result<Option<PartReply>> {
+        Ok(None)
+    }
+
+    async fn list(&self, request: ListRequest, _: Option<&str>) -> Result<ListReply> {
         *self.lists.lock().unwrap() += 1;
         let files = self.files.lock().unwrap();
         let mut page = ListPage::default();
@@ -217,62 +250,8 @@ impl Service for MockWorker {
         Ok(ListReply { page: Arc::new(page), age: Duration::ZERO })
     }
 
-    fn record_reads(&self, reads: RepeatedReads) {
-        let mut repeated = self.repeated.lock().unwrap();
-        let bytes: u64 = reads.ranges.iter().map(|range| range.length()).sum();
-        *repeated = (repeated.0 + reads.ranges.len() as u64, repeated.1 + bytes);
-    }
-
-    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
-        Ok(())
-    }
-
-    async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
-        let entry = self.entry(&request.path)?;
-        if entry.status.version != request.status.version || !*self.whole.lock().unwrap() {
-            return Ok(None);
-        }
-        let range = ByteRange::new(0, entry.status.length);
-        let checksums = entry.bytes.chunks(PAGE).map(crc32c).collect();
-        Ok(Some(Extent {
-            file: entry.file,
-            offset: 0,
-            range,
-            checksums,
-            hold: None,
-            validity: None,
-        }))
-    }
-
-    async fn part(&self, _request: PartRequest) -> Result<Option<PartReply>> {
-        Ok(None)
-    }
-
-    async fn load(&self, request: LoadRequest) -> Result<LoadReply> {
-        if *self.loads_hang.lock().unwrap() {
-            std::future::pending::<()>().await;
-        }
-        let length = self.entry(&request.path)?.status.length;
-        if length == 13 {
-            return Err(Error::unavailable("the store did not answer"));
-        }
-        Ok(LoadReply { length, fetched_bytes: length, not_kept_bytes: 0 })
-    }
-
-    async fn free(&self, _request: FreeRequest) -> Result<FreeReply> {
-        Ok(FreeReply::default())
-    }
-
-    async fn explain(&self, _request: StatRequest) -> Result<Explanation> {
-        Err(Error::unsupported("not in this test"))
-    }
-
-    async fn cache(&self, _: CacheRequest) -> Result<Vec<DiskReport>> {
-        Err(Error::unsupported("not in this test"))
-    }
-
-    async fn report(&self) -> Result<WorkerReport> {
-        Err(Error::unsupported("not in this test"))
+    fn has_page(&self, _: ListRequest, _: &str) -> bool {
+        false
     }
 }
 

@@ -6,6 +6,8 @@
 
 mod mounting;
 mod names;
+#[path = "../../../larder-client/tests/it/null_worker.rs"]
+mod null_worker;
 mod passthrough;
 mod reading;
 mod support;

@@ -21,7 +21,7 @@ use larder_client::{
     Filesystem, FilesystemParts, MountRecord,
     message::{
         CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
-        ListEntry, ListPage, ListReply, ListRequest, ListStart, LoadReply, LoadRequest, PartReply,
+        LeaveReport, ListEntry, ListPage, ListReply, ListRequest, ListStart, PartReply,
         PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
         WholeFileRequest, WorkerReport,
     },
@@ -33,8 +33,11 @@ use larder_core::{
 use larder_fuse::{FuseFrontEnd, Settings};
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
-    service::Service,
+    service::{AdminService, MetadataService, ReadService, Services},
+    table::PinnedTables,
 };
+
+use crate::null_worker::{services, unsupported};
 
 /// How the mock store responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -200,18 +203,7 @@ impl MockStore {
 }
 
 #[async_trait]
-impl Service for MockStore {
-    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
-        self.counts.stats.fetch_add(1, Ordering::SeqCst);
-        self.simulate().await?;
-        let status = self.status(request.path.key.as_str())?;
-        Ok(StatReply { status, age: Duration::ZERO, outcome: CacheOutcome::Hit })
-    }
-
-    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
-        Ok(None)
-    }
-
+impl ReadService for MockStore {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         // Capture the behavior first, because tests change it once they see the read counted.
         let outcome = self.simulate();
@@ -237,18 +229,7 @@ impl Service for MockStore {
         Ok(ReadReply { head, body })
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListReply> {
-        self.counts.lists.fetch_add(1, Ordering::SeqCst);
-        self.simulate().await?;
-        Ok(ListReply { page: Arc::new(self.page(&request)), age: Duration::ZERO })
-    }
-
     fn record_reads(&self, _reads: RepeatedReads) {}
-
-    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
-        self.counts.whole_files.fetch_add(1, Ordering::SeqCst);
-        Ok(())
-    }
 
     async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
         let key = request.path.key.as_str();
@@ -264,16 +245,44 @@ impl Service for MockStore {
         Ok(Some(Extent { file, offset: 0, range, checksums, hold: Some(hold), validity: None }))
     }
 
+    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
+        self.counts.whole_files.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl MetadataService for MockStore {
+    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        self.counts.stats.fetch_add(1, Ordering::SeqCst);
+        self.simulate().await?;
+        let status = self.status(request.path.key.as_str())?;
+        Ok(StatReply { status, age: Duration::ZERO, outcome: CacheOutcome::Hit })
+    }
+
+    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
+        Ok(None)
+    }
+
     async fn part(&self, _: PartRequest) -> Result<Option<PartReply>> {
         Ok(None)
     }
 
-    async fn load(&self, _: LoadRequest) -> Result<LoadReply> {
-        Ok(LoadReply::default())
+    async fn list(&self, request: ListRequest, _: Option<&str>) -> Result<ListReply> {
+        self.counts.lists.fetch_add(1, Ordering::SeqCst);
+        self.simulate().await?;
+        Ok(ListReply { page: Arc::new(self.page(&request)), age: Duration::ZERO })
     }
 
+    fn has_page(&self, _: ListRequest, _: &str) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl AdminService for MockStore {
     async fn free(&self, _: FreeRequest) -> Result<FreeReply> {
-        Ok(FreeReply::default())
+        unsupported()
     }
 
     async fn explain(&self, request: StatRequest) -> Result<Explanation> {
@@ -294,12 +303,28 @@ impl Service for MockStore {
         })
     }
 
+    fn locate(&self, _: &larder_core::Path, _: u64) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> {
+        unsupported()
+    }
+
     async fn cache(&self, _: CacheRequest) -> Result<Vec<DiskReport>> {
-        Err(Error::unsupported("not supported by the mock"))
+        unsupported()
+    }
+
+    fn cache_directories(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
+    async fn leave(&self, _: bool) -> Result<LeaveReport> {
+        unsupported()
     }
 
     async fn report(&self) -> Result<WorkerReport> {
-        Err(Error::unsupported("not supported by the mock"))
+        unsupported()
     }
 }
 
@@ -365,7 +390,7 @@ fn filesystem_with_budget(
     };
     Filesystem::new(FilesystemParts {
         mounts: vec![record("lake"), record("pond")],
-        worker: Arc::clone(store) as Arc<dyn Service>,
+        worker: Services { admin: Arc::clone(store) as _, ..services(store) },
         rights: Arc::default(),
         budget: MemoryBudget::new(memory),
         clock: Clock::system(),

@@ -3,6 +3,8 @@
 //! one in-memory file.
 
 mod control;
+#[path = "../../../larder-client/tests/it/null_worker.rs"]
+mod null_worker;
 mod public;
 mod worker;
 
@@ -19,6 +21,7 @@ use larder_control::FrontEndAddress;
 use larder_core::{Clock, MemoryBudget, Metrics, MountName};
 use larder_http::{HttpContext, Readiness};
 use larder_jobs::{Jobs, StoreContext};
+use larder_protocol::wire::service::Services;
 use larder_staging::StagingBacklog;
 use tokio::net::{TcpStream, UnixStream};
 use worker::MockWorker;
@@ -38,9 +41,10 @@ fn test_context(readiness: &Readiness, directory: &Path) -> HttpContext {
         stale_if_error: None,
         prices: None,
     };
+    let worker = Arc::new(MockWorker(record.clone()));
     let filesystem = Filesystem::new(FilesystemParts {
-        mounts: vec![record.clone()],
-        worker: Arc::new(MockWorker(record)),
+        mounts: vec![record],
+        worker: Services { admin: Arc::clone(&worker) as _, ..null_worker::services(&worker) },
         rights: Arc::default(),
         budget: MemoryBudget::new(8 << 20),
         clock: Clock::system(),

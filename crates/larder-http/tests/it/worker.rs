@@ -12,16 +12,19 @@ use larder_client::{
     advice::CapacityAdvice,
     message::{
         CacheOutcome, CacheRequest, DiskReport, DiskState, Explanation, FreeReply, FreeRequest,
-        LeafRequest, ListEntry, ListPage, ListReply, ListRequest, LoadReply, LoadRequest,
-        MountReport, PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads,
-        RuleReport, StatReply, StatRequest, WholeFileRequest, WorkerReport,
+        LeafRequest, LeaveReport, ListEntry, ListPage, ListReply, ListRequest, MountReport,
+        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, RuleReport,
+        StatReply, StatRequest, WholeFileRequest, WorkerReport,
     },
 };
 use larder_core::{Error, Extent, FileStatus, Key, Path, Priority, Result, UnixMillis, Version};
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
-    service::Service,
+    service::{AdminService, MetadataService, ReadService},
+    table::PinnedTables,
 };
+
+use crate::null_worker::unsupported;
 
 /// The content of the mock file.
 pub(crate) const CONTENT: &[u8] = b"0123456789";
@@ -49,16 +52,7 @@ fn lookup(path: &Path) -> Result<FileStatus> {
 }
 
 #[async_trait]
-impl Service for MockWorker {
-    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
-        let status = lookup(&request.path)?;
-        Ok(StatReply { status, age: Duration::from_secs(3), outcome: CacheOutcome::Hit })
-    }
-
-    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
-        Ok(None)
-    }
-
+impl ReadService for MockWorker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         let status = lookup(&request.path)?;
         let range = request.span.resolve(status.length);
@@ -79,7 +73,33 @@ impl Service for MockWorker {
         Ok(ReadReply { head, body })
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListReply> {
+    fn record_reads(&self, _reads: RepeatedReads) {}
+
+    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+        Ok(None)
+    }
+
+    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl MetadataService for MockWorker {
+    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        let status = lookup(&request.path)?;
+        Ok(StatReply { status, age: Duration::from_secs(3), outcome: CacheOutcome::Hit })
+    }
+
+    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
+        Ok(None)
+    }
+
+    async fn part(&self, _: PartRequest) -> Result<Option<PartReply>> {
+        Ok(None)
+    }
+
+    async fn list(&self, request: ListRequest, _: Option<&str>) -> Result<ListReply> {
         let key = Key::new("a b")?;
         let entries = if "a b".starts_with(&request.prefix) {
             vec![ListEntry { key, status: status(), storage_class: None }]
@@ -90,25 +110,13 @@ impl Service for MockWorker {
         Ok(ListReply { page: Arc::new(page), age: Duration::ZERO })
     }
 
-    fn record_reads(&self, _reads: RepeatedReads) {}
-
-    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
-        Ok(())
+    fn has_page(&self, _: ListRequest, _: &str) -> bool {
+        false
     }
+}
 
-    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
-        Ok(None)
-    }
-
-    async fn part(&self, _: PartRequest) -> Result<Option<PartReply>> {
-        Ok(None)
-    }
-
-    async fn load(&self, request: LoadRequest) -> Result<LoadReply> {
-        let length = lookup(&request.path)?.length;
-        Ok(LoadReply { length, fetched_bytes: length, not_kept_bytes: 0 })
-    }
-
+#[async_trait]
+impl AdminService for MockWorker {
     async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
         Ok(FreeReply {
             files: 1,
@@ -134,8 +142,24 @@ impl Service for MockWorker {
         })
     }
 
+    fn locate(&self, _: &Path, _: u64) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> {
+        unsupported()
+    }
+
     async fn cache(&self, _: CacheRequest) -> Result<Vec<DiskReport>> {
-        Err(Error::unsupported("not here"))
+        unsupported()
+    }
+
+    fn cache_directories(&self) -> Vec<std::path::PathBuf> {
+        Vec::new()
+    }
+
+    async fn leave(&self, _: bool) -> Result<LeaveReport> {
+        unsupported()
     }
 
     async fn report(&self) -> Result<WorkerReport> {

@@ -144,7 +144,7 @@ impl Site {
         let replicator = Replicator::new(clock.clone(), Random::seeded(1));
         let filesystem = Filesystem::new(FilesystemParts {
             mounts: initial.stores().into_iter().map(|it| it.record).collect(),
-            worker: worker.clone(),
+            worker: larder_protocol::wire::service::Services::of(&worker),
             rights: Arc::default(),
             budget: memory,
             clock,

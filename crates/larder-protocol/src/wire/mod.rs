@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The interface between clients and workers, which run in the same process: messages, bodies and
-//! the service trait.
+//! the service traits.
 //!
 //! Only types that leave the process are serializable: peer messages ([`peer`]), reports, and the
 //! requests and responses of the control socket.

@@ -110,6 +110,15 @@ pub enum AtomicCreate {
     UploadOrCopy,
 }
 
+/// On whose behalf a file is removed.
+#[derive(Debug, Clone)]
+pub enum Removal {
+    /// A client, which is waiting.
+    Foreground,
+    /// A job. If it names a version and the store has another, the removal fails with `Stale`.
+    Bulk(Option<Version>),
+}
+
 /// A request to copy a file within a mount.
 #[derive(Debug, Clone)]
 pub struct CopyRequest {

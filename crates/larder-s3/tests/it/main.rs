@@ -10,5 +10,7 @@ mod cors;
 mod errors;
 mod fast_path;
 mod listings;
+#[path = "../../../larder-client/tests/it/null_worker.rs"]
+mod null_worker;
 mod objects;
 mod worker;

@@ -24,18 +24,19 @@ use larder_core::{
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
     message::{
-        CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
-        ListEntry, ListPage, ListReply, ListRequest, ListStart, LoadReply, LoadRequest, PartReply,
-        PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
-        WholeFileRequest, WorkerReport,
+        CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
+        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
+        StatRequest, WholeFileRequest,
     },
-    service::Service,
+    service::{MetadataService, ReadService},
 };
 use larder_s3::{AccessKeys, S3FrontEnd, Settings};
 use tokio::{
     sync::{RwLock, oneshot},
     task::JoinHandle,
 };
+
+use crate::null_worker::services;
 
 /// Size of one body chunk in bytes.
 const CHUNK: usize = 64 * 1024;
@@ -158,16 +159,7 @@ impl Object {
 }
 
 #[async_trait]
-impl Service for MockWorker {
-    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
-        let status = self.find(&request.path.key)?.status();
-        Ok(StatReply { status, age: Duration::from_secs(7), outcome: CacheOutcome::Hit })
-    }
-
-    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
-        Ok(None)
-    }
-
+impl ReadService for MockWorker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.pass_gate().await;
         let object = self.find(&request.path.key)?;
@@ -197,7 +189,44 @@ impl Service for MockWorker {
         Ok(ReadReply { head, body: futures::stream::iter(chunks).boxed() })
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListReply> {
+    fn record_reads(&self, _reads: RepeatedReads) {}
+
+    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+        Ok(None)
+    }
+
+    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl MetadataService for MockWorker {
+    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        let status = self.find(&request.path.key)?.status();
+        Ok(StatReply { status, age: Duration::from_secs(7), outcome: CacheOutcome::Hit })
+    }
+
+    async fn stat_leaf(&self, _request: LeafRequest) -> Result<Option<StatReply>> {
+        Ok(None)
+    }
+
+    async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
+        let object = self.find(&request.path.key)?;
+        let number = request.number as usize;
+        if object.parts.is_empty() {
+            return Ok(None);
+        }
+        let length = *object.parts.get(number - 1).ok_or_else(|| Error::invalid("no such part"))?;
+        let start: u64 = object.parts[..number - 1].iter().sum();
+        Ok(Some(PartReply {
+            status: object.status(),
+            range: ByteRange::new(start, start + length),
+            count: u32::try_from(object.parts.len()).ok(),
+        }))
+    }
+
+    async fn list(&self, request: ListRequest, _: Option<&str>) -> Result<ListReply> {
         self.requests.fetch_add(1, Ordering::SeqCst);
         let start = match request.start {
             ListStart::Beginning => String::new(),
@@ -234,49 +263,8 @@ impl Service for MockWorker {
         Ok(ListReply { page: Arc::new(page), age: Duration::from_secs(3) })
     }
 
-    fn record_reads(&self, _reads: RepeatedReads) {}
-
-    async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
-        Ok(())
-    }
-
-    async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
-        Ok(None)
-    }
-
-    async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
-        let object = self.find(&request.path.key)?;
-        let number = request.number as usize;
-        if object.parts.is_empty() {
-            return Ok(None);
-        }
-        let length = *object.parts.get(number - 1).ok_or_else(|| Error::invalid("no such part"))?;
-        let start: u64 = object.parts[..number - 1].iter().sum();
-        Ok(Some(PartReply {
-            status: object.status(),
-            range: ByteRange::new(start, start + length),
-            count: u32::try_from(object.parts.len()).ok(),
-        }))
-    }
-
-    async fn load(&self, _: LoadRequest) -> Result<LoadReply> {
-        Err(Error::unsupported("not supported by the mock"))
-    }
-
-    async fn free(&self, _: FreeRequest) -> Result<FreeReply> {
-        Err(Error::unsupported("not supported by the mock"))
-    }
-
-    async fn explain(&self, _: StatRequest) -> Result<Explanation> {
-        Err(Error::unsupported("not supported by the mock"))
-    }
-
-    async fn cache(&self, _: CacheRequest) -> Result<Vec<DiskReport>> {
-        Err(Error::unsupported("not supported by the mock"))
-    }
-
-    async fn report(&self) -> Result<WorkerReport> {
-        Err(Error::unsupported("not supported by the mock"))
+    fn has_page(&self, _: ListRequest, _: &str) -> bool {
+        false
     }
 }
 
@@ -342,7 +330,7 @@ pub(crate) fn filesystem(memory: Arc<MockWorker>) -> Arc<Filesystem> {
     };
     Filesystem::new(FilesystemParts {
         mounts: vec![record("lake"), record("pond")],
-        worker: memory,
+        worker: services(&memory),
         rights: Arc::default(),
         budget: MemoryBudget::new(64 << 20),
         clock: Clock::system(),

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis, Version,
+    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
@@ -18,11 +18,14 @@ use larder_protocol::wire::{
         WorkerReport,
     },
     prefetch::{PrefetchRequest, Prefetched},
-    service::{ChangeListener, Service},
+    service::{
+        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
+        StoreService, WriteService,
+    },
     table::{PinnedTables, TableFile},
     write::{
         AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply,
-        ForwardRequest, OpenUpload, UploadRequest, WriteRequest,
+        ForwardRequest, OpenUpload, Removal, UploadRequest, WriteRequest,
     },
 };
 
@@ -30,19 +33,7 @@ use super::Worker;
 use crate::rules::PinnedFiles;
 
 #[async_trait]
-impl Service for Worker {
-    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
-        self.stats.handle_stat(request).await
-    }
-
-    async fn stat_leaf(&self, request: LeafRequest) -> Result<Option<StatReply>> {
-        self.leaves.handle_leaf(request).await
-    }
-
-    fn stale_status(&self, path: &Path) -> Option<FileStatus> {
-        self.metadata.bridging_status(path)
-    }
-
+impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.reader.handle_read(request).await
     }
@@ -51,24 +42,45 @@ impl Service for Worker {
         self.reader.count_repeated(&reads);
     }
 
-    async fn record_whole_file_read(&self, request: WholeFileRequest) -> Result<()> {
-        self.reader.count_whole_read(&request)
-    }
-
     async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
         self.reader.handle_whole(&request)
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListReply> {
-        self.lister.handle_list(request).await
+    async fn record_whole_file_read(&self, request: WholeFileRequest) -> Result<()> {
+        self.reader.count_whole_read(&request)
+    }
+}
+
+#[async_trait]
+impl MetadataService for Worker {
+    async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        self.stats.handle_stat(request).await
     }
 
-    async fn list_for_lookup(&self, request: ListRequest, key: &str) -> Result<ListReply> {
-        self.lister.handle_lookup(request, key).await
+    async fn stat_leaf(&self, request: LeafRequest) -> Result<Option<StatReply>> {
+        self.leaves.handle_leaf(request).await
+    }
+
+    async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
+        self.stats.handle_part(request).await
+    }
+
+    async fn list(&self, request: ListRequest, lookup_key: Option<&str>) -> Result<ListReply> {
+        match lookup_key {
+            Some(key) => self.lister.handle_lookup(request, key).await,
+            None => self.lister.handle_list(request).await,
+        }
     }
 
     fn has_page(&self, request: ListRequest, key: &str) -> bool {
         self.mounts.get(&request.mount).is_ok_and(|it| self.lister.has_page(&it, request, key))
+    }
+}
+
+#[async_trait]
+impl FreshnessService for Worker {
+    fn stale_status(&self, path: &Path) -> Option<FileStatus> {
+        self.metadata.bridging_status(path)
     }
 
     async fn check_listed(&self, path: &Path, status: &FileStatus) -> Result<()> {
@@ -79,10 +91,19 @@ impl Service for Worker {
         self.replaced.add_listener(listener);
     }
 
-    async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
-        self.stats.handle_part(request).await
+    async fn expire(&self, mount: &MountName, keys: Vec<Key>) {
+        if let Ok(mount) = self.mounts.get(mount) {
+            self.publisher.expire(mount, keys).await;
+        }
     }
 
+    fn last_expired_by_peer(&self) -> Option<UnixMillis> {
+        self.publisher.last_expired_by_peer()
+    }
+}
+
+#[async_trait]
+impl LoadService for Worker {
     async fn load(&self, request: LoadRequest) -> Result<LoadReply> {
         self.loader.handle_load(request).await
     }
@@ -106,57 +127,20 @@ impl Service for Worker {
     fn charge(&self, path: Path, key: &str) {
         self.rules.charge_to(&path, Some(key));
     }
+}
 
-    fn locate(&self, path: &Path, length: u64) -> Vec<String> {
-        let mount = self.mounts.get(&path.mount);
-        mount.map(|mount| self.router.locate(&mount, &path.key, length)).unwrap_or_default()
-    }
-
-    async fn expire(&self, mount: &MountName, keys: Vec<Key>) {
-        if let Ok(mount) = self.mounts.get(mount) {
-            self.publisher.expire(mount, keys).await;
-        }
-    }
-
-    fn last_expired_by_peer(&self) -> Option<UnixMillis> {
-        self.publisher.last_expired_by_peer()
-    }
-
-    fn set_pinned_tables(&self, PinnedTables { tables, changed }: PinnedTables) -> Result<()> {
-        // Replicas are not pinned, so that the pins of all nodes add up.
-        let is_owned = |TableFile { path, length }: &&TableFile| {
-            self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
-        };
-        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
-        let names = tables.iter().map(|(directory, _)| directory.to_string()).collect();
-        let capacity = if tables.is_empty() { 0 } else { self.serving_capacity() };
-        let rules = self.rules.current();
-        let pinned = PinnedFiles::new(names, files.map(|it| &it.path), capacity, &rules.by_length);
-        self.rules.set_pinned(pinned, &changed)
-    }
-
-    async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
-        self.evictor.handle_free(request).await
-    }
-
-    async fn explain(&self, request: StatRequest) -> Result<Explanation> {
-        self.explainer.handle_explain(&request.path).await
-    }
-
-    async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {
-        self.directories.handle_cache(request).await
-    }
-
-    async fn fetch(&self, request: FetchRequest) -> Result<FetchReply> {
-        self.uncached.handle_fetch(request).await
-    }
-
+#[async_trait]
+impl WriteService for Worker {
     async fn write(&self, request: WriteRequest) -> Result<FileStatus> {
         self.writer.handle_write(request).await
     }
 
     async fn upload(&self, request: UploadRequest) -> Result<FileStatus> {
         Box::pin(self.writer.handle_upload(request)).await
+    }
+
+    async fn abort_upload(&self, path: Path, upload: String) -> Result<()> {
+        self.writer.handle_abort_upload(&path, &upload).await
     }
 
     async fn begin_upload(
@@ -167,20 +151,35 @@ impl Service for Worker {
         self.writer.handle_begin_upload(path, attributes).await
     }
 
-    async fn abort_upload(&self, path: Path, upload: String) -> Result<()> {
-        self.writer.handle_abort_upload(&path, &upload).await
-    }
-
-    async fn remove(&self, path: Path) -> Result<()> {
-        self.writer.handle_remove(path).await
+    async fn remove(&self, path: Path, removal: Removal) -> Result<()> {
+        self.writer.handle_remove(path, removal).await
     }
 
     async fn copy(&self, request: CopyRequest) -> Result<FileStatus> {
         self.writer.handle_copy(request).await
     }
 
+    async fn bulk_copy(&self, request: BulkCopy) -> Result<FileStatus> {
+        self.writer.handle_bulk_copy(request).await
+    }
+
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate> {
         Ok(self.mounts.writable_mount(&path.mount)?.atomic_create(&path.key, length).await)
+    }
+
+    async fn entry_operation(&self, path: Path, call: EntryOperation) -> Result<Vec<SymlinkEntry>> {
+        self.writer.handle_by_name(path, call).await
+    }
+
+    async fn forward(&self, request: ForwardRequest) -> Result<ForwardReply> {
+        self.forwarder.handle_forward(request).await
+    }
+}
+
+#[async_trait]
+impl StoreService for Worker {
+    async fn fetch(&self, request: FetchRequest) -> Result<FetchReply> {
+        self.uncached.handle_fetch(request).await
     }
 
     async fn bulk_stat(&self, path: Path) -> Result<FileStatus> {
@@ -209,36 +208,53 @@ impl Service for Worker {
         self.uncached.storage(mount)?.defaults(source).await
     }
 
-    async fn bulk_copy(&self, request: BulkCopy) -> Result<FileStatus> {
-        self.writer.handle_bulk_copy(request).await
-    }
-
-    async fn bulk_remove(&self, path: Path, version: Option<Version>) -> Result<()> {
-        self.writer.handle_bulk_remove(path, version).await
-    }
-
     async fn bucket_creation_date(&self, mount: &MountName) -> Result<Option<String>> {
         self.mounts.get(mount)?.storage.created().await
-    }
-
-    async fn entry_operation(&self, path: Path, call: EntryOperation) -> Result<Vec<SymlinkEntry>> {
-        self.writer.handle_by_name(path, call).await
-    }
-
-    async fn forward(&self, request: ForwardRequest) -> Result<ForwardReply> {
-        self.forwarder.handle_forward(request).await
-    }
-
-    async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
-        self.handover.handle_leave(is_watched)
     }
 
     fn omitted_names(&self, mount: &MountName) -> Vec<OmittedReport> {
         self.mounts.get(mount).map(|mount| mount.skipped_names()).unwrap_or_default()
     }
+}
+
+#[async_trait]
+impl AdminService for Worker {
+    async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
+        self.evictor.handle_free(request).await
+    }
+
+    async fn explain(&self, request: StatRequest) -> Result<Explanation> {
+        self.explainer.handle_explain(&request.path).await
+    }
+
+    fn locate(&self, path: &Path, length: u64) -> Vec<String> {
+        let mount = self.mounts.get(&path.mount);
+        mount.map(|mount| self.router.locate(&mount, &path.key, length)).unwrap_or_default()
+    }
+
+    fn set_pinned_tables(&self, PinnedTables { tables, changed }: PinnedTables) -> Result<()> {
+        // Replicas are not pinned, so that the pins of all nodes add up.
+        let is_owned = |TableFile { path, length }: &&TableFile| {
+            self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
+        };
+        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
+        let names = tables.iter().map(|(directory, _)| directory.to_string()).collect();
+        let capacity = if tables.is_empty() { 0 } else { self.serving_capacity() };
+        let rules = self.rules.current();
+        let pinned = PinnedFiles::new(names, files.map(|it| &it.path), capacity, &rules.by_length);
+        self.rules.set_pinned(pinned, &changed)
+    }
+
+    async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {
+        self.directories.handle_cache(request).await
+    }
 
     fn cache_directories(&self) -> Vec<PathBuf> {
         self.pages.usage().into_iter().map(|disk| disk.path).collect()
+    }
+
+    async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
+        self.handover.handle_leave(is_watched)
     }
 
     async fn report(&self) -> Result<WorkerReport> {

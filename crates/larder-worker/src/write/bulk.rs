@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copies and removals for background jobs. They run at bulk priority, and apply only if the file
-//! still has the version that the job saw.
+//! Copies for background jobs. They run at bulk priority, and apply only if the source still has
+//! the version that the job saw.
 
 use std::sync::Arc;
 
-use larder_core::{Error, FileStatus, Path, Result, Version};
+use larder_core::{Error, FileStatus, Result};
 use larder_protocol::wire::write::BulkCopy;
 use larder_ufs::{mount::CopyOrigin, priority::Urgency};
 
@@ -39,20 +39,6 @@ impl Writer {
             let copied =
                 mount.record_result(this.copy_version(from, cached, (&mount, to), over).await);
             this.finish_write(&mount, to, copied, started).await
-        })
-        .await
-    }
-
-    pub(crate) async fn handle_bulk_remove(
-        self: &Arc<Self>,
-        path: Path,
-        version: Option<Version>,
-    ) -> Result<()> {
-        let (mount, this) = (self.mounts.writable_mount(&path.mount)?, Arc::clone(self));
-        run_to_completion(async move {
-            let _permit = mount.storage.acquire_write_permit().await;
-            let removed = mount.storage.delete_version(&path.key, version.as_ref()).await;
-            this.finish_remove(&mount, path, mount.record_result(removed)).await
         })
         .await
     }

@@ -10,7 +10,7 @@
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `resumable` uploads large files in resumable parts.
 //! - `open_upload` uploads the parts of a file while it is written.
-//! - `bulk` copies and removes files for jobs.
+//! - `bulk` copies files for jobs.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
 //! has already applied it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_core::{Clock, ErrorKind, FileStatus, Path, Result, UnixMillis};
 use larder_meta::MetaStore;
-use larder_protocol::wire::write::WriteRequest;
+use larder_protocol::wire::write::{Removal, WriteRequest};
 use larder_ufs::{
     NewFile,
     mount::PreconditionKind,
@@ -114,13 +114,20 @@ impl Writer {
         .await
     }
 
-    pub(crate) async fn handle_remove(self: &Arc<Self>, path: Path) -> Result<()> {
+    pub(crate) async fn handle_remove(
+        self: &Arc<Self>,
+        path: Path,
+        removal: Removal,
+    ) -> Result<()> {
         let mount = self.mounts.writable_mount(&path.mount)?;
         let this = Arc::clone(self);
         run_to_completion(async move {
             let _permit = mount.storage.acquire_write_permit().await;
-            let removed = mount.record_result(mount.storage.foreground().delete(&path.key).await);
-            this.finish_remove(&mount, path, removed).await
+            let removed = match removal {
+                Removal::Foreground => mount.storage.foreground().delete(&path.key).await,
+                Removal::Bulk(only) => mount.storage.delete_version(&path.key, only.as_ref()).await,
+            };
+            this.finish_remove(&mount, path, mount.record_result(removed)).await
         })
         .await
     }

@@ -20,7 +20,7 @@ use larder_protocol::{
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest,
         },
-        service::Service,
+        service::MetadataService,
     },
 };
 
@@ -108,12 +108,12 @@ async fn page_cached_by_its_owner_is_outdated_by_a_later_commit() {
     let page = ListPage { entries: vec![entry], prefixes: Vec::new(), next: None };
     *peer.page.lock().unwrap() = Some(page);
     let request = ListRequest::for_directory(&path("t/"), ListStart::Beginning);
-    fixture.worker.list(request.clone()).await.unwrap();
+    fixture.worker.list(request.clone(), None).await.unwrap();
     // The commit is found in the same instant, but is newer than the page.
     fixture.put("t/data", b"x");
     fixture.put("commit", b"x");
     fixture.worker.stat(StatRequest::new(path("commit"))).await.unwrap();
-    let reply = fixture.worker.list_for_lookup(request, "t/data").await.unwrap();
+    let reply = fixture.worker.list(request, Some("t/data")).await.unwrap();
     assert_eq!(reply.page.entries.len(), 2);
 }
 

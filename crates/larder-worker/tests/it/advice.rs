@@ -9,7 +9,7 @@ use larder_protocol::{
     wire::{
         advice::{CapacityAdvice, Evidence},
         message::{CacheChange, CacheRequest, LoadRequest, WholeFileRequest},
-        service::Service,
+        service::{AdminService, LoadService, ReadService},
     },
 };
 use larder_worker::Rule;

@@ -9,7 +9,7 @@ use larder_core::{
 };
 use larder_protocol::wire::{
     message::{CacheOutcome, LoadRequest, PartRequest, ReadRequest, StatRequest},
-    service::Service,
+    service::{LoadService, MetadataService, ReadService},
 };
 use larder_ufs::{NewFile, UnderStorage};
 
@@ -31,7 +31,7 @@ async fn list(fixture: &WorkerFixture) {
         current: false,
         now: false,
     };
-    fixture.worker.list(request).await.unwrap();
+    fixture.worker.list(request, None).await.unwrap();
 }
 
 /// A reader that is partway through a fully cached file keeps getting the old version, as it would

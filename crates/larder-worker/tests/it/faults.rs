@@ -9,7 +9,7 @@ use std::{
 use larder_core::{ByteRange, Clock, ErrorKind, Freshness, PAGE_SIZE, Random, RangeSpec};
 use larder_protocol::wire::{
     message::{ListRequest, ListStart, StatRequest},
-    service::Service,
+    service::MetadataService,
 };
 
 use crate::fixture::{FixtureOptions, WorkerFixture, path, random_bytes, request};
@@ -152,7 +152,7 @@ async fn oversized_file_is_rejected_without_failing_the_listing() {
         now: false,
     };
     *fixture.store.fake_length.lock().unwrap() = Some(300 << 40);
-    assert_eq!(fixture.worker.list(list("")).await.unwrap().page.entries, []);
+    assert_eq!(fixture.worker.list(list(""), None).await.unwrap().page.entries, []);
     let last = RangeSpec::Range(ByteRange::new(299 << 40, 300 << 40));
     let stat = StatRequest::new(path("file"));
     let errors = [
@@ -165,6 +165,6 @@ async fn oversized_file_is_rejected_without_failing_the_listing() {
         assert!(error.message().contains("files of 128 TiB or more"), "{error}");
     }
     *fixture.store.fake_length.lock().unwrap() = None;
-    assert_eq!(fixture.worker.list(list("f")).await.unwrap().page.entries.len(), 1);
+    assert_eq!(fixture.worker.list(list("f"), None).await.unwrap().page.entries.len(), 1);
     assert!(fixture.read("file", RangeSpec::All).await.is_ok());
 }

@@ -16,7 +16,7 @@ use larder_protocol::{
     wire::{
         body::{Body, Chunk},
         message::{ReadHead, ReadRequest},
-        service::Service,
+        service::ReadService,
     },
 };
 use larder_ufs::{

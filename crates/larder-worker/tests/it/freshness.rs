@@ -8,7 +8,7 @@ use larder_protocol::wire::{
     message::{
         CacheOutcome, LeafRequest, ListRequest, ListStart, LoadRequest, OnExpired, StatRequest,
     },
-    service::Service,
+    service::{LoadService, MetadataService},
 };
 use larder_ufs::UnderStorage;
 
@@ -159,7 +159,7 @@ async fn fresh_listing_serves_stat_requests() {
         now: false,
     };
     for _ in 0..3 {
-        let reply = fixture.worker.list(request.clone()).await.unwrap();
+        let reply = fixture.worker.list(request.clone(), None).await.unwrap();
         assert_eq!(reply.page.entries.len(), 20);
     }
     for at in 0..20 {
@@ -172,7 +172,7 @@ async fn fresh_listing_serves_stat_requests() {
     assert!(reply.status.attributes.is_some());
     assert_eq!(fixture.store.requests(), 2);
     fixture.clock.advance(Duration::from_secs(61));
-    fixture.worker.list(request).await.unwrap();
+    fixture.worker.list(request, None).await.unwrap();
     assert_eq!(fixture.store.lists.load(Ordering::SeqCst), 2);
 }
 
@@ -189,7 +189,7 @@ async fn leaf_resolves_without_a_listing() {
     let expire = || fixture.clock.advance(Duration::from_secs(61));
     assert!(leaf("d/a", true).await.unwrap().is_none(), "the file has not been listed yet");
     let request = ListRequest::for_directory(&path("d/"), ListStart::Beginning);
-    fixture.worker.list(request).await.unwrap();
+    fixture.worker.list(request, None).await.unwrap();
     assert!(leaf("d/a", true).await.unwrap().is_none(), "the listing is still cached");
     expire();
     let requests = fixture.store.requests();
@@ -219,7 +219,7 @@ async fn name_without_children_becomes_a_leaf() {
     let fixture = WorkerFixture::new(options(Freshness::MaxAge(Duration::from_secs(60))));
     for key in ["d/a", "d/both", "d/both/below"] {
         fixture.put(key, b"x");
-        fixture.worker.list(ListRequest::probe_directory(&path(key))).await.unwrap();
+        fixture.worker.list(ListRequest::probe_directory(&path(key)), None).await.unwrap();
         fixture.read(key, RangeSpec::All).await.unwrap();
     }
     let leaf = |key: &str| {

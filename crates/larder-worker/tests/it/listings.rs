@@ -7,7 +7,8 @@ use futures::StreamExt;
 use larder_core::{Attributes, ByteRange, ErrorKind, Freshness, Key, RangeSpec};
 use larder_protocol::wire::{
     message::{ListRequest, ListStart, ReadRequest, StatRequest},
-    service::Service,
+    service::{MetadataService, WriteService},
+    write::Removal,
     write::WriteRequest,
 };
 use larder_ufs::UnderStorage;
@@ -25,7 +26,7 @@ fn request(current: bool) -> ListRequest {
 /// Advances the clock slightly, then lists `t/` and returns names and lengths.
 async fn list_entries(fixture: &WorkerFixture, current: bool) -> Vec<(String, u64)> {
     fixture.clock.advance(Duration::from_millis(1));
-    let reply = fixture.worker.list(request(current)).await.unwrap();
+    let reply = fixture.worker.list(request(current), None).await.unwrap();
     let entry = |entry: &larder_protocol::wire::message::ListEntry| {
         (entry.key.to_string(), entry.status.length)
     };
@@ -109,7 +110,7 @@ async fn read_invalidates_conflicting_listings() {
 async fn concurrent_planner_listings_share_requests() {
     let fixture = WorkerFixture::new(FixtureOptions::default());
     fixture.put("t/a", b"x");
-    let requests = (0..50).map(|_| fixture.worker.list(request(PLANNER)));
+    let requests = (0..50).map(|_| fixture.worker.list(request(PLANNER), None));
     for reply in futures::future::join_all(requests).await {
         assert_eq!(reply.unwrap().page.entries.len(), 1);
     }
@@ -124,7 +125,7 @@ async fn fresh_listing_is_served_during_an_outage() {
     fixture.store.down.store(true, Ordering::SeqCst);
     assert_eq!(list_entries(&fixture, PLANNER).await.len(), 1);
     fixture.clock.advance(Duration::from_secs(61));
-    let error = fixture.worker.list(request(PLANNER)).await.unwrap_err();
+    let error = fixture.worker.list(request(PLANNER), None).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
@@ -134,7 +135,7 @@ async fn list_all(fixture: &WorkerFixture) -> Vec<String> {
     loop {
         let delimiter = None;
         let request = ListRequest { start, delimiter, ..request(PLAIN) };
-        let reply = fixture.worker.list(request).await.unwrap();
+        let reply = fixture.worker.list(request, None).await.unwrap();
         names.extend(reply.page.entries.iter().map(|entry| entry.key.to_string()));
         match reply.page.next.clone() {
             Some(token) => start = ListStart::Token(token),
@@ -151,7 +152,7 @@ async fn files_that_are_removed_and_written_again_are_all_listed() {
     names.iter().for_each(|name| drop(fixture.put(name, b"x")));
     assert_eq!(list_all(&fixture).await, names);
     for name in &names {
-        fixture.worker.remove(path(name)).await.unwrap();
+        fixture.worker.remove(path(name), Removal::Foreground).await.unwrap();
     }
     assert!(list_all(&fixture).await.is_empty());
     for name in &names {

@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt};
 use larder_core::{ByteRange, Clock, Freshness, PAGE_SIZE, Random, RangeSpec};
-use larder_protocol::wire::{body::Chunk, message::StatRequest, service::Service};
+use larder_protocol::wire::{
+    body::Chunk,
+    message::StatRequest,
+    service::{AdminService, MetadataService, ReadService},
+};
 
 use crate::fixture::{FixtureOptions, WorkerFixture, drain, path, random_bytes, request};
 

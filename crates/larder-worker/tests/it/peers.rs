@@ -19,7 +19,8 @@ use larder_protocol::{
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest,
         },
-        service::Service,
+        service::WriteService,
+        write::Removal,
     },
 };
 
@@ -171,7 +172,7 @@ async fn returning_peer_receives_missed_changes() {
     fixture.worker.set_peers(Arc::clone(&other) as _);
     for key in ["a", "b"] {
         fixture.put(key, b"x");
-        fixture.worker.remove(path(key)).await.unwrap();
+        fixture.worker.remove(path(key), Removal::Foreground).await.unwrap();
     }
     let pass = async || {
         for _ in 0..100 {
@@ -189,7 +190,7 @@ async fn returning_peer_receives_missed_changes() {
     };
     assert_notified(&["a", "b"]);
     fixture.put("c", b"x");
-    fixture.worker.remove(path("c")).await.unwrap();
+    fixture.worker.remove(path("c"), Removal::Foreground).await.unwrap();
     pass().await;
     assert_notified(&["a", "b", "c"]);
 }

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use larder_core::{ByteRange, Clock, RangeSpec, Result, metric::WaitingLabels};
 use larder_protocol::wire::{
     message::{LoadReply, LoadRequest, StatRequest},
-    service::Service,
+    service::{LoadService, MetadataService, ReadService},
 };
 use tokio::task::JoinHandle;
 

@@ -6,7 +6,7 @@ use larder_protocol::{
     mounts::Prices,
     wire::{
         message::{CacheOutcome, FreeRequest, LoadRequest, RepeatedReads, StatRequest},
-        service::Service,
+        service::{AdminService, LoadService, MetadataService, ReadService},
     },
 };
 

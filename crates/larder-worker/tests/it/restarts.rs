@@ -8,7 +8,7 @@ use larder_core::{Attributes, ErrorKind, Freshness, Key, RangeSpec};
 use larder_protocol::wire::{
     message::{CacheOutcome, LoadRequest, StatRequest},
     peer::{PeerOperation, PeerRequest, PeerService},
-    service::Service,
+    service::{LoadService, MetadataService, ReadService, WriteService},
     write::WriteRequest,
 };
 use larder_ufs::UnderStorage;

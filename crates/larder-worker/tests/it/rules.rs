@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use larder_core::{ByteSize, Clock, ErrorKind, Freshness, Priority, RangeSpec};
 use larder_protocol::wire::{
     message::{Explanation, LoadRequest, RuleReport, StatRequest},
-    service::Service,
+    service::{AdminService, LoadService},
 };
 use larder_worker::{Rule, Worker};
 

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use larder_core::{ByteRange, Clock, RangeSpec, UnixMillis};
 use larder_protocol::wire::{
     message::{LoadRequest, StatRequest},
-    service::Service,
+    service::{LoadService, MetadataService, ReadService},
 };
 
 use crate::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder_core::{ErrorKind, FileStatus, Freshness, RangeSpec};
 use larder_protocol::wire::{
     message::{CacheOutcome, LoadRequest, StatRequest},
-    service::Service,
+    service::{AdminService, LoadService, MetadataService},
 };
 
 use crate::fixture::{FixtureOptions, WorkerFixture, path, random_bytes};

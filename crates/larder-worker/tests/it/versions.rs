@@ -18,7 +18,7 @@ use larder_protocol::{
     mounts::MountRecord,
     wire::{
         message::{CacheOutcome, ListRequest, ListStart, LoadRequest},
-        service::Service,
+        service::{LoadService, MetadataService, ReadService},
     },
 };
 use larder_ufs::{
@@ -131,7 +131,7 @@ async fn list(worker: &Worker) -> Version {
         current: false,
         now: false,
     };
-    worker.list(request).await.unwrap().page.entries[0].status.version.clone()
+    worker.list(request, None).await.unwrap().page.entries[0].status.version.clone()
 }
 
 #[tokio::test]

@@ -50,6 +50,7 @@ use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
 use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
 use larder_overview::StatsRecorder;
+use larder_protocol::wire::service::Services;
 use larder_telemetry::Telemetry;
 use larder_ufs::mount::StoreContext;
 use larder_worker::{Rule, Worker};
@@ -335,7 +336,7 @@ fn open_client(
     key_store.rights().set_default_keys(auth::implicit_keys(config)?);
     let filesystem = Filesystem::new(FilesystemParts {
         mounts,
-        worker: Arc::clone(worker) as _,
+        worker: Services::of(worker),
         rights: Arc::clone(key_store.rights()),
         budget: seams.memory.clone(),
         clock: seams.clock.clone(),

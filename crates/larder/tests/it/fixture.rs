@@ -96,7 +96,7 @@ impl Fixture {
         });
         let filesystem = Filesystem::new(larder_client::FilesystemParts {
             mounts: vec![record],
-            worker: worker.unwrap(),
+            worker: larder_protocol::wire::service::Services::of(&worker.unwrap()),
             rights: Arc::default(),
             budget,
             clock: clock.clone(),

@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Stands in for the services that a test's mock worker does not implement: it caches nothing and
+//! rejects every change. The tests of the front ends include this file too.
+
+use std::{path::PathBuf, sync::Arc};
+
+use async_trait::async_trait;
+use larder_core::{
+    Attributes, Error, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
+    attribute::{Lookups, StoreDefaults},
+    link::{EntryOperation, SymlinkEntry},
+    tree::{TreePage, TreeRequest},
+};
+use larder_protocol::wire::{
+    message::{
+        CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, LoadReply,
+        LoadRequest, OmittedReport, StatRequest, WorkerReport,
+    },
+    prefetch::{PrefetchRequest, Prefetched},
+    service::{
+        AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
+        Services, StoreService, WriteService,
+    },
+    table::PinnedTables,
+    write::{
+        AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply,
+        ForwardRequest, OpenUpload, Removal, UploadRequest, WriteRequest,
+    },
+};
+
+#[derive(Debug)]
+struct NullWorker;
+
+/// Returns services in which `mock` serves reads and metadata.
+pub(crate) fn services<W: ReadService + MetadataService + 'static>(mock: &Arc<W>) -> Services {
+    Services {
+        reads: Arc::clone(mock) as _,
+        metadata: Arc::clone(mock) as _,
+        freshness: Arc::new(NullWorker),
+        loads: Arc::new(NullWorker),
+        writes: Arc::new(NullWorker),
+        stores: Arc::new(NullWorker),
+        admin: Arc::new(NullWorker),
+    }
+}
+
+pub(crate) fn unsupported<T>() -> Result<T> {
+    Err(Error::unsupported("not supported by the mock"))
+}
+
+/// Implements a service with the methods in braces. Those in brackets fail with `Unsupported`.
+macro_rules! implement {
+    ($service:ident [$($name:ident($($argument:ty),*) -> $reply:ty;)*] { $($method:tt)* }) => {
+        #[async_trait]
+        impl $service for NullWorker {
+            $(async fn $name(&self, $(_: $argument),*) -> Result<$reply> { unsupported() })*
+            $($method)*
+        }
+    };
+}
+
+implement!(FreshnessService [] {
+    fn stale_status(&self, _: &Path) -> Option<FileStatus> { None }
+    async fn check_listed(&self, _: &Path, _: &FileStatus) -> Result<()> { Ok(()) }
+    fn on_replaced(&self, _: &Arc<dyn ChangeListener>) {}
+    async fn expire(&self, _: &MountName, _: Vec<Key>) {}
+    fn last_expired_by_peer(&self) -> Option<UnixMillis> { None }
+});
+
+implement!(LoadService [] {
+    async fn load(&self, _: LoadRequest) -> Result<LoadReply> { Ok(LoadReply::default()) }
+    async fn prefetch(&self, _: PrefetchRequest) -> Result<Option<Prefetched>> { Ok(None) }
+    fn is_unread(&self, _: Prefetched) -> bool { false }
+    fn cached_bytes(&self, _: FileContent) -> u64 { 0 }
+    fn cache_capacity(&self) -> u64 { 0 }
+    fn charge(&self, _: Path, _: &str) {}
+});
+
+implement!(WriteService [
+    write(WriteRequest) -> FileStatus;
+    upload(UploadRequest) -> FileStatus;
+    abort_upload(Path, String) -> ();
+    begin_upload(Path, Attributes) -> Box<dyn OpenUpload>;
+    remove(Path, Removal) -> ();
+    copy(CopyRequest) -> FileStatus;
+    bulk_copy(BulkCopy) -> FileStatus;
+    entry_operation(Path, EntryOperation) -> Vec<SymlinkEntry>;
+    forward(ForwardRequest) -> ForwardReply;
+] {
+    async fn atomic_create(&self, _: &Path, _: u64) -> Result<AtomicCreate> { unsupported() }
+});
+
+implement!(StoreService [
+    fetch(FetchRequest) -> FetchReply;
+    bulk_stat(Path) -> FileStatus;
+] {
+    async fn list_tree(&self, _: &MountName, _: TreeRequest) -> Result<TreePage> { unsupported() }
+    async fn look_up_attributes(
+        &self, _: Path, _: Option<&FileStatus>, _: Lookups,
+    ) -> Result<Attributes> { Ok(Attributes::default()) }
+    async fn store_defaults(&self, _: &MountName, _: &Attributes) -> Result<StoreDefaults> {
+        Ok(StoreDefaults::default())
+    }
+    async fn bucket_creation_date(&self, _: &MountName) -> Result<Option<String>> { Ok(None) }
+    fn omitted_names(&self, _: &MountName) -> Vec<OmittedReport> { Vec::new() }
+});
+
+implement!(AdminService [
+    free(FreeRequest) -> FreeReply;
+    explain(StatRequest) -> Explanation;
+    cache(CacheRequest) -> Vec<DiskReport>;
+    leave(bool) -> LeaveReport;
+    report() -> WorkerReport;
+] {
+    fn locate(&self, _: &Path, _: u64) -> Vec<String> { Vec::new() }
+    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> { unsupported() }
+    fn cache_directories(&self) -> Vec<PathBuf> { Vec::new() }
+});
