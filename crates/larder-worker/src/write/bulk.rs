@@ -22,23 +22,18 @@ impl Writer {
         }
         run_to_completion(async move {
             let BulkCopy { from, status, to, attributes, only_if } = &request;
+            let urgency = Urgency::Bulk;
             let _permit = mount.storage.acquire_write_permit().await;
             // Check the precondition here, because many object stores ignore it on a copy.
             let check = Some(only_if).filter(|_| !mount.storage.is_directory());
-            let _lock = this.preconditions.lock_and_check(&mount, to, check, Urgency::Bulk).await?;
-            let (started, over) =
-                (this.clock.now(), store_precondition(Some(only_if), Urgency::Bulk));
-            let cached = this.sources.find(&source, from);
-            let from = CopyOrigin {
-                store: &source.storage,
-                key: &from.key,
-                status,
-                attributes,
-                urgency: Urgency::Bulk,
-            };
-            let copied =
-                mount.record_result(this.copy_version(from, cached, (&mount, to), over).await);
-            this.finish_write(&mount, to, copied, started).await
+            let copy = Box::pin(async {
+                let cached = this.sources.find(&source, from);
+                let (store, key) = (&source.storage, &from.key);
+                let from = CopyOrigin { store, key, status, attributes, urgency };
+                let over = store_precondition(Some(only_if), urgency);
+                this.copy_version(from, cached, (&mount, to), over).await
+            });
+            this.checked_write((&mount, to), (check, urgency), copy).await
         })
         .await
     }

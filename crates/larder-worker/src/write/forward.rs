@@ -18,20 +18,16 @@ use larder_core::{
     Clock, Error, Key, Path, Result, UnixMillis, Version,
     request::{Wait, inherit, waiting},
 };
-use larder_protocol::wire::write::{
-    ByteStream, Effect, ForwardReply, ForwardRequest, Trailer as Behind,
-};
-use larder_ufs::mount::{
-    ChecksumTrailer, PassthroughRequest, PassthroughResponse, parse_completion, parse_copy,
-};
+use larder_protocol::wire::write::{ByteStream, Effect, ForwardReply, ForwardRequest, Trailer};
+use larder_ufs::mount::{ChecksumTrailer, PassthroughRequest, PassthroughResponse, parse_copy};
 use tokio::sync::mpsc;
 
 use super::{
     change::ChangePublisher,
     copy_proof::{CachedSource, CopySources},
+    multipart::{ForwardedUploads, PendingPart},
     provisional_pages::BodyCacher,
     task::run_to_completion,
-    uploads::{AcceptedPart, PendingPart},
     write_through::WriteCache,
 };
 use crate::{
@@ -56,6 +52,7 @@ pub(crate) struct Forwarder {
     clock: Clock,
     publisher: Arc<ChangePublisher>,
     write_cache: Arc<WriteCache>,
+    uploads: ForwardedUploads,
     sources: Arc<CopySources>,
 }
 
@@ -71,6 +68,7 @@ impl Forwarder {
             clock: resources.clock.clone(),
             publisher: Arc::clone(publisher),
             write_cache: Arc::clone(write_cache),
+            uploads: ForwardedUploads::new(write_cache),
             sources: Arc::clone(sources),
         })
     }
@@ -105,14 +103,19 @@ impl Forwarder {
             signer,
         } = request;
         let started = self.clock.now();
-        self.announce_part(&mount, &effect);
+        if let Effect::Part { key, upload, number } | Effect::PartCopy { key, upload, number, .. } =
+            &effect
+            && let Some(upload) = self.uploads.get(&mount, key, upload)
+        {
+            upload.announce(*number);
+        }
         let cacheable = is_cacheable(&headers, &query);
         let (caching, body) = match cacheable {
             true => self.cache_forwarded_body(&mount, &effect, length, body).await,
             false => (BodyCaching::Nothing, body),
         };
         let source = cacheable.then(|| self.cached_source(&effect, &headers)).flatten();
-        let trailer = trailer.map(|Behind { name, value }| ChecksumTrailer { name, value });
+        let trailer = trailer.map(|Trailer { name, value }| ChecksumTrailer { name, value });
         let request =
             PassthroughRequest { name, method, query, headers, length, body, trailer, signer };
         let response = match mount.record_result(mount.storage.forward(request).await) {
@@ -189,16 +192,6 @@ impl Forwarder {
         }
     }
 
-    /// Records that a request may replace a part of an upload.
-    fn announce_part(&self, mount: &Mount, effect: &Effect) {
-        if let Effect::Part { key, upload, number } | Effect::PartCopy { key, upload, number, .. } =
-            effect
-            && let Some(upload) = self.write_cache.upload(mount, &path_of(mount, key), upload)
-        {
-            upload.announce(*number);
-        }
-    }
-
     /// Wraps `body` so that it is cached as it is uploaded, if it contains file data.
     async fn cache_forwarded_body(
         &self,
@@ -215,8 +208,7 @@ impl Forwarder {
                 (cacher.map_or(BodyCaching::Nothing, BodyCaching::File), body)
             }
             Effect::Part { key, upload, number } => {
-                let Some(upload) = self.write_cache.upload(mount, &path_of(mount, key), upload)
-                else {
+                let Some(upload) = self.uploads.get(mount, key, upload) else {
                     return (BodyCaching::Nothing, body);
                 };
                 let (part, body) = upload.cache_part(*number, length, body).await;
@@ -280,18 +272,11 @@ impl Forwarder {
         source: Option<CachedSource>,
     ) -> Vec<(Key, NewFileState)> {
         match effect {
-            Effect::Abort { upload } => self.write_cache.abort_upload(mount, upload),
+            Effect::Abort { upload } => drop(self.uploads.remove(mount, upload)),
             Effect::Complete { key, upload, parts, etag } => {
-                let (reported, expected) =
-                    (parse_completion(document), etag.as_deref().map(Version::from_etag));
-                let is_confirmed = expected.is_some() && reported.as_ref() == Some(&expected);
-                let to = (mount, &path_of(mount, key));
-                if let Some(version) = reported.and_then(|version| version.or(expected))
-                    && let Some(length) = self
-                        .write_cache
-                        .commit_parts(to, upload, parts, (&version, is_confirmed))
-                        .await
-                {
+                let (upload, manifest) = ((mount, key, &**upload), (&**parts, etag.as_deref()));
+                let cached = self.uploads.complete(upload, manifest, document).await;
+                if let Some((version, length)) = cached {
                     return vec![(key.clone(), NewFileState::Version(version, length))];
                 }
             }
@@ -311,12 +296,9 @@ impl Forwarder {
                 // Amazon: another store may shorten or ignore the range.
                 let requested = range.filter(|_| mount.storage.enforces_copy_source());
                 if let Some(range) = piece.map(|piece| piece.range).or(requested)
-                    && let Some(upload) =
-                        self.write_cache.upload(mount, &path_of(mount, key), upload)
+                    && let Some(upload) = self.uploads.get(mount, key, upload)
                 {
-                    let part =
-                        AcceptedPart { length: range.length(), pieces: Vec::from_iter(piece) };
-                    upload.accept(*number, etag.as_str(), part);
+                    upload.accept(*number, etag.as_str(), range.length(), Vec::from_iter(piece));
                 }
             }
             _ => {}

@@ -2,14 +2,12 @@
 //! The write path. Changes go to the store first, and every later read sees them.
 //!
 //! - `writer` writes and removes files, and `copy` copies them.
-//! - `write_through` caches the bytes as they are uploaded: `provisional_pages` those of one
-//!   body, `uploads` those of a multipart upload.
+//! - `write_through` and `provisional_pages` cache the bytes as they are uploaded.
 //! - `copy_proof` decides whether a copy may use the cached pages of its source.
 //! - `change` invalidates a file's cached state on this node and its peers.
 //! - `condition` checks write preconditions.
 //! - `forward` passes S3 requests through to an S3 store.
-//! - `resumable` uploads large files in resumable parts.
-//! - `open_upload` uploads the parts of a file while it is written.
+//! - `multipart` uploads a file in parts.
 //! - `bulk` copies files for jobs.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
@@ -24,13 +22,10 @@ mod copy_proof;
 mod digest;
 mod forward;
 mod missed;
-mod open_upload;
-mod part_layout;
+mod multipart;
 mod provisional_pages;
 mod redelivery;
-mod resumable;
 mod task;
-mod uploads;
 mod write_through;
 mod writer;
 

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use larder_core::{Clock, ErrorKind, FileStatus, Path, Result, UnixMillis};
 use larder_meta::MetaStore;
-use larder_protocol::wire::write::{Removal, WriteRequest};
+use larder_protocol::wire::write::{Precondition, Removal, WriteRequest};
 use larder_ufs::{
     NewFile,
     mount::PreconditionKind,
@@ -127,22 +128,28 @@ impl Writer {
                 Removal::Foreground => mount.storage.foreground().delete(&path.key).await,
                 Removal::Bulk(only) => mount.storage.delete_version(&path.key, only.as_ref()).await,
             };
-            this.finish_remove(&mount, path, mount.record_result(removed)).await
+            let removed = mount.record_result(removed);
+            if may_have_changed(&removed) {
+                let now =
+                    if removed.is_ok() { NewFileState::Removed } else { NewFileState::Unknown };
+                this.publisher.publish_changes(&mount, &[(path.key, now)]).await;
+            }
+            removed
         })
         .await
     }
 
-    pub(super) async fn finish_remove(
+    /// Runs `write` if the precondition `check` holds, and publishes the change. The file stays
+    /// locked from the check on.
+    pub(super) async fn checked_write(
         &self,
-        mount: &Mount,
-        path: Path,
-        result: Result<()>,
-    ) -> Result<()> {
-        if may_have_changed(&result) {
-            let now = if result.is_ok() { NewFileState::Removed } else { NewFileState::Unknown };
-            self.publisher.publish_changes(mount, &[(path.key, now)]).await;
-        }
-        result
+        (mount, path): (&Mount, &Path),
+        (check, urgency): (Option<&Precondition>, Urgency),
+        write: BoxFuture<'_, Result<FileStatus>>,
+    ) -> Result<FileStatus> {
+        let _lock = self.preconditions.lock_and_check(mount, path, check, urgency).await?;
+        let started = self.clock.now();
+        self.finish_write(mount, path, mount.record_result(write.await), started).await
     }
 
     /// Updates cached state after a write that was sent to the store at `started`. If another write

@@ -56,6 +56,8 @@ pub(crate) struct FixtureOptions {
     pub(crate) memory: u64,
     /// Maximum bytes queued for the disk.
     pub(crate) fill_queue: u64,
+    /// A store to mount instead of the counting one.
+    pub(crate) storage: Option<MountedStore>,
 }
 
 impl Default for FixtureOptions {
@@ -75,6 +77,7 @@ impl Default for FixtureOptions {
             permits: 128,
             memory: 64 << 20,
             fill_queue: 64 << 20,
+            storage: None,
         }
     }
 }
@@ -84,7 +87,8 @@ impl WorkerFixture {
         let store = CountingStore::new();
         let directory = tempfile::tempdir().unwrap();
         let metrics = Arc::new(Metrics::new());
-        let storage = mounted(&options, Arc::clone(&store), &metrics);
+        let storage = options.storage.clone();
+        let storage = storage.unwrap_or_else(|| mounted(&options, Arc::clone(&store), &metrics));
         let budget = MemoryBudget::new(options.memory);
         let shared = (budget.clone(), Arc::clone(&metrics));
         let worker = open_with(&options, storage, directory.path(), shared);

@@ -8,22 +8,15 @@ use larder_core::{FileStatus, Path, Result};
 use larder_protocol::wire::write::UploadRequest;
 use larder_ufs::{mount::ResumableFile, priority::Urgency};
 
-use super::{condition::store_precondition, task::run_to_completion, writer::Writer};
+use crate::write::{condition::store_precondition, task::run_to_completion, writer::Writer};
 
 impl Writer {
     pub(crate) async fn handle_upload(
         self: &Arc<Self>,
         request: UploadRequest,
     ) -> Result<FileStatus> {
-        let UploadRequest {
-            path,
-            length,
-            attributes,
-            only_if,
-            resume_id: begun,
-            read,
-            record_id: note,
-        } = request;
+        let UploadRequest { path, length, attributes, only_if, resume_id, read, record_id } =
+            request;
         let mount = self.mounts.writable_mount(&path.mount)?;
         // Check the precondition first, to avoid a useless upload. Another node may even have
         // completed this upload already.
@@ -34,23 +27,18 @@ impl Writer {
         let file = ResumableFile {
             length,
             attributes: &attributes,
-            resume_token: begun,
+            resume_token: resume_id,
             read,
-            save_token: note,
+            save_token: record_id,
         };
         let whole = mount.record_result(mount.storage.send_missing(&path.key, &file).await)?;
         let this = Arc::clone(self);
         Box::pin(run_to_completion(async move {
             let _permit = permit;
-            let _lock = this
-                .preconditions
-                .lock_and_check(&mount, &path, only_if.as_ref(), Urgency::Bulk)
-                .await?;
-            let started = this.clock.now();
-            let over = store_precondition(only_if.as_ref(), Urgency::Bulk);
-            let written =
-                mount.record_result(Box::pin(mount.storage.complete(&path.key, whole, over)).await);
-            Box::pin(this.finish_write(&mount, &path, written, started)).await
+            let (only_if, urgency) = (only_if.as_ref(), Urgency::Bulk);
+            let over = store_precondition(only_if, urgency);
+            let complete = Box::pin(mount.storage.complete(&path.key, whole, over));
+            this.checked_write((&mount, &path), (only_if, urgency), complete).await
         }))
         .await
     }

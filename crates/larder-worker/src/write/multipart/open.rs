@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Multipart uploads of a local file that may still be growing. Only the completion changes the
+//! stored file. The parts are cached as they are sent.
+
+use std::sync::{
+    Arc, Mutex, PoisonError,
+    atomic::{AtomicU32, Ordering},
+};
+
+use async_trait::async_trait;
+use futures::{FutureExt, TryFutureExt};
+use larder_core::{Attributes, Error, FileStatus, Path, Result};
+use larder_protocol::wire::write::{FilePart, OpenUpload, Precondition};
+use larder_ufs::{
+    mount::{LocalPart, OpenS3Upload, PreconditionKind},
+    priority::Urgency,
+};
+
+use super::parts::CachedUpload;
+use crate::{
+    mount::Mount,
+    write::{condition::store_precondition, task::run_to_completion, writer::Writer},
+};
+
+/// Stands for the ETag of a part's last successful attempt, which is the one that is completed.
+const LATEST: &str = "latest";
+
+/// An open upload to the store of a mount.
+struct WorkerUpload {
+    writer: Arc<Writer>,
+    mount: Arc<Mount>,
+    path: Path,
+    upload: OpenS3Upload,
+    cached: Option<Arc<CachedUpload>>,
+    last_number: AtomicU32,
+}
+
+impl Writer {
+    pub(crate) async fn handle_begin_upload(
+        self: &Arc<Self>,
+        path: Path,
+        attributes: Attributes,
+    ) -> Result<Box<dyn OpenUpload>> {
+        let (writer, mount) = (Arc::clone(self), self.mounts.writable_mount(&path.mount)?);
+        // An upload can be aborted only once its id has arrived.
+        let begun = run_to_completion(async move {
+            let upload = mount.storage.begin_upload(&path.key, &attributes).await;
+            let upload = mount.record_result(upload)?;
+            let cached = CachedUpload::begin(&writer.write_cache, &mount, &path);
+            Ok(WorkerUpload { writer, mount, path, upload, cached, last_number: 0.into() })
+        });
+        Ok(Box::new(begun.await?))
+    }
+}
+
+#[async_trait]
+impl OpenUpload for WorkerUpload {
+    fn concurrency(&self) -> usize {
+        self.upload.concurrency()
+    }
+
+    async fn send(&self, part: FilePart) -> Result<()> {
+        self.check_mount()?;
+        let FilePart { number, range, mut read, read_for_checksum } = part;
+        // The store's adapter reads the part once for each attempt.
+        let attempt = Arc::new(Mutex::new(None));
+        if let Some(cached) = &self.cached {
+            cached.announce(number);
+            let (shared, uncached) = ((Arc::clone(cached), Arc::clone(&attempt)), read);
+            read = Arc::new(move |range| {
+                let (cached, attempt) = shared.clone();
+                let cache = move |body| {
+                    let (part, body) =
+                        cached.cache_part_at(number, Some(range.start), range.length(), body);
+                    *attempt.lock().unwrap_or_else(PoisonError::into_inner) = part;
+                    body
+                };
+                uncached(range).map_ok(cache).boxed()
+            });
+        }
+        self.upload.send(&LocalPart { number, range, read, read_for_checksum }).await?;
+        self.last_number.fetch_max(number, Ordering::Relaxed);
+        if let Some(part) = attempt.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            part.set_etag(LATEST);
+        }
+        Ok(())
+    }
+
+    async fn complete(
+        self: Box<Self>,
+        length: u64,
+        only_if: Option<Precondition>,
+    ) -> Result<FileStatus> {
+        self.check_mount()?;
+        let Self { writer, mount, path, upload, cached, last_number } = *self;
+        run_to_completion(Box::pin(async move {
+            let (only_if, guard) = (only_if.as_ref(), (PreconditionKind::CompleteAbsent, false));
+            let check =
+                writer.preconditions.local_precondition(&mount, &path, only_if, guard).await;
+            let _permit = mount.storage.acquire_write_permit().await;
+            let complete = Box::pin(async {
+                // The caller has the file on disk, so like a job it can send it again.
+                let over = store_precondition(only_if, Urgency::Bulk);
+                let status = upload.complete(length, over).await?;
+                if let Some(cached) = cached {
+                    let parts = (1..=last_number.into_inner()).map(|it| (it, LATEST.to_owned()));
+                    cached.complete(&Vec::from_iter(parts), &status.version, true).await;
+                }
+                Ok(status)
+            });
+            let check = (check.as_ref(), Urgency::Foreground);
+            writer.checked_write((&mount, &path), check, complete).await
+        }))
+        .await
+    }
+}
+
+impl WorkerUpload {
+    /// Fails if the mount was removed or reconfigured after the upload began.
+    fn check_mount(&self) -> Result<()> {
+        let current = self.writer.mounts.writable_mount(&self.path.mount)?;
+        if current.is_retired() || !Arc::ptr_eq(&current, &self.mount) {
+            let name = &self.path.mount;
+            return Err(Error::unavailable(format!("mount {name} changed during the upload")));
+        }
+        Ok(())
+    }
+}
