@@ -68,6 +68,7 @@ pub use mount_table::{MountChange, MountListener};
 pub use namespace::token_after;
 pub use part_upload::PartUpload;
 pub use read::{BodyBytes, ChecksummedChunk, ChunkChecksumKind, ReadOptions, ReadStream};
+pub use writer::Writer;
 // Wire types re-exported for front ends, which depend only on this crate and core.
 pub use larder_protocol::{
     mounts::MountRecord,

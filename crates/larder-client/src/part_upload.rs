@@ -18,18 +18,24 @@ pub struct PartUpload {
     upload: Box<dyn OpenUpload>,
 }
 
-impl PartUpload {
-    pub(crate) async fn begin(
-        writer: &Arc<Writer>,
+impl Writer {
+    /// Begins a multipart upload whose parts the caller sends one by one.
+    ///
+    /// # Errors
+    /// As [`crate::Filesystem::write`]; `Unsupported` if the store is not S3-compatible.
+    pub async fn begin_upload(
+        self: &Arc<Self>,
         grant: &Grant,
         path: Path,
         attributes: Attributes,
-    ) -> Result<Self> {
-        authorize(writer, grant, &path)?;
-        let upload = writer.worker.begin_upload(path.clone(), attributes).await?;
-        Ok(Self { writer: Arc::clone(writer), path, upload })
+    ) -> Result<PartUpload> {
+        authorize(self, grant, &path)?;
+        let upload = self.worker.begin_upload(path.clone(), attributes).await?;
+        Ok(PartUpload { writer: Arc::clone(self), path, upload })
     }
+}
 
+impl PartUpload {
     /// Returns how many parts should be in flight. The number follows the measured throughput.
     #[must_use]
     pub fn concurrency(&self) -> usize {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use larder_core::{
-    Error, FileStatus, Key, MountName, Path, Result,
+    Error, FileStatus, Key, MountName, Path, Result, Version,
     link::{EntryOperation, SymlinkEntry},
 };
 use larder_protocol::wire::{
@@ -28,7 +28,7 @@ use crate::{
 
 /// Authorizes writes, copies and removals, and passes them to the worker.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     buckets: BucketChanges,
     mounts: Arc<MountTable>,
     pub(crate) worker: Arc<dyn WriteService>,
@@ -99,7 +99,10 @@ impl Writer {
     }
 
     /// Runs a link or rename operation on a directory mount.
-    pub(crate) async fn by_name(
+    ///
+    /// # Errors
+    /// `Unsupported` if the store does not support it; otherwise as [`crate::Filesystem::write`].
+    pub async fn by_name(
         &self,
         grant: &Grant,
         path: Path,
@@ -133,7 +136,11 @@ impl Writer {
     }
 
     /// Forwards an S3 request to an S3-compatible store.
-    pub(crate) async fn forward(
+    ///
+    /// # Errors
+    /// `Unsupported` if the store is not S3-compatible; `Denied` for a change to a read-only mount.
+    /// Also fails if the store does not respond.
+    pub async fn forward(
         &self,
         grant: &Grant,
         mut request: ForwardRequest,
@@ -166,25 +173,30 @@ impl Writer {
     }
 
     /// Writes a large file as a multipart upload, skipping parts that the store already has.
-    pub(crate) async fn upload(&self, grant: &Grant, request: UploadRequest) -> Result<FileStatus> {
+    ///
+    /// # Errors
+    /// As [`crate::Filesystem::write`], plus any error from `read`; `Unsupported` if the store has
+    /// no multipart uploads.
+    pub async fn upload(&self, grant: &Grant, request: UploadRequest) -> Result<FileStatus> {
         let mut access = self.authorizer.admit(grant, Action::Write, &request.path)?;
         let check = self.unless_moved(&request.path.mount);
         access.run(self.worker.upload(request).map(check)).await
     }
 
     /// Aborts a multipart upload, freeing its parts in the store.
-    pub(crate) async fn abort_upload(
-        &self,
-        grant: &Grant,
-        path: Path,
-        upload: String,
-    ) -> Result<()> {
+    ///
+    /// # Errors
+    /// As [`Self::upload`].
+    pub async fn abort_upload(&self, grant: &Grant, path: Path, upload: String) -> Result<()> {
         self.authorizer.admit(grant, Action::Stat, &path)?;
         self.worker.abort_upload(path, upload).await
     }
 
     /// Copies a file server-side, within a mount or between two mounts.
-    pub(crate) async fn bulk_copy(&self, grant: &Grant, request: BulkCopy) -> Result<FileStatus> {
+    ///
+    /// # Errors
+    /// `Unsupported` between different stores; otherwise as [`crate::Filesystem::write`].
+    pub async fn bulk_copy(&self, grant: &Grant, request: BulkCopy) -> Result<FileStatus> {
         self.authorizer.admit_source(grant, &request.from, &request.to)?;
         let mut access = self.authorizer.admit(grant, Action::Copy, &request.to)?;
         access.set_source(&request.from);
@@ -192,14 +204,30 @@ impl Writer {
         access.run(self.worker.bulk_copy(request).map(check)).await
     }
 
+    /// Removes a file for a job.
+    ///
+    /// # Errors
+    /// `Stale` if the store has a different version; otherwise as [`crate::Filesystem::remove`].
+    pub async fn bulk_remove(
+        &self,
+        grant: &Grant,
+        path: Path,
+        version: Option<Version>,
+    ) -> Result<()> {
+        self.remove(grant, path, Removal::Bulk(version)).await
+    }
+
     /// Sets the callback that creates and deletes buckets. Only the first call has an effect.
-    pub(crate) fn set_buckets(&self, buckets: BucketCallback) {
+    pub fn set_buckets(&self, buckets: BucketCallback) {
         // Keep the first callback: only one store can have all its buckets mounted.
         let _ = self.buckets.0.set(buckets);
     }
 
     /// Creates or deletes the bucket named by the request's mount.
-    pub(crate) async fn change_bucket(
+    ///
+    /// # Errors
+    /// `Unsupported` unless all buckets of a store are mounted; otherwise as [`Self::forward`].
+    pub async fn change_bucket(
         &self,
         grant: &Grant,
         request: ForwardRequest,

@@ -80,7 +80,7 @@ impl AllBuckets {
         let all = Arc::new(Self { table, opener, running: Mutex::default() });
         let weak = Arc::downgrade(&all);
         let callback = move |request| Box::pin(Self::submit(weak.clone(), request)) as _;
-        all.table.filesystem.set_buckets(Box::new(callback));
+        all.table.filesystem.writer().set_buckets(Box::new(callback));
         all
     }
 

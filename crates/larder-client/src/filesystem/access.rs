@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Credentials, MountName, Path, Result};
+use larder_core::{MountName, Path, Result};
 use larder_rights::{AccessControl, AccessRequest, Identity, PolicyDecision};
 
 use super::Filesystem;
@@ -69,11 +69,6 @@ impl Filesystem {
     /// `Exhausted` if the wait would be too long.
     pub fn throttle(&self, caller: &Caller) -> impl Future<Output = Result<()>> {
         self.authorizer.throttle(caller)
-    }
-
-    /// Returns the caller's credentials if the mount delegates authorization to its store.
-    pub fn signer(&self, caller: &Caller, mount: &str) -> Option<Credentials> {
-        self.authorizer.signer(caller, mount)
     }
 
     /// Returns the usage tracker.

@@ -29,9 +29,7 @@ impl Filesystem {
     /// # Errors
     /// Any error from the store.
     pub async fn load_file(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
-        let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
-        let request = LoadRequest { at_owners: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.loads.load(request).await)
+        self.load(caller, LoadRequest::whole(path)).await
     }
 
     /// Like [`Filesystem::load_file`], for a file that the caller has not looked up: loads the
@@ -40,10 +38,7 @@ impl Filesystem {
     /// # Errors
     /// Any error from the store.
     pub async fn load_current(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
-        let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
-        let request =
-            LoadRequest { at_owners: true, revalidates: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.loads.load(request).await)
+        self.load(caller, LoadRequest { revalidates: true, ..LoadRequest::whole(path) }).await
     }
 
     /// Loads a range of one file version into the cache of the nodes that own it.
@@ -56,9 +51,13 @@ impl Filesystem {
         path: Path,
         part: LoadPart,
     ) -> Result<LoadReply> {
-        let mut access = self.authorizer.admit(caller, Action::Read, &path)?;
-        let request = LoadRequest { part: Some(part), at_owners: true, ..LoadRequest::whole(path) };
-        access.record_result(self.worker.loads.load(request).await)
+        self.load(caller, LoadRequest { part: Some(part), ..LoadRequest::whole(path) }).await
+    }
+
+    async fn load(&self, caller: &Caller, request: LoadRequest) -> Result<LoadReply> {
+        let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
+        access
+            .record_result(self.worker.loads.load(LoadRequest { at_owners: true, ..request }).await)
     }
 
     /// Fetches the current metadata of a file from its store, including attributes.

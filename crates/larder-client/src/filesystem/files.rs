@@ -3,25 +3,19 @@
 
 use std::sync::Arc;
 
-use larder_core::{
-    Attributes, ByteRange, FileStatus, MountName, Path, Result, Version,
-    link::{EntryOperation, SymlinkEntry},
-};
+use larder_core::{ByteRange, FileStatus, MountName, Path, Result};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
     },
     service::ChangeListener,
-    write::{
-        BulkCopy, CopyRequest, ForwardReply, ForwardRequest, Removal, UploadRequest, WriteRequest,
-    },
+    write::{CopyRequest, Removal, WriteRequest},
 };
 
 use super::Filesystem;
 use crate::{
-    Caller, Grant, PartUpload,
+    Caller, Grant, Writer,
     auth::unauthorized,
-    buckets::BucketCallback,
     directory::{DirectoryPage, LookupResult, Node},
     handle::{FileHandle, LocalFile, ReadMedium},
     read::{ReadOptions, ReadStream},
@@ -312,111 +306,9 @@ impl Filesystem {
         self.writer.copy(grant, request)
     }
 
-    /// Runs a link or rename operation on a directory mount.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store does not support it; otherwise as [`Filesystem::write`].
-    pub fn by_name(
-        &self,
-        grant: &Grant,
-        path: Path,
-        call: EntryOperation,
-    ) -> impl Future<Output = Result<Vec<SymlinkEntry>>> {
-        self.writer.by_name(grant, path, call)
-    }
-
-    /// Forwards an S3 request to an S3-compatible store.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store is not S3-compatible; `Denied` for a change to a read-only mount.
-    /// Also fails if the store does not respond.
-    pub fn forward(
-        &self,
-        grant: &Grant,
-        request: ForwardRequest,
-    ) -> impl Future<Output = Result<ForwardReply>> {
-        self.writer.forward(grant, request)
-    }
-
-    /// Writes a large file as a multipart upload, skipping parts that the store already has.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`], plus any error from `read`; `Unsupported` if the store has no
-    /// multipart uploads.
-    pub fn upload(
-        &self,
-        grant: &Grant,
-        request: UploadRequest,
-    ) -> impl Future<Output = Result<FileStatus>> {
-        self.writer.upload(grant, request)
-    }
-
-    /// Begins a multipart upload whose parts the caller sends one by one.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`]; `Unsupported` if the store is not S3-compatible.
-    pub fn begin_upload(
-        &self,
-        grant: &Grant,
-        path: Path,
-        attributes: Attributes,
-    ) -> impl Future<Output = Result<PartUpload>> {
-        PartUpload::begin(&self.writer, grant, path, attributes)
-    }
-
-    /// Aborts a multipart upload, freeing its parts in the store.
-    ///
-    /// # Errors
-    /// As [`Filesystem::upload`].
-    pub fn abort_upload(
-        &self,
-        grant: &Grant,
-        path: Path,
-        upload: String,
-    ) -> impl Future<Output = Result<()>> {
-        self.writer.abort_upload(grant, path, upload)
-    }
-
-    /// Copies a file server-side, within a mount or between two mounts.
-    ///
-    /// # Errors
-    /// `Unsupported` between different stores; otherwise as [`Filesystem::write`].
-    pub fn bulk_copy(
-        &self,
-        grant: &Grant,
-        request: BulkCopy,
-    ) -> impl Future<Output = Result<FileStatus>> {
-        self.writer.bulk_copy(grant, request)
-    }
-
-    /// Removes a file.
-    ///
-    /// # Errors
-    /// `Stale` if the store has a different version; otherwise as [`Filesystem::remove`].
-    pub fn bulk_remove(
-        &self,
-        grant: &Grant,
-        path: Path,
-        version: Option<Version>,
-    ) -> impl Future<Output = Result<()>> {
-        self.writer.remove(grant, path, Removal::Bulk(version))
-    }
-
-    /// Sets the callback that creates and deletes buckets. Only the first call has an effect.
-    pub fn set_buckets(&self, buckets: BucketCallback) {
-        self.writer.set_buckets(buckets)
-    }
-
-    /// Creates or deletes the bucket named by the request's mount.
-    ///
-    /// # Errors
-    /// `Unsupported` unless all buckets of a store are mounted; otherwise as
-    /// [`Filesystem::forward`].
-    pub fn change_bucket(
-        &self,
-        grant: &Grant,
-        request: ForwardRequest,
-    ) -> impl Future<Output = Result<ForwardReply>> {
-        self.writer.change_bucket(grant, request)
+    /// Returns the writer, for multipart uploads, forwarded requests, links, buckets and jobs.
+    #[must_use]
+    pub fn writer(&self) -> &Arc<Writer> {
+        &self.writer
     }
 }

@@ -104,10 +104,4 @@ impl Filesystem {
     pub fn corrupt_parquet_files(&self, max_examples: usize) -> (usize, Vec<String>) {
         self.corrupt_parquet.report(max_examples)
     }
-
-    /// Bytes of the memory budget in use.
-    #[must_use]
-    pub fn memory_used(&self) -> u64 {
-        self.budget.used()
-    }
 }

@@ -95,10 +95,10 @@ async fn a_reader_that_does_not_poll_holds_one_buffer() {
             .unwrap();
         slow.push(stream);
     }
-    let memory = filesystem.memory_used();
+    let memory = filesystem.budget().used();
     assert!(memory <= 16 * 4 * PAGE as u64, "{memory} bytes for 16 readers");
     drop(slow);
-    assert_eq!(filesystem.memory_used(), 0);
+    assert_eq!(filesystem.budget().used(), 0);
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn readahead_stops_under_memory_pressure() {
     let filesystem = filesystem(&worker);
     let handle = filesystem.open(&Caller::larder(), &path("file")).await.unwrap();
     let mut slow = Vec::new();
-    while filesystem.memory_used() <= 2 << 20 {
+    while filesystem.budget().used() <= 2 << 20 {
         slow.push(
             filesystem
                 .read(&Caller::larder(), &path("file"), ReadOptions::default())

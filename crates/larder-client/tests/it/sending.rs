@@ -61,7 +61,7 @@ async fn repeated_reads_are_sent_from_a_mapping() {
     assert!(send(&filesystem, LENGTH).await == (bytes.clone(), 4), "each resident page");
     let (all, pieces) = send(&filesystem, 16_384).await;
     assert!(all == bytes && pieces == 7, "two for each whole page: {pieces}");
-    assert_eq!(filesystem.memory_used(), 0);
+    assert_eq!(filesystem.budget().used(), 0);
 }
 
 #[tokio::test]

@@ -51,7 +51,13 @@ impl Tree {
         path: &Path,
         call: EntryOperation,
     ) -> Result<Option<SymlinkEntry>> {
-        Ok(self.namespace.filesystem().by_name(&current_grant(), path.clone(), call).await?.pop())
+        Ok(self
+            .namespace
+            .filesystem()
+            .writer()
+            .by_name(&current_grant(), path.clone(), call)
+            .await?
+            .pop())
     }
 
     /// Returns the native symlink at `path`, if any. Errors are ignored, because the next call
@@ -85,6 +91,7 @@ impl Tree {
         let links = self
             .namespace
             .filesystem()
+            .writer()
             .by_name(&current_grant(), directory.clone(), EntryOperation::ListLinks)
             .await;
         let named =

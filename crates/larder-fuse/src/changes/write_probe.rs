@@ -105,7 +105,7 @@ impl Tree {
             signer: None,
             effect: Effect::None,
         };
-        filesystem.forward(&current_grant(), request).await
+        filesystem.writer().forward(&current_grant(), request).await
     }
 }
 

@@ -339,7 +339,7 @@ impl Location {
     pub(crate) async fn delete(&self, key: &str, version: Option<Version>) -> Result<()> {
         match self {
             Self::Mount { filesystem, caller, .. } => {
-                filesystem.bulk_remove(caller, self.path(key)?, version).await
+                filesystem.writer().bulk_remove(caller, self.path(key)?, version).await
             }
             Self::Local { store, .. } => bulk(store).delete(&self.store_key(key)?).await,
         }

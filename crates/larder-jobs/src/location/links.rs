@@ -79,7 +79,7 @@ impl Location {
     ) -> Result<Vec<SymlinkEntry>> {
         match self {
             Self::Mount { filesystem, caller, .. } => {
-                filesystem.by_name(caller, self.path(key)?, call).await
+                filesystem.writer().by_name(caller, self.path(key)?, call).await
             }
             Self::Local { store, .. } => store.namespace_call(self.store_key(key)?, call).await,
         }

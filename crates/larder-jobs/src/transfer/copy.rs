@@ -123,7 +123,7 @@ impl Copier {
             status,
             only_if: unchanged_precondition(to.existing),
         };
-        filesystem.bulk_copy(caller, request).await
+        filesystem.writer().bulk_copy(caller, request).await
     }
 
     /// Copies a file by streaming it through this node.

@@ -98,7 +98,10 @@ impl Copier {
         self.overlap.ensure_distinct().await?;
         match &self.to {
             Location::Mount { filesystem, caller, directory, .. } => {
-                filesystem.by_name(caller, Path::new(directory.mount.clone(), key), call).await?
+                filesystem
+                    .writer()
+                    .by_name(caller, Path::new(directory.mount.clone(), key), call)
+                    .await?
             }
             Location::Local { store, .. } => store.namespace_call(key, call).await?,
         };

@@ -41,7 +41,7 @@ impl Location {
     pub(crate) async fn abort_upload(&self, upload: Upload) {
         let Self::Mount { filesystem, caller, .. } = self else { return };
         let Ok(path) = self.path(&upload.key) else { return };
-        if let Err(error) = filesystem.abort_upload(caller, path, upload.name).await {
+        if let Err(error) = filesystem.writer().abort_upload(caller, path, upload.name).await {
             tracing::warn!(key = upload.key, %error, "failed to abort multipart upload");
         }
     }
@@ -80,7 +80,7 @@ impl Copier {
                 read: self.read_part(from, uploads),
                 record_id: upload_recorder(uploads, from),
             };
-            let sent = filesystem.upload(caller, request).await;
+            let sent = filesystem.writer().upload(caller, request).await;
             if let Err(error) = &sent
                 && backoff.wait(error, filesystem.clock()).await
             {

@@ -125,7 +125,8 @@ impl Copier {
         let whole = format!("{}/", to.path(key)?.key.as_str().trim_end_matches('/'));
         for (end, _) in whole.match_indices('/').filter(|(end, _)| *end > 0) {
             let name = Path::new(directory.mount.clone(), Key::new(&whole[..end])?);
-            match filesystem.by_name(caller, name.clone(), EntryOperation::ReadLink).await {
+            match filesystem.writer().by_name(caller, name.clone(), EntryOperation::ReadLink).await
+            {
                 Ok(links) if links.is_empty() => {}
                 Ok(_) => {
                     return Err(Error::denied(format!(

@@ -291,17 +291,6 @@ impl fmt::Debug for WriteRequest {
     }
 }
 
-impl fmt::Debug for UploadRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, length, resume_id: begun, .. } = self;
-        f.debug_struct("UploadRequest")
-            .field("path", path)
-            .field("length", length)
-            .field("resume_id", begun)
-            .finish_non_exhaustive()
-    }
-}
-
 impl fmt::Debug for ForwardRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { mount, name, method, effect, .. } = self;

@@ -155,7 +155,7 @@ async fn send(
     };
     let view = view(state, head, mapping.base);
     view.check_is_visible()?;
-    let reply = match state.filesystem.forward(caller, forward).await {
+    let reply = match state.filesystem.writer().forward(caller, forward).await {
         Ok(reply) if may_list_other_buckets => Box::pin(bucket.retain_own(reply)).await,
         reply => reply,
     };
@@ -217,7 +217,7 @@ pub(super) async fn bucket(
         signer: None,
     };
     let exists = operation == Operation::CreateBucket && state.mount_of(bucket).is_ok();
-    match state.filesystem.change_bucket(caller, forward).await {
+    match state.filesystem.writer().change_bucket(caller, forward).await {
         Ok(reply) => {
             let view = view(state, CheckedHead { caller, call, operation }, String::new());
             let mut reply = reply::relay(reply, view).await?;

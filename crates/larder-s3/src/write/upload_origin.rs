@@ -105,7 +105,7 @@ impl ListedBucket<'_> {
             effect: Effect::None,
             signer: None,
         };
-        let reply = match self.state.filesystem.forward(self.caller, request).await {
+        let reply = match self.state.filesystem.writer().forward(self.caller, request).await {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) => {
                 return Ok(None);
             }

@@ -67,7 +67,7 @@ async fn slow_client_receives_entire_resident_object() {
                 let count = connection.stream.read(&mut step).await.unwrap();
                 assert!(count > 0, "the connection closed early");
                 reply.extend_from_slice(&step[..count]);
-                let held = server.filesystem.memory_used();
+                let held = server.filesystem.budget().used();
                 assert!(
                     !is_read_again || held <= 1 << 16,
                     "{held} bytes buffered for a slow client"

@@ -108,7 +108,7 @@ async fn run(
     mut requested: oneshot::Receiver<Completion>,
 ) -> Result<FileStatus> {
     let UploadSpec { writer, path, attributes, .. } = spec;
-    let upload = filesystem.begin_upload(writer, path.clone(), attributes.clone()).await?;
+    let upload = filesystem.writer().begin_upload(writer, path.clone(), attributes.clone()).await?;
     let (mut sending, mut completion) = (FuturesUnordered::new(), None::<Completion>);
     let completion = loop {
         while sending.len() < upload.concurrency() {
