@@ -13,9 +13,8 @@
 //! | `filesystem` | construction and the public methods |
 //! | `handle` | open files and positioned reads |
 //! | `read`, `batch` | streaming reads; many reads at once, and announced ones |
-//! | `models` | prefetch of model files |
 //! | `namespace`, `directory` | metadata and listings by key; the directory tree |
-//! | `writer`, `part_upload`, `readahead` | changes; background loads |
+//! | `writer`, `part_upload`, `prefetch` | changes; predictions and their loads |
 //! | `auth` | authorization, admission, rate limits |
 //! | `resources` | the state that components share |
 //! | `mount_table`, `worker_link` | the mounts; requests to the worker |
@@ -36,7 +35,6 @@ pub mod filesystem;
 mod grant;
 pub mod handle;
 mod map;
-mod models;
 mod mount_table;
 mod names;
 mod namespace;
@@ -46,7 +44,6 @@ mod part_upload;
 mod prefetch;
 mod range_set;
 pub mod read;
-mod readahead;
 mod resources;
 pub mod timed_body;
 pub mod usage;

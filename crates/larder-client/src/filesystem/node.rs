@@ -10,7 +10,7 @@ use larder_protocol::wire::table::PinnedTables;
 
 use super::Filesystem;
 use crate::{
-    Caller, access::Action, corrupt_parquet::FooterParser, models::HeaderParser,
+    Caller, access::Action, corrupt_parquet::FooterParser, prefetch::HeaderParser,
     worker_link::with_timeout,
 };
 

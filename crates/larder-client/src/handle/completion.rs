@@ -16,7 +16,7 @@ use quick_cache::sync::Cache;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::file::FileHandle;
-use crate::{auth::TransferGuard, readahead::Prefetcher, resources::Resources};
+use crate::{auth::TransferGuard, prefetch::Prefetcher, resources::Resources};
 
 /// A file is completed once this multiple of its length has been read. At least half of it must be
 /// cached, so the completion adds at most a quarter of the bytes that were read.

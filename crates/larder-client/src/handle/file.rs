@@ -22,9 +22,8 @@ use tokio::runtime;
 use crate::{
     access::AccessRecord,
     auth::TransferGuard,
-    models::OpenModel,
     mount_table::MountTable,
-    prefetch::{SequentialReads, StridePrefetcher},
+    prefetch::{OpenModel, SequentialReads, StridePrefetcher},
     usage::UsageAccount,
     window::{self, ExtentWindow},
 };

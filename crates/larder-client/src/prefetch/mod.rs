@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Predicts what a reader will need next from its reads so far. [`crate::readahead`] sends the
+//! Predicts what a reader will need next from its reads so far. [`Prefetcher`] sends the
 //! resulting load requests to the worker.
 //!
 //! - `sequential` detects forward reads of an open file, and extends the read's own fetch.
@@ -10,6 +10,7 @@
 //! - `model` predicts the tensors that a reader of a model file needs.
 
 mod model;
+mod prefetcher;
 mod ranges;
 mod sequential;
 mod siblings;
@@ -25,7 +26,8 @@ use larder_protocol::wire::message::{CacheOutcome, LoadReply};
 
 use self::stride::{ReadSource, StrideDetector};
 pub(crate) use self::{
-    model::{ModelPlanner, TensorTable},
+    model::{HeaderParser, OpenModel, OpenModels},
+    prefetcher::Prefetcher,
     ranges::{ActiveRead, RangeReadTracker},
     sequential::SequentialReads,
     siblings::SiblingPrefetcher,

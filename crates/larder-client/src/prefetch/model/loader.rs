@@ -16,10 +16,8 @@ use larder_protocol::wire::{
 };
 use tokio::sync::Semaphore;
 
-use super::{ModelFile, share::CompetingFiles};
-use crate::{
-    prefetch::TensorTable, readahead::Prefetcher, resources::Resources, worker_link::WorkerLink,
-};
+use super::{ModelFile, planner::TensorTable, share::CompetingFiles};
+use crate::{prefetch::Prefetcher, resources::Resources, worker_link::WorkerLink};
 
 /// Maximum concurrent loads for all files. One file can take half, so that a slow store does not
 /// hold up the others.

@@ -12,13 +12,12 @@ use larder_protocol::wire::{
     message::{CacheOutcome, ReadRequest},
 };
 
-use super::{HeaderParser, ModelFile, loader::ModelLoader};
-use crate::{
-    extent::VerifyResult,
-    page_run::PageRun,
-    prefetch::{ModelPlanner, TensorTable},
-    read::next_chunk,
+use super::{
+    HeaderParser, ModelFile,
+    loader::ModelLoader,
+    planner::{ModelPlanner, TensorTable},
 };
+use crate::{extent::VerifyResult, page_run::PageRun, read::next_chunk};
 
 /// Maximum header length. The vocabulary in a GGUF header takes about 10 MiB.
 const HEADER_MAX: u64 = 32 << 20;
