@@ -139,14 +139,14 @@ pub struct StoreTotals {
 }
 
 /// All metrics; one instance per process, shared by reference.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Metrics {
     /// Requests sent to backing stores, including retries.
     pub store_requests: Family<StoreOutcomeLabels, Counter>,
     /// Body bytes received from backing stores.
     pub store_read_bytes: Family<StoreLabels, Counter>,
     /// Seconds until the store's response headers arrive.
-    pub store_seconds: Family<StoreLabels, Histogram>,
+    pub store_seconds: StoreLatencies,
     /// The total cost of store requests, based on the mount's prices and in their currency.
     pub store_cost: Family<MountLabels, Gauge<f64, AtomicU64>>,
     /// The additional cost that would have been incurred without the cache.
@@ -217,15 +217,15 @@ pub struct Metrics {
     pub passthrough_bytes: Counter,
 }
 
-fn store_seconds() -> Histogram {
-    Histogram::new([
-        0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0,
-    ])
-}
+/// Latency histograms in seconds, with buckets that suit a store.
+#[derive(Debug)]
+pub struct StoreLatencies(pub Family<StoreLabels, Histogram>);
 
-impl Default for Metrics {
+impl Default for StoreLatencies {
     fn default() -> Self {
-        Self::new()
+        const BUCKETS: [f64; 14] =
+            [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0];
+        Self(Family::new_with_constructor(|| Histogram::new(BUCKETS)))
     }
 }
 
@@ -233,43 +233,7 @@ impl Metrics {
     /// Creates a set of metrics, all zero.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            store_seconds: Family::new_with_constructor(store_seconds),
-            store_requests: Default::default(),
-            store_read_bytes: Default::default(),
-            store_cost: Default::default(),
-            store_cost_avoided: Default::default(),
-            store_request_limit: Default::default(),
-            store_throttled: Default::default(),
-            store_hedges: Default::default(),
-            store_hedges_won: Default::default(),
-            store_waiting: Default::default(),
-            reads: Default::default(),
-            read_bytes: Default::default(),
-            stats: Default::default(),
-            pages_resident_bytes: Default::default(),
-            pages_capacity_bytes: Default::default(),
-            pages_filled: Default::default(),
-            pages_evicted: Default::default(),
-            evicted_for_memory: Default::default(),
-            pages_not_kept: Default::default(),
-            pages_corrupt: Default::default(),
-            pages_scrubbed_bytes: Default::default(),
-            pages_rotten: Default::default(),
-            scrub_passed_seconds: Default::default(),
-            cache_directory_faults: Default::default(),
-            cache_directories_out: Default::default(),
-            cache_directories_full: Default::default(),
-            metadata_dropped: Default::default(),
-            memory_used_bytes: Default::default(),
-            memory_budget_bytes: Default::default(),
-            front_end_requests: Default::default(),
-            requests: Default::default(),
-            not_uploaded: Default::default(),
-            not_uploaded_bytes: Default::default(),
-            access_log_missing: Default::default(),
-            passthrough_bytes: Default::default(),
-        }
+        Self::default()
     }
 
     /// Registers every metric in `registry` with the prefix `larder`.
@@ -369,7 +333,7 @@ impl Metrics {
             "store_reply",
             "Time until the store's response headers arrive",
             Unit::Seconds,
-            self.store_seconds.clone(),
+            self.store_seconds.0.clone(),
         );
         registry.register(
             "store_cost",

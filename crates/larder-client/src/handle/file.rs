@@ -145,16 +145,8 @@ impl FileHandle {
         ahead: u64,
         suspects: Vec<PageIndex>,
     ) -> ReadRequest {
-        ReadRequest {
-            path: self.path.clone(),
-            span: RangeSpec::Range(range),
-            pinned: Some(self.status.clone()),
-            attributes: false,
-            ahead,
-            suspects,
-            observer: Some(Arc::clone(&self.account) as _),
-            for_peer: false,
-        }
+        let request = ReadRequest::pinned(&self.path, &self.status, range);
+        ReadRequest { ahead, suspects, observer: Some(Arc::clone(&self.account) as _), ..request }
     }
 
     /// Records a read. Returns its readahead length, and the window that contains its first byte if

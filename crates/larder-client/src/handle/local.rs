@@ -32,7 +32,7 @@ use std::{
 };
 
 use larder_core::{
-    ByteRange, Clock, Error, Extent, Metrics, OpenFile, PageIndex, RangeSpec, Result, UnixMillis,
+    ByteRange, Clock, Error, Extent, Metrics, OpenFile, PageIndex, Result, UnixMillis,
     request::{Wait, waiting},
 };
 use larder_protocol::wire::{
@@ -322,17 +322,9 @@ impl LocalFiles {
         suspects: Vec<PageIndex>,
     ) -> Result<()> {
         let Some(first) = suspects.first() else { return Ok(()) };
-        let start = first.start();
-        let request = ReadRequest {
-            path: handle.path().clone(),
-            span: RangeSpec::Range(ByteRange::new(start, start + 1)),
-            pinned: Some(handle.status().clone()),
-            attributes: false,
-            ahead: 0,
-            suspects,
-            observer: None,
-            for_peer: false,
-        };
+        let range = ByteRange::new(first.start(), first.start() + 1);
+        let request = ReadRequest::pinned(handle.path(), handle.status(), range);
+        let request = ReadRequest { suspects, ..request };
         // This request only reports the corrupt pages, so discard the reply's body. The reader will
         // request the bytes it needs itself.
         self.worker.with_timeout(self.worker.read(request)).await.map(drop)

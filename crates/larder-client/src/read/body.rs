@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use larder_core::{ByteRange, Error, Extent, FileStatus, PAGE_SIZE, Path, RangeSpec, Result, page};
+use larder_core::{ByteRange, Error, Extent, FileStatus, PAGE_SIZE, Path, Result, page};
 use larder_protocol::wire::{
     body::{Body, Chunk, StreamedBytes},
     message::ReadRequest,
@@ -156,16 +156,8 @@ impl BodyReader {
     /// version at the current offset.
     pub(crate) async fn report_and_resume(&mut self, extent: ByteRange) -> Result<()> {
         let suspects = self.retries.suspects(extent, self.rest.start, &self.path)?;
-        let request = ReadRequest {
-            path: self.path.clone(),
-            span: RangeSpec::Range(self.rest),
-            pinned: Some(self.status.clone()),
-            attributes: false,
-            ahead: 0,
-            suspects,
-            observer: None,
-            for_peer: self.for_peer,
-        };
+        let request = ReadRequest::pinned(&self.path, &self.status, self.rest);
+        let request = ReadRequest { suspects, for_peer: self.for_peer, ..request };
         self.body = self.source.worker.with_timeout(self.source.worker.read(request)).await?.body;
         Ok(())
     }

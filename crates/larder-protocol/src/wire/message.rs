@@ -40,6 +40,23 @@ pub struct ReadRequest {
     pub observer: Option<Arc<dyn ReadObserver>>,
 }
 
+impl ReadRequest {
+    /// Creates a request for a range of one version, without read-ahead or an observer.
+    #[must_use]
+    pub fn pinned(path: &Path, status: &FileStatus, range: ByteRange) -> Self {
+        Self {
+            path: path.clone(),
+            span: RangeSpec::Range(range),
+            pinned: Some(status.clone()),
+            attributes: false,
+            ahead: 0,
+            suspects: Vec::new(),
+            for_peer: false,
+            observer: None,
+        }
+    }
+}
+
 /// Records completed reads. Its methods must not block.
 pub trait ReadObserver: std::fmt::Debug + Send + Sync {
     /// Records one read of `bytes`, of which `store_bytes` came from the store.

@@ -67,6 +67,15 @@ pub(crate) struct OpenIntent {
 }
 
 impl OpenIntent {
+    /// A client needs only the metadata, without attributes.
+    pub(crate) const STAT: Self = Self {
+        attributes: None,
+        span: None,
+        urgency: Urgency::Foreground,
+        from_store: false,
+        is_range_read: false,
+    };
+
     pub(crate) fn is_satisfied_by(self, status: &FileStatus) -> bool {
         let attributes = status.attributes.as_ref();
         self.attributes

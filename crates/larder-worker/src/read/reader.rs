@@ -11,7 +11,6 @@ use larder_pages::{PageStore, SegmentRead};
 use larder_protocol::wire::message::{
     CacheOutcome, ReadHead, ReadReply, ReadRequest, RepeatedReads, WholeFileRequest,
 };
-use larder_ufs::priority::Urgency;
 
 use super::{
     cursor::ContentReader,
@@ -73,9 +72,8 @@ impl Reader {
                 let intent = OpenIntent {
                     attributes: request.attributes.then_some(MissingAttributes::Checksums),
                     span: Some(request.span),
-                    urgency: Urgency::Foreground,
-                    from_store: false,
                     is_range_read,
+                    ..OpenIntent::STAT
                 };
                 self.opener.open_file(&mount, &request.path, intent).await?
             }

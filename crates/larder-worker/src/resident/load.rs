@@ -40,13 +40,7 @@ const PEER_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENT_PIECES: usize = 4;
 
 /// The intent of a load that needs only a file's metadata.
-const METADATA: OpenIntent = OpenIntent {
-    attributes: None,
-    span: None,
-    urgency: Urgency::Bulk,
-    from_store: false,
-    is_range_read: false,
-};
+const METADATA: OpenIntent = OpenIntent { urgency: Urgency::Bulk, ..OpenIntent::STAT };
 
 /// Loads files into the cache, either on this node or on the nodes that own them.
 #[derive(Debug)]

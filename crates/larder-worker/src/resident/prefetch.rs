@@ -58,8 +58,7 @@ impl Prefetcher {
             attributes: Some(MissingAttributes::Checksums),
             span: Some(span),
             urgency: Urgency::Bulk,
-            from_store: false,
-            is_range_read: false,
+            ..OpenIntent::STAT
         };
         let opened = self.opener.open_file(&mount, &path, intent).await?;
         let length = opened.status.length;

@@ -4,7 +4,6 @@
 use larder_core::{ErrorKind, MissingAttributes, Path, Result, Version};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{PartReply, PartRequest};
-use larder_ufs::priority::Urgency;
 
 use super::stat::StatResolver;
 use crate::open::{OpenIntent, check_length};
@@ -20,10 +19,7 @@ impl StatResolver {
         {
             let intent = OpenIntent {
                 attributes: Some(MissingAttributes::Checksums),
-                span: None,
-                urgency: Urgency::Foreground,
-                from_store: false,
-                is_range_read: false,
+                ..OpenIntent::STAT
             };
             let status = self.opener.open_file(&mount, &path, intent).await?.status;
             if mount.content_id(&path.key, &status.version) == content {

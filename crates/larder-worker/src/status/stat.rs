@@ -6,7 +6,6 @@ use std::sync::Arc;
 use larder_core::{ByteRange, Clock, ErrorKind, MissingAttributes, Path, Result};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{StatReply, StatRequest};
-use larder_ufs::priority::Urgency;
 
 use super::part_map::PartMap;
 use crate::{
@@ -54,13 +53,8 @@ impl StatResolver {
 
     pub(crate) async fn handle_stat(&self, request: StatRequest) -> Result<StatReply> {
         let mount = self.mounts.get(&request.path.mount)?;
-        let intent = OpenIntent {
-            attributes: request.attributes,
-            span: None,
-            urgency: Urgency::Foreground,
-            from_store: request.now,
-            is_range_read: false,
-        };
+        let (attributes, from_store) = (request.attributes, request.now);
+        let intent = OpenIntent { attributes, from_store, ..OpenIntent::STAT };
         if let Some(known) = self.opener.open_from_cache(&mount, &request.path, intent) {
             return Ok(self.stat_reply(&mount, &known?));
         }

@@ -12,7 +12,6 @@ use larder_protocol::wire::{
     message::{LoadPart, LoadReply, LoadRequest},
     peer::{PeerOperation, PeerRequest, PeerResponse, PeerService, PieceRequest},
 };
-use larder_ufs::priority::Urgency;
 
 use super::Worker;
 use crate::{invalidation::NewFileState, open::OpenIntent};
@@ -30,13 +29,11 @@ impl PeerService for Worker {
         match envelope.operation {
             PeerOperation::Open { key, span, attributes, share } => {
                 self.rules.charge_to(&Path::new(envelope.mount, key.clone()), share.as_deref());
-                let urgency = Urgency::Foreground;
                 let intent = OpenIntent {
                     attributes: attributes.then_some(MissingAttributes::Checksums),
                     span: Some(span),
-                    urgency,
                     from_store: true,
-                    is_range_read: false,
+                    ..OpenIntent::STAT
                 };
                 self.opener.open_for_peer(&mount, key, intent).await
             }

@@ -6,7 +6,7 @@
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
-use larder_core::{ByteRange, Error, PAGE_SIZE, RangeSpec, Result};
+use larder_core::{ByteRange, Error, PAGE_SIZE, Result};
 use larder_protocol::wire::{
     body::Chunk,
     message::{CacheOutcome, ReadRequest},
@@ -54,17 +54,9 @@ impl ModelLoader {
         if file.is_likely.load(Ordering::Relaxed) {
             self.load(file, range).await?;
         }
-        let request = ReadRequest {
-            path: file.path.clone(),
-            span: RangeSpec::Range(range),
-            pinned: Some(file.status.clone()),
-            attributes: false,
-            ahead: 0,
-            suspects: Vec::new(),
-            observer: None,
-            // Like a peer's read, this one must not count as a client's.
-            for_peer: true,
-        };
+        // Like a peer's read, this one must not count as a client's.
+        let request =
+            ReadRequest { for_peer: true, ..ReadRequest::pinned(&file.path, &file.status, range) };
         let mut reply = self.worker.with_timeout(self.worker.read(request)).await?;
         if reply.head.outcome != CacheOutcome::Hit && !file.is_likely.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the start of the file is not cached"));

@@ -25,7 +25,6 @@ mod source;
 mod state;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
     fmt,
     future::poll_fn,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -126,25 +125,13 @@ impl Fetch {
         ahead_to: u64,
         priority: Priority,
     ) -> Self {
-        let state = FetchState {
+        let state = Mutex::new(FetchState {
             stop: range.end,
-            requested_to: None,
-            chunks: VecDeque::new(),
             received_to: range.start,
-            slots: VecDeque::new(),
             base: PageIndex::at(range.start).0,
             last_release_at: range.start,
-            refused: false,
-            readers: HashMap::new(),
-            next_reader_id: 0,
-            reservations: 0,
-            retains: false,
-            waiting: BTreeMap::new(),
-            driver: None,
-            unsettled: 0,
-            end: None,
-        };
-        let state = Mutex::new(state);
+            ..FetchState::default()
+        });
         let (start, settled) = (range.start, Notify::new());
         let (selector, host) = (SourceSelector::new(FetchSource::Store), Ownership::Owned);
         let waits = SharedWork::for_current_request();

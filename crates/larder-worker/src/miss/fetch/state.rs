@@ -14,6 +14,7 @@ use super::{
     ReceivedChunk, WINDOW,
 };
 
+#[derive(Default)]
 pub(super) struct FetchState {
     /// End offset: a page boundary or the end of the content.
     pub(super) stop: u64,
