@@ -138,95 +138,122 @@ pub struct StoreTotals {
     pub read_bytes: u64,
 }
 
-/// All metrics; one instance per process, shared by reference.
-#[derive(Debug, Default)]
-pub struct Metrics {
-    /// Requests sent to backing stores, including retries.
-    pub store_requests: Family<StoreOutcomeLabels, Counter>,
-    /// Body bytes received from backing stores.
-    pub store_read_bytes: Family<StoreLabels, Counter>,
-    /// Seconds until the store's response headers arrive.
-    pub store_seconds: StoreLatencies,
-    /// The total cost of store requests, based on the mount's prices and in their currency.
-    pub store_cost: Family<MountLabels, Gauge<f64, AtomicU64>>,
-    /// The additional cost that would have been incurred without the cache.
-    pub store_cost_avoided: Family<MountLabels, Gauge<f64, AtomicU64>>,
-    /// The number of requests per second that a store can sustain, estimated from its throttling
-    /// responses. 0 means no recent throttling, and so no limit.
-    pub store_request_limit: Family<StoreAddressLabels, RateGauge>,
-    /// Throttling responses (429, 503) from a store.
-    pub store_throttled: Family<MountLabels, Counter>,
-    /// Hedged requests, sent because the original request was slow.
-    pub store_hedges: Family<MountLabels, Counter>,
-    /// Hedged requests that completed before the original.
-    pub store_hedges_won: Family<MountLabels, Counter>,
-    /// Requests and bodies waiting for the store's budget.
-    pub store_waiting: Family<WaitingLabels, CountGauge>,
-    /// Reads served, by cache outcome.
-    pub reads: Family<ReadLabels, Counter>,
-    /// Bytes served to readers, by source, and bytes fetched by loads.
-    pub read_bytes: Family<SourceLabels, Counter>,
-    /// Metadata lookups served, by cache outcome.
-    pub stats: Family<ReadLabels, Counter>,
-    /// Disk space allocated to this worker's cached pages, in bytes.
-    pub pages_resident_bytes: Gauge,
-    /// The capacity of the page store in bytes.
-    pub pages_capacity_bytes: Gauge,
-    /// Pages written to the page store.
-    pub pages_filled: Counter,
-    /// Pages evicted to free space.
-    pub pages_evicted: Counter,
-    /// Evictions caused by the in-memory page index reaching its memory limit.
-    pub evicted_for_memory: Counter,
-    /// Pages fetched but not cached because of a lack of space, a full queue or a failing disk.
-    pub pages_not_kept: Counter,
-    /// Pages that failed checksum verification and were dropped instead of served.
-    pub pages_corrupt: Counter,
-    /// Bytes of cached pages verified by the scrubber.
-    pub pages_scrubbed_bytes: Counter,
-    /// Corrupt pages that the scrubber found and dropped.
-    pub pages_rotten: Counter,
-    /// When the last complete scrub pass ended, in Unix seconds. With several cache directories,
-    /// this is the earliest such time. 0 until every directory has completed a pass.
-    pub scrub_passed_seconds: Gauge,
-    /// Times that a cache directory was taken out of service because its disk failed.
-    pub cache_directory_faults: Counter,
-    /// Cache directories out of service because their disk failed.
-    pub cache_directories_out: Gauge,
-    /// Cache directories limited to less than their capacity because other data fills their file
-    /// system.
-    pub cache_directories_full: Gauge,
-    /// File metadata and residency records that the metadata store dropped because its disk was
-    /// full, failing or too slow.
-    pub metadata_dropped: Counter,
-    /// Bytes of the memory budget in use.
-    pub memory_used_bytes: Gauge,
-    /// The memory budget.
-    pub memory_budget_bytes: Gauge,
-    /// Front-end requests.
-    pub front_end_requests: Family<FrontEndLabels, Counter>,
-    /// The latency of front-end requests, and those that are waiting.
-    pub requests: Arc<RequestTracker>,
-    /// Local files and multipart uploads that have not been uploaded to their store yet.
-    pub not_uploaded: Family<WaitingKind, CountGauge>,
-    /// Local bytes that have not been uploaded to their store yet.
-    pub not_uploaded_bytes: Family<WaitingKind, CountGauge>,
-    /// Access log lines dropped because the disk was full or slow.
-    pub access_log_missing: Counter,
-    /// The total size of files opened in FUSE passthrough mode, counted on each open.
-    pub passthrough_bytes: Counter,
+/// Declares [`Metrics`] from a list of `field: type => "name" in unit, "help text";`.
+macro_rules! metrics {
+    ($($(#[$doc:meta])* $field:ident: $type:ty $(= $new:expr)?
+        => $name:literal $(in $unit:expr)?, $help:literal;)*) => {
+        /// All metrics; one instance per process, shared by reference.
+        #[derive(Debug)]
+        pub struct Metrics {
+            $(#[doc = concat!($help, ".")] $(#[$doc])* pub $field: $type,)*
+            /// The latency of front-end requests, and those that are waiting.
+            pub requests: Arc<RequestTracker>,
+        }
+
+        impl Default for Metrics {
+            fn default() -> Self {
+                Self { $($field: metrics!(@new $($new)?),)* requests: Arc::default() }
+            }
+        }
+
+        impl Metrics {
+            /// Registers every metric in `registry` with the prefix `larder`.
+            pub fn register(&self, registry: &mut Registry) {
+                let registry = registry.sub_registry_with_prefix("larder");
+                $(match [$($unit)?].into_iter().next() {
+                    Some(it) => registry.register_with_unit($name, $help, it, self.$field.clone()),
+                    None => registry.register($name, $help, self.$field.clone()),
+                })*
+                registry.register_collector(Box::new(Arc::clone(&self.requests)));
+            }
+        }
+    };
+    (@new) => { Default::default() };
+    (@new $new:expr) => { $new };
 }
 
-/// Latency histograms in seconds, with buckets that suit a store.
-#[derive(Debug)]
-pub struct StoreLatencies(pub Family<StoreLabels, Histogram>);
+metrics! {
+    store_requests: Family<StoreOutcomeLabels, Counter> => "store_requests",
+        "Requests sent to backing stores, including retries";
+    store_read_bytes: Family<StoreLabels, Counter> => "store_read" in Unit::Bytes,
+        "Body bytes received from backing stores";
+    store_seconds: Family<StoreLabels, Histogram> = Family::new_with_constructor(store_seconds)
+        => "store_reply" in Unit::Seconds,
+        "Time until the store's response headers arrive";
+    store_cost: Family<MountLabels, Gauge<f64, AtomicU64>> => "store_cost",
+        "Cost of store requests and transfers since startup, based on the mount's prices";
+    store_cost_avoided: Family<MountLabels, Gauge<f64, AtomicU64>> => "store_cost_avoided",
+        "Cost of store requests and transfers avoided by the cache since startup";
+    store_request_limit: Family<StoreAddressLabels, RateGauge>
+        => "store_request_limit" in Unit::Other("per_second".to_owned()),
+        "Request rate the store can sustain, estimated from its throttling responses; 0: no limit";
+    /// That is, with the status 429 or 503.
+    store_throttled: Family<MountLabels, Counter> => "store_throttled",
+        "Throttling responses from the store";
+    store_hedges: Family<MountLabels, Counter> => "store_hedges",
+        "Hedged requests, sent because the original request was slow";
+    store_hedges_won: Family<MountLabels, Counter> => "store_hedges_won",
+        "Hedged requests that completed before the original";
+    store_waiting: Family<WaitingLabels, CountGauge> => "store_waiting",
+        "Requests and bodies waiting for the store's budget, by class";
+    reads: Family<ReadLabels, Counter> => "reads",
+        "Reads served, by cache outcome";
+    read_bytes: Family<SourceLabels, Counter> => "read" in Unit::Bytes,
+        "Bytes served to readers, by source; load: bytes cached by a load and not served";
+    stats: Family<ReadLabels, Counter> => "stats",
+        "Metadata lookups served, by cache outcome";
+    pages_resident_bytes: Gauge => "pages_resident" in Unit::Bytes,
+        "Disk space allocated to cached pages";
+    pages_capacity_bytes: Gauge => "pages_capacity" in Unit::Bytes,
+        "Capacity of the page store";
+    pages_filled: Counter => "pages_filled",
+        "Pages written";
+    pages_evicted: Counter => "pages_evicted",
+        "Pages evicted to free space";
+    evicted_for_memory: Counter => "evicted_for_memory",
+        "Evictions caused by the in-memory page index reaching its memory limit";
+    /// The causes are a lack of space, a full queue and a failing disk.
+    pages_not_kept: Counter => "pages_not_kept",
+        "Pages fetched but not cached";
+    pages_corrupt: Counter => "pages_corrupt",
+        "Pages that failed their checksum and were dropped";
+    pages_scrubbed_bytes: Counter => "pages_scrubbed" in Unit::Bytes,
+        "Bytes of cached pages verified by the scrubber";
+    pages_rotten: Counter => "pages_rotten",
+        "Corrupt pages found and dropped by the scrubber";
+    /// It is 0 until every directory has completed a pass.
+    scrub_passed_seconds: Gauge => "scrub_passed" in Unit::Seconds,
+        "Unix time of the last complete scrub pass, oldest over all cache directories";
+    cache_directory_faults: Counter => "cache_directory_faults",
+        "Times a cache directory went out of service because its disk failed";
+    cache_directories_out: Gauge => "cache_directories_out",
+        "Cache directories out of service because their disk failed";
+    cache_directories_full: Gauge => "cache_directories_full",
+        "Cache directories limited to less than their capacity because their file system is full";
+    /// That happens if its disk is full, failing or too slow.
+    metadata_dropped: Counter => "metadata_dropped",
+        "File metadata and residency records that the metadata store had to drop";
+    memory_used_bytes: Gauge => "memory_used" in Unit::Bytes,
+        "Memory budget in use";
+    memory_budget_bytes: Gauge => "memory_budget" in Unit::Bytes,
+        "Memory budget of the process";
+    front_end_requests: Family<FrontEndLabels, Counter> => "face_requests",
+        "Front-end requests, by operation and response code";
+    not_uploaded: Family<WaitingKind, CountGauge> => "not_uploaded",
+        "Local files and multipart uploads not yet uploaded to their store";
+    not_uploaded_bytes: Family<WaitingKind, CountGauge> => "not_uploaded" in Unit::Bytes,
+        "Local bytes not yet uploaded to their store";
+    access_log_missing: Counter => "access_log_missing_lines",
+        "Access log lines dropped because the disk was full or slow";
+    passthrough_bytes: Counter => "passthrough_opened" in Unit::Bytes,
+        "Total size of files opened in FUSE passthrough mode, counted on each open; the bytes \
+         actually read are unknown";
+}
 
-impl Default for StoreLatencies {
-    fn default() -> Self {
-        const BUCKETS: [f64; 14] =
-            [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0];
-        Self(Family::new_with_constructor(|| Histogram::new(BUCKETS)))
-    }
+fn store_seconds() -> Histogram {
+    Histogram::new([
+        0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0,
+    ])
 }
 
 impl Metrics {
@@ -234,69 +261,6 @@ impl Metrics {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// Registers every metric in `registry` with the prefix `larder`.
-    pub fn register(&self, registry: &mut Registry) {
-        let registry = registry.sub_registry_with_prefix("larder");
-        self.register_store(registry);
-        self.register_store_budget(registry);
-        self.register_pages(registry);
-        registry.register_collector(Box::new(Arc::clone(&self.requests)));
-        let bytes = || Unit::Bytes;
-        registry.register("reads", "Reads served, by cache outcome", self.reads.clone());
-        registry.register_with_unit(
-            "read",
-            "Bytes served to readers, by source; load: bytes cached by a load and not served",
-            bytes(),
-            self.read_bytes.clone(),
-        );
-        registry.register("stats", "Metadata lookups served, by cache outcome", self.stats.clone());
-        registry.register(
-            "metadata_dropped",
-            "File metadata and residency records that the metadata store had to drop",
-            self.metadata_dropped.clone(),
-        );
-        registry.register_with_unit(
-            "memory_used",
-            "Memory budget in use",
-            bytes(),
-            self.memory_used_bytes.clone(),
-        );
-        registry.register_with_unit(
-            "memory_budget",
-            "Memory budget of the process",
-            bytes(),
-            self.memory_budget_bytes.clone(),
-        );
-        registry.register(
-            "face_requests",
-            "Front-end requests, by operation and response code",
-            self.front_end_requests.clone(),
-        );
-        registry.register(
-            "not_uploaded",
-            "Local files and multipart uploads not yet uploaded to their store",
-            self.not_uploaded.clone(),
-        );
-        registry.register_with_unit(
-            "not_uploaded",
-            "Local bytes not yet uploaded to their store",
-            bytes(),
-            self.not_uploaded_bytes.clone(),
-        );
-        registry.register(
-            "access_log_missing_lines",
-            "Access log lines dropped because the disk was full or slow",
-            self.access_log_missing.clone(),
-        );
-        registry.register_with_unit(
-            "passthrough_opened",
-            "Total size of files opened in FUSE passthrough mode, counted on each open; the \
-             bytes actually read are unknown",
-            bytes(),
-            self.passthrough_bytes.clone(),
-        );
     }
 
     /// Returns the totals for one mount's store, summed over all operations and outcomes.
@@ -315,134 +279,5 @@ impl Metrics {
             totals.read_bytes += self.store_read_bytes.get(&labels).map_or(0, |count| count.get());
         }
         totals
-    }
-
-    fn register_store(&self, registry: &mut Registry) {
-        registry.register(
-            "store_requests",
-            "Requests sent to backing stores, including retries",
-            self.store_requests.clone(),
-        );
-        registry.register_with_unit(
-            "store_read",
-            "Body bytes received from backing stores",
-            Unit::Bytes,
-            self.store_read_bytes.clone(),
-        );
-        registry.register_with_unit(
-            "store_reply",
-            "Time until the store's response headers arrive",
-            Unit::Seconds,
-            self.store_seconds.0.clone(),
-        );
-        registry.register(
-            "store_cost",
-            "Cost of store requests and transfers since startup, based on the mount's prices",
-            self.store_cost.clone(),
-        );
-        registry.register(
-            "store_cost_avoided",
-            "Cost of store requests and transfers avoided by the cache since startup",
-            self.store_cost_avoided.clone(),
-        );
-    }
-
-    fn register_store_budget(&self, registry: &mut Registry) {
-        registry.register_with_unit(
-            "store_request_limit",
-            "Request rate the store can sustain, estimated from its throttling responses; 0: no \
-             limit",
-            Unit::Other("per_second".to_owned()),
-            self.store_request_limit.clone(),
-        );
-        registry.register(
-            "store_throttled",
-            "Throttling responses from the store",
-            self.store_throttled.clone(),
-        );
-        registry.register(
-            "store_hedges",
-            "Hedged requests, sent because the original request was slow",
-            self.store_hedges.clone(),
-        );
-        registry.register(
-            "store_hedges_won",
-            "Hedged requests that completed before the original",
-            self.store_hedges_won.clone(),
-        );
-        registry.register(
-            "store_waiting",
-            "Requests and bodies waiting for the store's budget, by class",
-            self.store_waiting.clone(),
-        );
-    }
-
-    fn register_pages(&self, registry: &mut Registry) {
-        registry.register_with_unit(
-            "pages_resident",
-            "Disk space allocated to cached pages",
-            Unit::Bytes,
-            self.pages_resident_bytes.clone(),
-        );
-        registry.register_with_unit(
-            "pages_capacity",
-            "Capacity of the page store",
-            Unit::Bytes,
-            self.pages_capacity_bytes.clone(),
-        );
-        registry.register("pages_filled", "Pages written", self.pages_filled.clone());
-        registry.register(
-            "pages_evicted",
-            "Pages evicted to free space",
-            self.pages_evicted.clone(),
-        );
-        registry.register(
-            "evicted_for_memory",
-            "Evictions caused by the in-memory page index reaching its memory limit",
-            self.evicted_for_memory.clone(),
-        );
-        registry.register(
-            "pages_not_kept",
-            "Pages fetched but not cached",
-            self.pages_not_kept.clone(),
-        );
-        registry.register(
-            "pages_corrupt",
-            "Pages that failed their checksum and were dropped",
-            self.pages_corrupt.clone(),
-        );
-        registry.register_with_unit(
-            "pages_scrubbed",
-            "Bytes of cached pages verified by the scrubber",
-            Unit::Bytes,
-            self.pages_scrubbed_bytes.clone(),
-        );
-        registry.register(
-            "pages_rotten",
-            "Corrupt pages found and dropped by the scrubber",
-            self.pages_rotten.clone(),
-        );
-        registry.register_with_unit(
-            "scrub_passed",
-            "Unix time of the last complete scrub pass, oldest over all cache directories",
-            Unit::Seconds,
-            self.scrub_passed_seconds.clone(),
-        );
-        registry.register(
-            "cache_directory_faults",
-            "Times a cache directory went out of service because its disk failed",
-            self.cache_directory_faults.clone(),
-        );
-        registry.register(
-            "cache_directories_out",
-            "Cache directories out of service because their disk failed",
-            self.cache_directories_out.clone(),
-        );
-        registry.register(
-            "cache_directories_full",
-            "Cache directories limited to less than their capacity because their file system is \
-             full",
-            self.cache_directories_full.clone(),
-        );
     }
 }

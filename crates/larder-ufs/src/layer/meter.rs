@@ -48,7 +48,7 @@ impl Meter {
         let result = request.await;
         guard.outcome = result.as_ref().map_or_else(|error| outcome(error.kind()), |_| "ok");
         let seconds = self.clock.elapsed().saturating_sub(start).as_secs_f64();
-        self.metrics.store_seconds.0.get_or_create(&self.labels(operation)).observe(seconds);
+        self.metrics.store_seconds.get_or_create(&self.labels(operation)).observe(seconds);
         result
     }
 
