@@ -7,9 +7,7 @@ use larder_core::{Clock, MemoryBudget, Metrics};
 use larder_protocol::wire::service::Services;
 use larder_rights::AccessControl;
 
-use crate::{
-    corrupt_parquet::CorruptParquetFiles, mount_table::MountTable, prefetch::SiblingPrefetcher,
-};
+use crate::{corrupt_parquet::CorruptParquetFiles, mount_table::MountTable};
 
 /// The state that several components share. Components do not hold this struct: each constructor
 /// clones the fields it needs.
@@ -18,7 +16,6 @@ pub(crate) struct Resources {
     pub(crate) worker: Services,
     pub(crate) mounts: Arc<MountTable>,
     pub(crate) rights: Arc<AccessControl>,
-    pub(crate) siblings: Arc<SiblingPrefetcher>,
     pub(crate) corrupt_parquet: Arc<CorruptParquetFiles>,
     pub(crate) budget: MemoryBudget,
     pub(crate) clock: Clock,

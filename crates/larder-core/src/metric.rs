@@ -13,7 +13,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::request::RequestTracker;
+use crate::{PrefetchScheduler, request::RequestTracker};
 
 /// Labels for store requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -148,11 +148,14 @@ macro_rules! metrics {
             $(#[doc = concat!($help, ".")] $(#[$doc])* pub $field: $type,)*
             /// The latency of front-end requests, and those that are waiting.
             pub requests: Arc<RequestTracker>,
+            /// What each predictor has fetched and left unread, and the scheduler that acts on it.
+            pub prefetch: Arc<PrefetchScheduler>,
         }
 
         impl Default for Metrics {
             fn default() -> Self {
-                Self { $($field: metrics!(@new $($new)?),)* requests: Arc::default() }
+                let (requests, prefetch) = Default::default();
+                Self { $($field: metrics!(@new $($new)?),)* requests, prefetch }
             }
         }
 
@@ -164,6 +167,7 @@ macro_rules! metrics {
                     Some(it) => registry.register_with_unit($name, $help, it, self.$field.clone()),
                     None => registry.register($name, $help, self.$field.clone()),
                 })*
+                self.prefetch.register(registry);
                 registry.register_collector(Box::new(Arc::clone(&self.requests)));
             }
         }

@@ -13,7 +13,10 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, MountName, Path, RangeSpec, Result};
+use larder_core::{
+    Clock, Error, MountName, Path, Predictor, PrefetchScheduler, RangeSpec, Result,
+    prefetch::PrefetchPermit,
+};
 use larder_protocol::wire::{
     batch::BatchScope,
     prefetch::{PrefetchRequest, Prefetched},
@@ -34,8 +37,6 @@ use crate::{
     resources::Resources,
 };
 
-/// Maximum prefetches in flight. A store's default limit admits a few more background requests.
-const IN_FLIGHT_MAX: usize = 96;
 /// Unread data may fill the cache, or a key's quota, divided by this value.
 const UNREAD_DIVISOR: u64 = 4;
 /// Waiting entries may take the memory budget divided by this value.
@@ -75,6 +76,7 @@ pub struct AnnouncementReply {
 pub(crate) struct Announcer {
     state: Mutex<AnnouncerState>,
     announced: Notify,
+    scheduler: Arc<PrefetchScheduler>,
     worker: Arc<dyn LoadService>,
     mounts: Arc<MountTable>,
     clock: Clock,
@@ -103,6 +105,7 @@ struct InFlight {
     announcer: Arc<Announcer>,
     ticket: Ticket,
     fetched: Option<Prefetched>,
+    _permit: PrefetchPermit,
 }
 
 impl Announcer {
@@ -120,6 +123,7 @@ impl Announcer {
                 is_dispatching: false,
             }),
             announced: Notify::new(),
+            scheduler: Arc::clone(&resources.metrics.prefetch),
             worker: Arc::clone(&resources.worker.loads),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
@@ -226,9 +230,11 @@ impl Announcer {
                 (swept_at, interval) =
                     (Some(now), if has_freed { SWEEP_INTERVAL_MIN } else { longer });
             }
-            while running.len() < IN_FLIGHT_MAX {
+            // Without room, entries stay in their queues until the next turn of this loop.
+            while let Some(_permit) = self.scheduler.try_admit(Predictor::Announced) {
                 let Some((ticket, file, cancelled)) = self.start_next() else { break };
-                let in_flight = InFlight { announcer: Arc::clone(&self), ticket, fetched: None };
+                let announcer = Arc::clone(&self);
+                let in_flight = InFlight { announcer, ticket, fetched: None, _permit };
                 running.spawn(in_flight.run(file, cancelled));
             }
             let next_sweep = (swept_at.unwrap_or(now) + interval).saturating_sub(now);

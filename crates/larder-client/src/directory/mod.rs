@@ -8,7 +8,6 @@
 
 mod lookup;
 mod node;
-mod open_predictor;
 mod slow_listings;
 mod strategy;
 mod tree;

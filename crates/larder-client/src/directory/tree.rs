@@ -4,7 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use larder_core::{Clock, Error, ErrorKind, Freshness, Key, Path, Result, request};
+use larder_core::{
+    Clock, Error, ErrorKind, Freshness, Key, Path, Result, prefetch::StatPredictor, request,
+};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, LeafRequest, ListPage, ListReply, ListRequest, ListStart, OnExpired,
@@ -16,7 +18,6 @@ use larder_protocol::wire::{
 use super::{
     lookup::OnOpaque,
     node::{DirectoryEntry, DirectoryPage, LookupResult, Node, child},
-    open_predictor::OpenPredictor,
     slow_listings::SlowListings,
     strategy::{LookupHistory, LookupStrategy},
 };
@@ -32,7 +33,7 @@ const CONCURRENT_STATS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct DirectoryTree {
     pub(super) lookup_history: LookupHistory,
-    pub(crate) opens: OpenPredictor,
+    pub(crate) opens: Arc<StatPredictor>,
     pub(super) slow_listings: SlowListings,
     pub(super) worker: Arc<WorkerLink<dyn MetadataService>>,
     mounts: Arc<MountTable>,
@@ -42,14 +43,18 @@ pub(crate) struct DirectoryTree {
 }
 
 impl DirectoryTree {
-    pub(crate) fn new(resources: &Resources, authorizer: &Arc<Authorizer>) -> Arc<Self> {
+    pub(crate) fn new(
+        resources: &Resources,
+        authorizer: &Arc<Authorizer>,
+        siblings: &Arc<SiblingPrefetcher>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             lookup_history: LookupHistory::default(),
-            opens: OpenPredictor::default(),
+            opens: Arc::clone(&resources.metrics.prefetch.stats),
             slow_listings: SlowListings::default(),
             worker: WorkerLink::new(&resources.worker.metadata, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
-            siblings: Arc::clone(&resources.siblings),
+            siblings: Arc::clone(siblings),
             clock: resources.clock.clone(),
             authorizer: Arc::clone(authorizer),
         })

@@ -92,7 +92,6 @@ impl Filesystem {
             worker,
             mounts: MountTable::new(mounts),
             rights,
-            siblings: Arc::default(),
             corrupt_parquet: Arc::default(),
             budget,
             clock,
@@ -101,8 +100,8 @@ impl Filesystem {
         let authorizer = Authorizer::new(&resources);
         let delegated = DelegatedAuth::new(&resources, &authorizer);
         let transfers = TransferLimiter::new(&resources, &authorizer);
-        let tree = DirectoryTree::new(&resources, &authorizer);
         let prefetcher = Prefetcher::new(&resources, &transfers);
+        let tree = DirectoryTree::new(&resources, &authorizer, &prefetcher.siblings);
         let models = OpenModels::new(&resources, &prefetcher);
         Arc::new(Self {
             visibility: Visibility::new(&resources, &authorizer, &delegated),
@@ -119,7 +118,7 @@ impl Filesystem {
             opener: FileOpener::new(&resources, &authorizer, &delegated, &transfers, &tree),
             handles: HandleReader::new(&resources, &transfers, &prefetcher, &models),
             models,
-            local: LocalFiles::new(&resources, FileCompleter::new(&resources, &prefetcher)),
+            local: LocalFiles::new(&resources, FileCompleter::new(&prefetcher)),
             writer: Writer::new(&resources, &authorizer, &transfers),
             authorizer,
             delegated,

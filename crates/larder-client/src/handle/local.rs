@@ -159,7 +159,7 @@ enum CheckResult {
 #[derive(Debug)]
 pub(crate) struct LocalFiles {
     checked: Arc<CheckedFiles>,
-    completer: Arc<FileCompleter>,
+    completer: FileCompleter,
     corrupt_parquet: Arc<CorruptParquetFiles>,
     worker: Arc<WorkerLink<dyn ReadService>>,
     clock: Clock,
@@ -167,7 +167,7 @@ pub(crate) struct LocalFiles {
 }
 
 impl LocalFiles {
-    pub(crate) fn new(resources: &Resources, completer: Arc<FileCompleter>) -> Arc<Self> {
+    pub(crate) fn new(resources: &Resources, completer: FileCompleter) -> Arc<Self> {
         Arc::new(Self {
             checked: Arc::default(),
             completer,

@@ -5,7 +5,7 @@ use std::{mem::take, pin::pin, sync::Arc};
 
 use futures::FutureExt;
 use larder_core::{
-    ByteRange, Clock, Error, Result,
+    ByteRange, Clock, Error, Predictor, Result,
     request::{self, Wait},
 };
 use larder_protocol::wire::{
@@ -160,7 +160,8 @@ impl HandleReader {
         handle.check_mount(&self.mounts)?;
         handle.report_repeated();
         self.transfers.charge(handle.guard.as_ref(), &handle.path);
-        self.fill(handle, range, ahead.min(self.prefetcher.readahead_limit()), into).await?;
+        let ahead = ahead.min(self.prefetcher.window_max(Predictor::Sequential));
+        self.fill(handle, range, ahead, into).await?;
         self.corrupt_parquet.check_footer(&handle.path, handle.status.length, range.end, into);
         if let Some(model) = handle.model.get().filter(|_| range.start == 0) {
             model.record_first_bytes(into);
@@ -290,9 +291,11 @@ impl HandleReader {
         if outcome == CacheOutcome::Miss {
             self.record_model_miss(handle, range);
         }
-        let next = handle.reads().strides.plan(outcome, self.prefetcher.readahead_limit(), length);
+        let bytes = self.prefetcher.window_max(Predictor::Stride);
+        let next = handle.reads().strides.plan(outcome, bytes, length);
         if let Some(next) = next {
-            self.prefetcher.prefetch_ranges(&handle.runtime, &handle.path, &handle.status, next);
+            let file = (&handle.path, &handle.status);
+            self.prefetcher.prefetch_ranges(&handle.runtime, Predictor::Stride, file, next);
         }
     }
 

@@ -1,13 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Predicts what a reader will need next from its reads so far. [`Prefetcher`] sends the
-//! resulting load requests to the worker.
+//! Fetches what readers will need next. Eleven predictors say what that is:
 //!
-//! - `sequential` detects forward reads of an open file, and extends the read's own fetch.
-//! - `stride` detects reads at a constant stride, backwards or with gaps. The predicted pages are
-//!   loaded in the background, and a read that reaches them joins the fetch.
-//! - `ranges` tracks strides for clients that request range after range without opening the file.
-//! - `siblings` detects scans through a directory of small files.
-//! - `model` predicts the tensors that a reader of a model file needs.
+//! | predictor | evidence | where |
+//! |---|---|---|
+//! | sequential | forward reads of an open file; extends the read's own fetch | `sequential` |
+//! | stride | reads at a constant stride, backwards or with gaps | `stride` |
+//! | ranges | a stride in requests for ranges of a file that is not open | `ranges` |
+//! | siblings | a scan through a directory of small files | `siblings` |
+//! | model | reads of the tensors of a model file | `model` |
+//! | announced | the caller's own list | `batch/announcer.rs` |
+//! | completion | a partly cached file that is read again and again | `handle/completion.rs` |
+//! | footer | a first read at the end; extends its fetch | `larder-worker/src/miss/tail.rs` |
+//! | head, lookup | reads that follow stats | `larder-core/src/prefetch/stats.rs` |
+//! | metadata | stats in name order | `larder-fuse/src/changes/prefetch.rs` |
+//!
+//! A predictor sizes the window of one reader. The [`larder_core::PrefetchScheduler`], which the
+//! client shares with the worker, decides how much of it is fetched:
+//! - **Budget.** A prefetch that does not extend a read's fetch needs a permit. A predictor gets
+//!   at most as many as it leaves free, so none starves another.
+//! - **Waste.** The worker reports each prefetched page when it arrives and when it is first read
+//!   (`larder-worker/src/miss/unread.rs`). A predictor whose pages mostly stay unread backs off to
+//!   a small *allowance*, which grows as they are read again. Announcements never back off.
 
 mod model;
 mod prefetcher;
@@ -102,11 +115,6 @@ impl StridePrefetcher {
         }
     }
 
-    /// Returns whether the next reads are predictable.
-    pub(crate) fn is_regular(&self) -> bool {
-        self.detector.is_regular()
-    }
-
     /// Returns the ranges to prefetch, at most `bytes` in total, from a file of `length` bytes.
     /// `outcome` is the cache outcome of the last recorded read.
     pub(crate) fn plan(
@@ -115,7 +123,7 @@ impl StridePrefetcher {
         bytes: u64,
         length: u64,
     ) -> Option<PrefetchPlan> {
-        if !self.is_regular() {
+        if !self.detector.is_regular() {
             return None;
         }
         let was_resident = matches!(outcome, CacheOutcome::Hit | CacheOutcome::Revalidated);
@@ -131,7 +139,7 @@ impl StridePrefetcher {
     fn is_effective(&mut self, was_resident: bool) -> bool {
         let Some(outcomes) = &self.outcomes else { return true };
         let in_flight = Arc::strong_count(outcomes) - 1;
-        if self.detector.is_expected() {
+        if self.detector.is_expected {
             self.hits += u32::from(was_resident);
             self.misses += u32::from(!was_resident && in_flight == 0);
         }

@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use larder_core::{ByteRange, FileId, FileStatus, Freshness, MemoryBudget, Path, Result};
+use larder_core::{
+    ByteRange, Clock, FileStatus, Freshness, MemoryBudget, PAGE_SIZE, Path, Predictor,
+    PrefetchScheduler, Result,
+};
 use larder_protocol::wire::{
     message::{CacheOutcome, LoadPart, LoadReply, LoadRequest, ReadHead},
     service::LoadService,
@@ -14,7 +17,9 @@ use tokio::runtime;
 use crate::{
     auth::{TransferGuard, TransferLimiter},
     mount_table::MountTable,
-    prefetch::{ActiveRead, PrefetchPlan, RangeReadTracker, SiblingPrefetcher},
+    prefetch::{
+        ActiveRead, PrefetchPlan, RangeReadTracker, SiblingPrefetcher, siblings::PrefetchLimits,
+    },
     resources::Resources,
     worker_link::WorkerLink,
 };
@@ -22,11 +27,13 @@ use crate::{
 /// Sends the load requests for predicted reads to the worker.
 #[derive(Debug)]
 pub(crate) struct Prefetcher {
-    ranges: RangeReadTracker,
-    worker: Arc<WorkerLink<dyn LoadService>>,
+    pub(crate) ranges: RangeReadTracker,
+    pub(crate) siblings: Arc<SiblingPrefetcher>,
+    pub(crate) scheduler: Arc<PrefetchScheduler>,
+    pub(crate) worker: Arc<WorkerLink<dyn LoadService>>,
+    pub(super) budget: MemoryBudget,
+    pub(super) clock: Clock,
     mounts: Arc<MountTable>,
-    siblings: Arc<SiblingPrefetcher>,
-    budget: MemoryBudget,
     transfers: Arc<TransferLimiter>,
 }
 
@@ -34,10 +41,12 @@ impl Prefetcher {
     pub(crate) fn new(resources: &Resources, transfers: &Arc<TransferLimiter>) -> Arc<Self> {
         Arc::new(Self {
             ranges: RangeReadTracker::default(),
+            siblings: Arc::default(),
+            scheduler: Arc::clone(&resources.metrics.prefetch),
             worker: WorkerLink::new(&resources.worker.loads, &resources.clock),
-            mounts: Arc::clone(&resources.mounts),
-            siblings: Arc::clone(&resources.siblings),
             budget: resources.budget.clone(),
+            clock: resources.clock.clone(),
+            mounts: Arc::clone(&resources.mounts),
             transfers: Arc::clone(transfers),
         })
     }
@@ -46,28 +55,26 @@ impl Prefetcher {
     pub(crate) fn prefetch_ranges(
         &self,
         runtime: &runtime::Handle,
-        path: &Path,
-        status: &FileStatus,
+        predictor: Predictor,
+        (path, status): (&Path, &FileStatus),
         plan: PrefetchPlan,
     ) {
         for range in plan.ranges {
             let outcomes = Arc::clone(&plan.outcomes);
-            let load = self.load_range(path, status, range);
-            runtime.spawn(async move { outcomes.record(&load.await) });
+            let load = self.load_range(predictor, path, status, range);
+            self.scheduler.spawn(runtime, predictor, async move { outcomes.record(&load.await) });
         }
     }
 
     /// Returns a future that prefetches one range. Dropping it cancels the fetch.
     pub(crate) fn load_range(
         &self,
+        predictor: Predictor,
         path: &Path,
         status: &FileStatus,
         range: ByteRange,
     ) -> impl Future<Output = Result<LoadReply>> + use<> {
-        let worker = Arc::clone(&self.worker);
-        let part = Some(LoadPart { status: status.clone(), range });
-        let request = LoadRequest { part, is_prefetch: true, ..LoadRequest::whole(path.clone()) };
-        async move { worker.with_timeout(worker.load(request)).await }
+        self.load(predictor, path, Some(LoadPart { status: status.clone(), range }))
     }
 
     /// Prefetches the files likely to be read next. Called when a read reaches the end of a file.
@@ -78,16 +85,17 @@ impl Prefetcher {
         guard: Option<&TransferGuard>,
         outcome: CacheOutcome,
     ) {
-        let was_resident = outcome == CacheOutcome::Hit;
-        for path in self.siblings.record_read(read, was_resident, self.readahead_limit()) {
+        let predictor = Predictor::Siblings;
+        let bytes = self.window_max(predictor);
+        // Limit the number of files by memory too: each fetch holds at least one page, however
+        // small the file.
+        let files = (bytes / PAGE_SIZE).min(self.scheduler.room(predictor) as u64) as usize;
+        let limits = PrefetchLimits { files, bytes };
+        for path in self.siblings.record_read(read, outcome == CacheOutcome::Hit, limits) {
             self.transfers.charge(guard, &path);
-            let siblings = Arc::clone(&self.siblings);
-            let worker = Arc::clone(&self.worker);
-            runtime.spawn(async move {
-                let request = LoadRequest { is_prefetch: true, ..LoadRequest::whole(path.clone()) };
-                let reply = worker.with_timeout(worker.load(request)).await;
-                siblings.record_outcome(&path, &reply);
-            });
+            let (siblings, load) = (Arc::clone(&self.siblings), self.load(predictor, &path, None));
+            let prefetch = async move { siblings.record_outcome(&path, &load.await) };
+            self.scheduler.spawn(runtime, predictor, prefetch);
         }
     }
 
@@ -100,22 +108,27 @@ impl Prefetcher {
         if always_revalidates.unwrap_or(true) {
             return;
         }
-        let length = head.status.length;
-        let next = self.ranges.plan(active, head.outcome, self.readahead_limit(), length);
-        if let Some(next) = next {
-            self.prefetch_ranges(&runtime::Handle::current(), path, &head.status, next);
+        let (file, bytes) = ((path, &head.status), self.window_max(Predictor::Ranges));
+        if let Some(next) = self.ranges.plan(active, head.outcome, bytes, head.status.length) {
+            self.prefetch_ranges(&runtime::Handle::current(), Predictor::Ranges, file, next);
         }
     }
 
-    /// Returns the readahead limit in bytes: zero while over half of the memory budget is in use.
-    pub(crate) fn readahead_limit(&self) -> u64 {
+    /// Returns how many bytes `predictor` may fetch ahead of one reader: none while over half of
+    /// the memory budget is in use.
+    pub(crate) fn window_max(&self, predictor: Predictor) -> u64 {
         let (used, total) = (self.budget.used(), self.budget.total());
-        if used > total / 2 { 0 } else { total / 4 }
+        if used > total / 2 { 0 } else { self.scheduler.allowance(predictor).min(total / 4) }
     }
 
-    /// Records a range request for stride detection. Hold the returned guard until the last byte of
-    /// the range is sent.
-    pub(crate) fn record_range(&self, file: FileId, range: ByteRange) -> ActiveRead {
-        self.ranges.record(file, range)
+    fn load(
+        &self,
+        predictor: Predictor,
+        path: &Path,
+        part: Option<LoadPart>,
+    ) -> impl Future<Output = Result<LoadReply>> + use<> {
+        let (worker, predictor) = (Arc::clone(&self.worker), Some(predictor));
+        let request = LoadRequest { part, predictor, ..LoadRequest::whole(path.clone()) };
+        async move { worker.with_timeout(worker.load(request)).await }
     }
 }

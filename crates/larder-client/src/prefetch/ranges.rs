@@ -66,7 +66,7 @@ impl RangeReadTracker {
         if range.end <= FILE_LENGTH_MAX {
             slot.prefetcher.record(range);
         }
-        let is_regular = is_alone && slot.prefetcher.is_regular();
+        let is_regular = is_alone && slot.prefetcher.detector.is_regular();
         ActiveRead { file, is_regular, _read: Arc::clone(&slot.reads) }
     }
 

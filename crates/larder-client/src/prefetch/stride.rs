@@ -48,7 +48,7 @@ pub(crate) struct StrideDetector {
     /// How many predicted reads after the last actual read have been prefetched.
     ahead: u32,
     /// Whether the last read had been prefetched.
-    is_expected: bool,
+    pub(super) is_expected: bool,
 }
 
 impl StrideDetector {
@@ -79,11 +79,6 @@ impl StrideDetector {
     /// Returns whether the next reads are predictable.
     pub(crate) fn is_regular(&self) -> bool {
         self.count >= STEPS_MIN && self.step != 0
-    }
-
-    /// Returns whether the last read had been prefetched.
-    pub(crate) fn is_expected(&self) -> bool {
-        self.is_expected
     }
 
     /// Resets the prefetch position, after the prefetched data turned out to be cached already.

@@ -123,7 +123,7 @@ impl StreamReader {
         let file = self.mounts.file_id(path)?;
         let active = match options.span {
             RangeSpec::Range(range) if !options.for_peer => {
-                Some(self.prefetcher.record_range(file, range))
+                Some(self.prefetcher.ranges.record(file, range))
             }
             RangeSpec::Range(_) | RangeSpec::All | RangeSpec::From(_) | RangeSpec::Last(_) => None,
         };

@@ -10,7 +10,8 @@ use larder_client::{
     write::{ByteStream, Precondition, WriteRequest},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Result, RetryPolicy,
+    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Predictor, Result,
+    RetryPolicy,
 };
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
@@ -18,6 +19,7 @@ use larder_staging::{
 
 use super::remove::first_two;
 use crate::{
+    changes::prefetch::ENTRY_BYTES,
     errno::errno_error,
     inode::{Inode, ROOT},
     namespace::ResolvedEntry,
@@ -161,10 +163,13 @@ impl Tree {
         resolved: ResolvedEntry,
     ) -> Result<ResolvedEntry> {
         let Inode::File(path, status) = &resolved.inode else { return Ok(resolved) };
+        let filesystem = self.namespace.filesystem();
+        if self.scan_detector.record_read(path) {
+            filesystem.metrics().prefetch.record_read(Predictor::Metadata, ENTRY_BYTES);
+        }
         if status.attributes.is_some() {
             return Ok(resolved);
         }
-        let filesystem = self.namespace.filesystem();
         let StatReply { status, outcome, .. } =
             filesystem.stat_looked_up(&current_grant(), path).await?;
         match outcome {

@@ -11,19 +11,23 @@ use larder_client::{
     Caller,
     message::{ListRequest, ListStart, StatRequest},
 };
-use larder_core::Path;
+use larder_core::{Path, Predictor};
 
 use crate::tree::Tree;
 
 /// Number of files per prefetch.
 const PREFETCH_FILES: u32 = 128;
-/// Maximum concurrent prefetch requests.
+/// Maximum concurrent requests for one scan.
 const CONCURRENCY: usize = 32;
+/// The bytes that a file's metadata counts as: about the size of the store's response.
+pub(super) const ENTRY_BYTES: u64 = 1 << 10;
 
 impl Tree {
     /// Records a metadata cache miss for `name` in `directory`, and prefetches the following files
     /// if a scan is detected.
     pub(super) fn prefetch_metadata(self: &Arc<Self>, directory: &Path, name: &str) {
+        let scheduler = &self.namespace.filesystem().metrics().prefetch;
+        let Some(permit) = scheduler.try_admit(Predictor::Metadata) else { return };
         if !self.scan_detector.record_miss(directory, name) {
             return;
         }
@@ -35,7 +39,7 @@ impl Tree {
             )
         };
         let (tree, directory) = (Arc::clone(self), directory.clone());
-        tokio::spawn(async move {
+        permit.spawn(&tokio::runtime::Handle::current(), async move {
             let (filesystem, larder) = (tree.namespace.filesystem(), Caller::larder());
             // If this fails, each file's metadata is simply fetched on demand.
             let listed = filesystem.list(&larder, request).await;
@@ -46,6 +50,9 @@ impl Tree {
             let paths = reply.page.entries.iter().map(|entry| entry.key.clone());
             let stats = paths.map(|key| {
                 let path = Path::new(directory.mount.clone(), key);
+                if tree.scan_detector.record_unread(&path) {
+                    filesystem.metrics().prefetch.record_fetch(Predictor::Metadata, ENTRY_BYTES);
+                }
                 filesystem.stat(&larder, StatRequest::with_user_metadata(path))
             });
             let stats: Vec<_> = stats.collect();

@@ -3,15 +3,19 @@
 //!
 //! Locking: one mutex guards the state of the scan, and is held only to compare and update it.
 
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::HashSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use larder_core::Path;
 
 /// This many names in ascending order count as a scan.
 const SCAN_THRESHOLD: u32 = 4;
-
 /// A sentinel that sorts after every name.
 const MAX_NAME: &str = "\u{10ffff}";
+/// Maximum prefetched files whose lookup is awaited.
+const UNREAD_MAX: usize = 4096;
 
 /// Tracks the current directory scan.
 #[derive(Debug, Default)]
@@ -24,14 +28,17 @@ struct ScanState {
     in_order: u32,
     /// The last name covered by a prefetch.
     prefetched_until: String,
+    /// The files of any scan that were prefetched and have not been looked up.
+    unread: HashSet<Path>,
 }
 
 impl ScanDetector {
     /// Records a metadata cache miss, and returns whether to prefetch the following files.
     pub(crate) fn record_miss(&self, directory: &Path, name: &str) -> bool {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         if state.directory.as_ref() != Some(directory) || *name <= *state.last {
-            *state = ScanState { directory: Some(directory.clone()), ..ScanState::default() };
+            (state.directory, state.in_order) = (Some(directory.clone()), 0);
+            state.prefetched_until.clear();
         }
         name.clone_into(&mut state.last);
         state.in_order += 1;
@@ -45,15 +52,33 @@ impl ScanDetector {
 
     /// Forgets the names seen so far, because their files are being read.
     pub(crate) fn reset(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).in_order = 0;
+        self.state().in_order = 0;
     }
 
     /// Records that the files up to `until` are being prefetched.
     pub(crate) fn record_prefetch(&self, directory: &Path, until: &str) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         if state.directory.as_ref() == Some(directory) {
             until.clone_into(&mut state.prefetched_until);
         }
+    }
+
+    /// Records the prefetch of `file`, and returns whether it is new.
+    pub(crate) fn record_unread(&self, file: &Path) -> bool {
+        let unread = &mut self.state().unread;
+        if unread.len() >= UNREAD_MAX {
+            unread.clear();
+        }
+        unread.insert(file.clone())
+    }
+
+    /// Records a lookup of `file`, and returns whether it is the first since its prefetch.
+    pub(crate) fn record_read(&self, file: &Path) -> bool {
+        self.state().unread.remove(file)
+    }
+
+    fn state(&self) -> MutexGuard<'_, ScanState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

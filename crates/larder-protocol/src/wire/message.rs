@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Priority, RangeSpec,
+    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, Priority, RangeSpec,
 };
 use serde::{Deserialize, Serialize};
 
@@ -138,9 +138,9 @@ pub struct LoadRequest {
     pub part: Option<LoadPart>,
     /// Whether each piece is cached on the node that owns it instead of on this node.
     pub at_owners: bool,
-    /// Whether this is a prefetch rather than an explicit load. The first read of prefetched data
+    /// Set if this is a prefetch rather than an explicit load. The first read of prefetched data
     /// still counts as a miss.
-    pub is_prefetch: bool,
+    pub predictor: Option<Predictor>,
     /// Whether the store must confirm the version even if the cached metadata is fresh. The same
     /// request returns the data.
     pub revalidates: bool,
@@ -150,7 +150,7 @@ impl LoadRequest {
     /// Creates a request to load an entire file.
     #[must_use]
     pub fn whole(path: Path) -> Self {
-        Self { path, part: None, at_owners: false, is_prefetch: false, revalidates: false }
+        Self { path, part: None, at_owners: false, predictor: None, revalidates: false }
     }
 }
 

@@ -38,6 +38,7 @@ use super::{
     fetch::{Fetch, FetchDemand, FetchSource, ReceivedChunk},
     fetcher::{FetchTask, Fetcher},
     intake::{ChunkIntake, PageAssembler},
+    unread::Prediction,
 };
 use crate::{
     mount::{FileVersion, StreamTracker, ThroughputMeter},
@@ -62,6 +63,7 @@ impl Fetcher {
         self: &Arc<Self>,
         file: FileVersion,
         fetch: Arc<Fetch>,
+        prediction: Prediction,
         body: Option<FetchBody>,
     ) {
         let this = Arc::clone(self);
@@ -79,7 +81,7 @@ impl Fetcher {
         let has_body = body.is_some();
         let waits = fetch.waits.clone();
         let generation = file.mount.history.generation.load(Ordering::SeqCst);
-        let task = self.new_task(file, fetch);
+        let task = self.new_task(file, fetch, prediction);
         let mut driving = waits.run(async move {
             let result = this.pump((&task, generation), body, stream).await;
             if let Err(error) = &result
@@ -113,8 +115,7 @@ impl Fetcher {
         let (mut position, mut resumes) = (fetch.start, 0);
         let mut intake = ChunkIntake::new(&self.budget);
         let mut pages = PageAssembler::new(position, fetch.content.length);
-        let mut meter = ThroughputMeter::default();
-        let mut disk_responsive = true;
+        let (mut meter, mut disk_responsive) = (ThroughputMeter::default(), true);
         loop {
             if disk_responsive && fetch.can_wait_for_disk() && self.is_disk_behind(fetch) {
                 meter.pause();
@@ -147,7 +148,8 @@ impl Fetcher {
                     let (bytes, now) = (received.bytes.len() as u64, self.clock.elapsed());
                     if !is_cached {
                         meter.record(bytes, now, &file.mount.cost);
-                        self.unread.add(fetch.content.id, ByteRange::new(position, received.end()));
+                        let range = ByteRange::new(position, received.end());
+                        self.unread.add(fetch.content, range, task.prediction, now);
                     }
                     let received = fetch.publish(received);
                     if position == fetch.start {
@@ -244,7 +246,7 @@ impl Fetcher {
             false => self.read_from_peers(task, range).await,
         };
         if let Some(reply) = reply {
-            let bytes = self.peer_body(reply, fetch.content.id);
+            let bytes = self.peer_body(reply, task);
             *stream = StreamTracker::uncounted();
             return Ok(FetchBody::from_cache(bytes, end));
         }
@@ -318,7 +320,7 @@ impl Fetcher {
         pages: &mut PageAssembler,
         mut received: ReceivedChunk,
     ) -> u32 {
-        let FetchTask { file, fetch, fence } = task;
+        let FetchTask { file, fetch, fence, .. } = task;
         // Look up the cache rules for every chunk, since they can change during a fetch. Save their
         // revision to detect a change between now and the page write below.
         let revisions = self.rules.revision_handle();

@@ -9,7 +9,10 @@ use std::{
 use larder_core::{ByteRange, ContentId, FileContent, PageIndex};
 use larder_ufs::priority::{Priority, Urgency};
 
-use super::fetch::{Fetch, FetchReader, FetchSource};
+use super::{
+    fetch::{Fetch, FetchReader, FetchSource},
+    unread::Prediction,
+};
 
 /// All in-flight fetches, by content id.
 #[derive(Debug, Default)]
@@ -43,6 +46,7 @@ pub(crate) struct Gap {
     /// Where to fetch from. A read that bypasses the owning peer never joins a fetch from that
     /// peer, because the peer may itself be waiting for this read, which would deadlock.
     pub(crate) source: FetchSource,
+    pub(crate) prediction: Prediction,
 }
 
 impl Gap {
@@ -189,7 +193,7 @@ fn start(fetches: &mut Vec<Arc<Fetch>>, gap: Gap) -> Arc<Fetch> {
 mod tests {
     use std::cell::Cell;
 
-    use larder_core::PAGE_SIZE;
+    use larder_core::{PAGE_SIZE, Predictor};
 
     use super::*;
 
@@ -205,6 +209,7 @@ mod tests {
             urgency: Urgency::Foreground,
             join_distance_max: 0,
             source: FetchSource::Store,
+            prediction: (Predictor::Sequential, ByteRange::new(0, 0)),
         }
     }
 

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use larder_core::{
-    ByteRange, Clock, FileContent, MemoryBudget, PAGE_SIZE, Path, SEGMENT_SIZE, UnixMillis,
+    ByteRange, Clock, FileContent, MemoryBudget, PAGE_SIZE, Path, PrefetchScheduler, SEGMENT_SIZE,
+    UnixMillis,
     page::{self, SMALL_FILE_MAX},
 };
 use larder_pages::{PageStore, RangePart};
@@ -18,7 +19,7 @@ use super::{
     fetch::{Fetch, FetchReader},
     fetch_table::{FetchTable, Gap, JoinOutcome},
     plan::{GapCoalescer, ScanControl},
-    unread::UnreadBytes,
+    unread::{Prediction, UnreadBytes},
 };
 use crate::{
     foundation::Foundation,
@@ -38,13 +39,15 @@ pub(super) struct FetchTask {
     pub(super) fetch: Arc<Fetch>,
     /// Closed if the file was purged after the fetch, or the request that led to it, began.
     pub(super) fence: Arc<Fence>,
+    pub(super) prediction: Prediction,
 }
 
 /// Fetches missing data once for all of its readers, and caches it.
 #[derive(Debug)]
 pub(crate) struct Fetcher {
-    pub(super) fetches: FetchTable,
+    pub(crate) fetches: FetchTable,
     pub(super) unread: UnreadBytes,
+    pub(crate) scheduler: Arc<PrefetchScheduler>,
     pub(super) pages: Arc<PageStore>,
     pub(super) budget: MemoryBudget,
     pub(super) clock: Clock,
@@ -61,7 +64,8 @@ impl Fetcher {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
         Arc::new(Self {
             fetches: FetchTable::default(),
-            unread: UnreadBytes::default(),
+            unread: UnreadBytes::new(&resources.metrics.prefetch),
+            scheduler: Arc::clone(&resources.metrics.prefetch),
             pages: Arc::clone(&resources.pages),
             budget: resources.budget.clone(),
             clock: resources.clock.clone(),
@@ -87,7 +91,7 @@ impl Fetcher {
             JoinOutcome::Resident => None,
             JoinOutcome::Attached(reader) => Some(reader),
             JoinOutcome::Started(fetch, reader) => {
-                self.spawn_fetch(file.clone(), fetch, None);
+                self.spawn_fetch(file.clone(), fetch, gap.prediction, None);
                 Some(reader)
             }
         }
@@ -101,11 +105,12 @@ impl Fetcher {
         mount: &Arc<Mount>,
         path: &Path,
         (content, checked): (Content, UnixMillis),
-        priority: Priority,
+        (priority, prediction): (Priority, Prediction),
     ) -> Option<FetchReader> {
         let Content { status, range, body } = content;
         let start = range.start.div_ceil(PAGE_SIZE) * PAGE_SIZE;
-        let end = if range.end == status.length { range.end } else { floor(range.end) };
+        let end =
+            if range.end == status.length { range.end } else { range.end / PAGE_SIZE * PAGE_SIZE };
         if start >= end {
             return None;
         }
@@ -131,7 +136,7 @@ impl Fetcher {
             self.replaced.readers().leave(whole.id, self.clock.elapsed());
         }
         let skip = start - range.start;
-        self.spawn_fetch(file, fetch, Some(FetchBody::from_store(body, skip)));
+        self.spawn_fetch(file, fetch, prediction, Some(FetchBody::from_store(body, skip)));
         Some(reader)
     }
 
@@ -144,13 +149,18 @@ impl Fetcher {
         missing_to: impl Fn(u64) -> u64,
     ) -> Option<FetchReader> {
         let (fetch, reader) = self.fetches.reserve(gap, missing_to)?;
-        self.spawn_fetch(file.clone(), fetch, None);
+        self.spawn_fetch(file.clone(), fetch, gap.prediction, None);
         Some(reader)
     }
 
     /// Registers a fetch for later purges. Its fence starts closed if a purge has already overtaken
     /// the request that resolved the version.
-    pub(super) fn new_task(&self, file: FileVersion, fetch: Arc<Fetch>) -> FetchTask {
+    pub(super) fn new_task(
+        &self,
+        file: FileVersion,
+        fetch: Arc<Fetch>,
+        prediction: Prediction,
+    ) -> FetchTask {
         // A purge records its time before it closes fences, so one of the two reaches this fetch.
         let fence = self.sinks.fences().add(&file.path);
         if file.mount.history.purges.purged_since(&file.path.key, file.checked)
@@ -158,7 +168,7 @@ impl Fetcher {
         {
             fence.close();
         }
-        FetchTask { file, fetch, fence }
+        FetchTask { file, fetch, fence, prediction }
     }
 
     /// Returns whether over a quarter of the memory budget is in use. Memory beyond that is
@@ -216,17 +226,8 @@ impl Fetcher {
         coalescer.range()
     }
 
-    /// Returns the in-flight fetches.
-    pub(crate) fn fetches(&self) -> &FetchTable {
-        &self.fetches
-    }
-
     /// Returns the fetched bytes that have not been read yet.
     pub(crate) fn unread(&self) -> &UnreadBytes {
         &self.unread
     }
-}
-
-fn floor(offset: u64) -> u64 {
-    offset - offset % PAGE_SIZE
 }

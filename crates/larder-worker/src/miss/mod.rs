@@ -31,4 +31,3 @@ pub(crate) use fetch::{FetchReader, FetchSource, FetchStep, ReceivedChunk};
 pub(crate) use fetch_table::Gap;
 pub(crate) use fetcher::Fetcher;
 pub(crate) use intake::{CompletePage, PageAssembler};
-pub(crate) use tail::TAIL;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, future::ready};
-use larder_core::{ByteRange, ContentId, Error, ErrorKind, FileContent};
+use larder_core::{ByteRange, Error, ErrorKind, FileContent};
 use larder_protocol::wire::peer::{Piece, PiecePart, PieceReply, PieceRequest};
 use larder_ufs::under_storage::ByteStream;
 
@@ -98,13 +98,13 @@ impl Fetcher {
     /// Converts a peer's reply into a byte stream. Ranges that the peer fetched but no client has
     /// read yet are recorded as unread on this node, so that their first read is not counted as a
     /// hit.
-    pub(super) fn peer_body(self: &Arc<Self>, reply: PieceReply, content: ContentId) -> ByteStream {
-        let this = Arc::clone(self);
+    pub(super) fn peer_body(self: &Arc<Self>, reply: PieceReply, task: &FetchTask) -> ByteStream {
+        let (this, content, prediction) = (Arc::clone(self), task.fetch.content, task.prediction);
         let bytes = reply.parts.try_filter_map(move |part| {
             ready(Ok(match part {
                 PiecePart::Bytes(bytes) => Some(bytes),
                 PiecePart::Unread(range) => {
-                    this.unread.add(content, range);
+                    this.unread.add(content, range, prediction, this.clock.elapsed());
                     None
                 }
             }))

@@ -7,13 +7,9 @@
 //! its end, the last [`TAIL`] bytes are fetched. Detection depends only on the access pattern, not
 //! on the file name.
 
-use larder_core::{ByteRange, FileContent, PAGE_SIZE, Path};
+use larder_core::{ByteRange, FileContent, PAGE_SIZE, Path, Predictor, prefetch::TAIL};
 
 use super::fetcher::Fetcher;
-
-/// Size of a footer prefetch. Matches the initial read of Arrow's readers; most footers are
-/// smaller.
-pub(crate) const TAIL: u64 = 64 << 10;
 
 /// Returns the range of the last [`TAIL`] bytes if `requested` is a short read at the end of the
 /// file. For a file of at most [`TAIL`] bytes, always returns the entire range, because the extra
@@ -28,17 +24,21 @@ fn footer_range(length: u64, requested: ByteRange) -> Option<ByteRange> {
 impl Fetcher {
     /// Returns the minimum range to fetch on the first read of a file version, if the read looks
     /// for a footer or the file is small. Returns `None` for files that are excluded from the
-    /// cache.
+    /// cache, and while footers go unread.
     pub(crate) fn tail_to_fetch(
         &self,
         path: &Path,
         content: FileContent,
         requested: ByteRange,
     ) -> Option<ByteRange> {
-        let tail = footer_range(content.length, requested)?;
+        let tail = footer_range(content.length, requested).filter(|_| self.predicts_footers())?;
         let is_first =
             self.pages.presence(content).bytes == 0 && self.fetches.count(content.id) == 0;
         (is_first && !self.rules.bypasses_cache(path)).then_some(tail)
+    }
+
+    pub(crate) fn predicts_footers(&self) -> bool {
+        self.scheduler.allowance(Predictor::Footer) > 0
     }
 }
 

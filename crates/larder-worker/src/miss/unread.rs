@@ -8,6 +8,9 @@
 //! the bytes it loads. When unread bytes are sent to a peer, the peer records them as unread in
 //! turn.
 //!
+//! Pages that a predictor asked for are also recorded under its name, and reported to the prefetch
+//! scheduler when they arrive and when any of their bytes is first read.
+//!
 //! Unread ranges are stored in two generations; the older one is dropped when the newer one is
 //! full. If a range is dropped this way or lost in a restart, its first read counts as a hit.
 //!
@@ -16,42 +19,66 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{PoisonError, RwLock},
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
 };
 
-use larder_core::{ByteRange, ContentId};
+use larder_core::{
+    ByteRange, ContentId, FileContent, PAGE_SIZE, Predictor, PrefetchScheduler, page,
+};
 
 /// Maximum number of ranges per generation; about one megabyte.
 const RANGES_MAX: usize = 16_384;
 
 /// The unread ranges of all contents.
 #[derive(Debug, Default)]
-pub(crate) struct UnreadBytes(RwLock<Generations>);
-
-/// Two generations of unread ranges. No byte is in both.
-#[derive(Debug, Default)]
-struct Generations {
-    newer: Ranges,
-    older: Ranges,
+pub(crate) struct UnreadBytes {
+    /// All unread bytes, and the untouched pages of each predictor.
+    ranges: RwLock<(Generations<()>, Generations<Predictor>)>,
+    scheduler: Arc<PrefetchScheduler>,
 }
 
-/// Disjoint ranges, as a map from content id and start offset to end offset.
-#[derive(Debug, Default)]
-struct Ranges(BTreeMap<(ContentId, u64), u64>);
+/// The predictor of a fetch, and the range in which no reader has asked for its pages.
+pub(crate) type Prediction = (Predictor, ByteRange);
+
+/// Two generations of ranges, the newer one first. No byte is in both.
+#[derive(Debug)]
+struct Generations<T>([Ranges<T>; 2]);
+
+/// Disjoint ranges, as a map from content id and start offset to end offset and value.
+type Ranges<T> = BTreeMap<(ContentId, u64), (u64, T)>;
 
 impl UnreadBytes {
+    pub(crate) fn new(scheduler: &Arc<PrefetchScheduler>) -> Self {
+        Self { ranges: RwLock::default(), scheduler: Arc::clone(scheduler) }
+    }
+
     /// Records bytes fetched from a store. Call this before they become visible to readers.
-    pub(crate) fn add(&self, content: ContentId, range: ByteRange) {
-        let all = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-        all.older.remove(content, range);
-        all.newer.insert(content, range);
-        all.rotate_if_full();
+    pub(crate) fn add(
+        &self,
+        content: FileContent,
+        range: ByteRange,
+        (predictor, predicted): Prediction,
+        now: Duration,
+    ) {
+        self.scheduler.advance(now);
+        let (bytes, pages) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        bytes.insert(content.id, range, ());
+        // A page counts with its first byte, because its reader may leave before the rest arrives.
+        let up = |offset: u64| offset.next_multiple_of(PAGE_SIZE).min(content.length);
+        let begun = ByteRange::new(up(range.start), up(range.end));
+        // A page that is fetched again was evicted, so its earlier prefetch stays unread.
+        pages.remove(content.id, begun);
+        if let Some(begun) = begun.overlap(predicted) {
+            pages.insert(content.id, begun, predictor);
+            self.scheduler.record_fetch(predictor, begun.length());
+        }
     }
 
     /// Returns whether any byte of a range is unread.
     pub(crate) fn overlaps(&self, content: ContentId, range: ByteRange) -> bool {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        all.newer.last_in(content, range).or(all.older.last_in(content, range)).is_some()
+        let (bytes, _) = &*self.ranges.read().unwrap_or_else(PoisonError::into_inner);
+        bytes.overlaps(content, range)
     }
 
     /// Marks a range as read and returns its previously unread subranges, in no particular order.
@@ -59,63 +86,79 @@ impl UnreadBytes {
         if !self.overlaps(content, range) {
             return Vec::new();
         }
-        let all = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let mut claimed = all.newer.remove(content, range);
-        claimed.extend(all.older.remove(content, range));
-        all.rotate_if_full();
-        claimed
+        self.credit_predictors(content, range);
+        let (bytes, _) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        bytes.remove(content, range).into_iter().map(|(range, ())| range).collect()
     }
 
     /// Marks a range as read and returns how many of its bytes were unread.
     pub(crate) fn claim_bytes(&self, content: ContentId, range: ByteRange) -> u64 {
         self.claim(content, range).into_iter().map(ByteRange::length).sum()
     }
-}
 
-impl Generations {
-    /// Drops the older generation and starts a new one if either has too many ranges. The older one
-    /// can grow too, because reading the middle of a range splits it in two.
-    fn rotate_if_full(&mut self) {
-        if self.newer.0.len() > RANGES_MAX || self.older.0.len() > 2 * RANGES_MAX {
-            self.older = std::mem::take(&mut self.newer);
+    /// Counts the prefetched pages that `range` touches as read, without claiming any bytes.
+    pub(crate) fn credit_predictors(&self, content: ContentId, range: ByteRange) {
+        let touched = page::align(range, u64::MAX);
+        if self.ranges.read().unwrap_or_else(PoisonError::into_inner).1.overlaps(content, touched) {
+            let (_, pages) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+            for (read, predictor) in pages.remove(content, touched) {
+                self.scheduler.record_read(predictor, read.length());
+            }
         }
     }
 }
 
-impl Ranges {
-    /// Returns the last stored range that overlaps `range`.
-    fn last_in(&self, content: ContentId, range: ByteRange) -> Option<ByteRange> {
-        let (&(_, start), &end) = self.0.range((content, 0)..(content, range.end)).next_back()?;
-        (end > range.start && !range.is_empty()).then(|| ByteRange::new(start, end))
+impl<T> Default for Generations<T> {
+    fn default() -> Self {
+        Self(Default::default())
+    }
+}
+
+impl<T: Copy + PartialEq> Generations<T> {
+    fn overlaps(&self, content: ContentId, range: ByteRange) -> bool {
+        self.0.iter().any(|ranges| last_in(ranges, content, range).is_some())
     }
 
-    fn insert(&mut self, content: ContentId, range: ByteRange) {
+    fn insert(&mut self, content: ContentId, range: ByteRange, value: T) {
         if range.is_empty() {
             return;
         }
         self.remove(content, range);
         // A body's chunks arrive in order, so merge them into one range.
-        match self.0.range_mut((content, 0)..(content, range.start)).next_back() {
-            Some((_, end)) if *end == range.start => *end = range.end,
-            _ => drop(self.0.insert((content, range.start), range.end)),
+        match self.0[0].range_mut((content, 0)..(content, range.start)).next_back() {
+            Some((_, before)) if *before == (range.start, value) => before.0 = range.end,
+            _ => drop(self.0[0].insert((content, range.start), (range.end, value))),
         }
     }
 
     /// Removes `range` and returns the parts of it that were present.
-    fn remove(&mut self, content: ContentId, range: ByteRange) -> Vec<ByteRange> {
+    fn remove(&mut self, content: ContentId, range: ByteRange) -> Vec<(ByteRange, T)> {
         let mut removed = Vec::new();
-        while let Some(found) = self.last_in(content, range) {
-            self.0.remove(&(content, found.start));
-            if found.start < range.start {
-                self.0.insert((content, found.start), range.start);
+        for ranges in &mut self.0 {
+            while let Some((found, value)) = last_in(ranges, content, range) {
+                ranges.remove(&(content, found.start));
+                if found.start < range.start {
+                    ranges.insert((content, found.start), (range.start, value));
+                }
+                if range.end < found.end {
+                    ranges.insert((content, range.end), (found.end, value));
+                }
+                removed.extend(found.overlap(range).map(|part| (part, value)));
             }
-            if range.end < found.end {
-                self.0.insert((content, range.end), found.end);
-            }
-            removed.extend(found.overlap(range));
+        }
+        // The older generation can grow too, because removing the middle of a range splits it.
+        let [newer, older] = &mut self.0;
+        if newer.len() > RANGES_MAX || older.len() > 2 * RANGES_MAX {
+            *older = std::mem::take(newer);
         }
         removed
     }
+}
+
+/// Returns the last stored range that overlaps `range`.
+fn last_in<T: Copy>(all: &Ranges<T>, id: ContentId, range: ByteRange) -> Option<(ByteRange, T)> {
+    let (&(_, start), &(end, value)) = all.range((id, 0)..(id, range.end)).next_back()?;
+    (end > range.start && !range.is_empty()).then(|| (ByteRange::new(start, end), value))
 }
 
 #[cfg(test)]
@@ -123,6 +166,29 @@ mod tests {
     use larder_core::Random;
 
     use super::*;
+
+    const LENGTH: u64 = 10 * PAGE_SIZE + 5;
+
+    fn add(unread: &UnreadBytes, id: ContentId, range: ByteRange, predicted_from: u64) {
+        let prediction = (Predictor::Sequential, ByteRange::new(predicted_from, u64::MAX));
+        unread.add(FileContent { id, length: LENGTH }, range, prediction, Duration::ZERO);
+    }
+
+    #[test]
+    fn a_predicted_page_is_read_with_any_of_its_bytes() {
+        let (unread, id) = (UnreadBytes::default(), ContentId(1));
+        let counts = || unread.scheduler.totals(Predictor::Sequential);
+        add(&unread, id, ByteRange::new(0, PAGE_SIZE + 10), PAGE_SIZE);
+        assert_eq!(counts(), (PAGE_SIZE, PAGE_SIZE), "the first page was asked for");
+        unread.claim(id, ByteRange::new(PAGE_SIZE, PAGE_SIZE + 1));
+        add(&unread, id, ByteRange::new(PAGE_SIZE + 10, LENGTH), PAGE_SIZE);
+        assert_eq!(counts(), (LENGTH - PAGE_SIZE, LENGTH - 2 * PAGE_SIZE));
+        let evicted = ByteRange::new(2 * PAGE_SIZE, 3 * PAGE_SIZE);
+        add(&unread, id, evicted, u64::MAX);
+        unread.credit_predictors(id, ByteRange::new(0, LENGTH));
+        assert_eq!(counts(), (LENGTH - PAGE_SIZE, PAGE_SIZE), "only the evicted page is wasted");
+        assert_eq!(unread.claim_bytes(id, ByteRange::new(0, LENGTH)), LENGTH - 1);
+    }
 
     #[test]
     fn each_fetched_byte_is_claimed_once() {
@@ -134,7 +200,7 @@ mod tests {
             let bytes = &mut model[file as usize][start as usize..end as usize];
             let is_fetch = random.below(2) == 0;
             if is_fetch {
-                unread.add(content, ByteRange::new(start, end));
+                add(&unread, content, ByteRange::new(start, end), 0);
             } else {
                 let expected = bytes.iter().filter(|is_unread| **is_unread).count() as u64;
                 assert_eq!(unread.claim_bytes(content, ByteRange::new(start, end)), expected);
@@ -147,7 +213,7 @@ mod tests {
     fn the_oldest_ranges_are_dropped() {
         let (unread, first_byte) = (UnreadBytes::default(), ByteRange::new(0, 1));
         let count = 3 * RANGES_MAX as u128;
-        (0..count).for_each(|file| unread.add(ContentId(file), first_byte));
+        (0..count).for_each(|file| add(&unread, ContentId(file), first_byte, 0));
         let is_unread = |file| unread.claim_bytes(ContentId(file), first_byte) == 1;
         assert!(!is_unread(0) && is_unread(count - RANGES_MAX as u128));
     }

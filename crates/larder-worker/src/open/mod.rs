@@ -3,16 +3,14 @@
 //! that owns its data (`peers`) or from the backing store (`store`).
 //!
 //! `opened` defines the input and result types of an open. If a read follows, the store request
-//! also fetches data: `span` chooses the range, and `heads` predicts whether a read follows a stat.
+//! also fetches data: `span` chooses the range.
 
-mod heads;
 mod opened;
 mod opener;
 mod peers;
 mod span;
 mod store;
 
-pub(crate) use heads::lookup_span;
 pub(crate) use opened::{OpenIntent, ResolvedFile, check_length, no_such_file};
 pub(crate) use opener::Opener;
 pub(crate) use span::PART_SIZE;

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    Error, FileStatus, MissingAttributes, Path, RangeSpec, Result, UnixMillis,
+    Error, FileStatus, MissingAttributes, Path, Predictor, RangeSpec, Result, UnixMillis,
     page::FILE_LENGTH_MAX,
 };
 use larder_protocol::{member::WorkerId, wire::message::CacheOutcome};
@@ -56,6 +56,8 @@ pub(crate) struct OpenIntent {
     pub(crate) attributes: Option<MissingAttributes>,
     /// The range that will be read next; `None` if only metadata is needed.
     pub(crate) span: Option<RangeSpec>,
+    /// Set if that read is only predicted.
+    pub(crate) predictor: Option<Predictor>,
     /// The caller's priority.
     pub(crate) urgency: Urgency,
     /// Query the store directly, bypassing the metadata cache and peers. Set if a program is about
@@ -71,6 +73,7 @@ impl OpenIntent {
     pub(crate) const STAT: Self = Self {
         attributes: None,
         span: None,
+        predictor: None,
         urgency: Urgency::Foreground,
         from_store: false,
         is_range_read: false,

@@ -15,10 +15,7 @@ use larder_pages::PageStore;
 use larder_protocol::{member::WorkerId, wire::message::CacheOutcome};
 use larder_ufs::priority::Priority;
 
-use super::{
-    heads::HeadPredictor,
-    opened::{FileToOpen, OpenIntent, ResolvedFile, no_such_file},
-};
+use super::opened::{FileToOpen, OpenIntent, ResolvedFile, no_such_file};
 use crate::{
     foundation::Foundation, invalidation::Invalidator, metadata::MetadataCache, miss::Fetcher,
     mount::Mount, peers::PeerRouter, replaced::PageInheritance, resources::Resources,
@@ -36,7 +33,6 @@ pub(crate) struct Opener {
     /// part of the key to avoid a deadlock: an open received from a peer must never join an open
     /// that is itself waiting for a peer. The last part is the mount's incarnation.
     open_flights: SingleFlight<(Path, Option<WorkerId>, u32), ResolvedFile>,
-    head_predictor: HeadPredictor,
     pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) metadata: Arc<MetadataCache>,
@@ -55,7 +51,6 @@ impl Opener {
     ) -> Arc<Self> {
         Arc::new(Self {
             open_flights: SingleFlight::new(),
-            head_predictor: HeadPredictor::default(),
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
             metadata: Arc::clone(&foundation.metadata),
@@ -146,11 +141,6 @@ impl Opener {
         ResolvedFile::new(status.clone(), self.metadata.validated_at(path), CacheOutcome::Hit)
     }
 
-    /// Returns whether the start of a file version is being fetched.
-    pub(crate) fn is_fetching(&self, mount: &Mount, path: &Path, status: &FileStatus) -> bool {
-        self.fetcher.fetches().covers(mount.content_id(&path.key, &status.version), 0)
-    }
-
     /// Detaches the in-flight opens of a changed file, so that later callers do not join them.
     pub(crate) fn detach_opens(&self, path: &Path) {
         self.open_flights
@@ -160,10 +150,5 @@ impl Opener {
     /// Detaches the in-flight opens of all files that a purge covers.
     pub(crate) fn detach_opens_below(&self, path: &Path) {
         self.open_flights.invalidate(|(it, ..)| path.covers(it));
-    }
-
-    /// Returns the predictor of whether a read follows a stat.
-    pub(crate) fn head_predictor(&self) -> &HeadPredictor {
-        &self.head_predictor
     }
 }

@@ -3,8 +3,6 @@
 
 use larder_core::{ByteRange, PAGE_SIZE, RangeSpec};
 
-use crate::miss::TAIL;
-
 /// Size of one part of a parallel fetch; large enough to amortize the time to first byte.
 pub(crate) const PART_SIZE: u64 = 4 << 20;
 
@@ -20,8 +18,8 @@ pub(crate) fn widen(span: RangeSpec) -> RangeSpec {
             RangeSpec::Range(ByteRange::new(down(range.start), end))
         }
         // Add up to one page, so that the page containing the first requested byte is fetched in
-        // full. Request at least the footer size, since suffix reads usually look for a footer.
-        RangeSpec::Last(count) => RangeSpec::Last(count.max(TAIL).saturating_add(PAGE_SIZE - 1)),
+        // full.
+        RangeSpec::Last(count) => RangeSpec::Last(count.saturating_add(PAGE_SIZE - 1)),
     }
 }
 

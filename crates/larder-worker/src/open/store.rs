@@ -9,8 +9,9 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, Error, ErrorKind, FileStatus, Path, RangeSpec, Result, UnixMillis,
-    page::SMALL_FILE_MAX,
+    ByteRange, Error, ErrorKind, FileStatus, Path, Predictor, RangeSpec, Result, UnixMillis,
+    page::{self, SMALL_FILE_MAX},
+    prefetch::TAIL,
 };
 use larder_meta::{MetadataEntry, PathState};
 use larder_pages::RangePart;
@@ -120,7 +121,8 @@ impl Opener {
                 // Register the fetch first, so that a reader that finds the metadata also finds the
                 // fetch.
                 let (status, body) = (content.status.clone(), (content, requested_at));
-                let fetch = self.fetcher.adopt_body(mount, path, body, priority).map(Arc::new);
+                let cause = (priority, prediction(file.intent, status.length));
+                let fetch = self.fetcher.adopt_body(mount, path, body, cause).map(Arc::new);
                 Ok(ResolvedFile { fetch, ..self.cache_opened(mount, path, status, requested_at) })
             }
             (Ok(OpenResponse::Unchanged), Some(status)) => {
@@ -258,7 +260,13 @@ impl Opener {
                 span.resolve(status.length)?,
             )
         });
-        let span = tail.map_or(span, |tail| extend_to_include(span, tail));
+        let span = match span {
+            // A suffix read usually looks for a footer.
+            RangeSpec::Last(count) if self.fetcher.predicts_footers() => {
+                RangeSpec::Last(count.max(TAIL))
+            }
+            _ => tail.map_or(span, |tail| extend_to_include(span, tail)),
+        };
         let started = self.clock.elapsed();
         let span = if self.fetcher.may_split(mount, intent.urgency) {
             first_part(widen(span))
@@ -303,7 +311,7 @@ impl Opener {
         let is_small = status.length <= SMALL_FILE_MAX;
         let needed = if is_small { range } else { ByteRange::new(range.start, range.start + 1) };
         let is_copy = self.fetcher.copies.source_of(content.id).is_some();
-        if is_copy || self.fetcher.fetches().covers(content.id, needed.start) {
+        if is_copy || self.fetcher.fetches.covers(content.id, needed.start) {
             return true;
         }
         let stretches = self.pages.peek(content, needed);
@@ -343,6 +351,13 @@ impl Opener {
             _ => Err(error),
         }
     }
+}
+
+/// Returns which pages of an open's response are prefetched: all, or those before the read.
+fn prediction(intent: OpenIntent, length: u64) -> (Predictor, ByteRange) {
+    let read = intent.span.and_then(|span| span.resolve(length));
+    let footer = ByteRange::new(0, read.map_or(0, |read| page::align(read, length).start));
+    intent.predictor.map_or((Predictor::Footer, footer), |it| (it, ByteRange::new(0, length)))
 }
 
 fn present_status(known: &MetadataEntry) -> Option<FileStatus> {

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, stream::try_unfold};
 use larder_core::{
-    ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Result, SEGMENT_SIZE,
+    ByteRange, Clock, Error, FileContent, FileStatus, Lease, Path, Predictor, Result, SEGMENT_SIZE,
     UnixMillis, page,
 };
 use larder_pages::{PageStore, RangePart, SegmentRead};
@@ -42,7 +42,7 @@ pub(crate) struct ContentReader {
     pub(super) clock: Clock,
     rules: Arc<RuleEngine>,
     replaced: Arc<ReplacedVersions>,
-    pub(super) fetcher: Arc<Fetcher>,
+    pub(crate) fetcher: Arc<Fetcher>,
 }
 
 impl ContentReader {
@@ -97,13 +97,13 @@ impl ContentReader {
 
 /// Why a cursor reads. Only bytes delivered to readers count towards the hit ratio.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CursorPurpose {
+pub(crate) enum CursorPurpose {
     /// A client reads the bytes.
     Read,
-    /// A load brings the bytes into the cache.
+    /// A load brings the bytes into the cache. They count as neither hits nor misses.
     Load,
     /// The bytes are prefetched for an expected read, so they stay marked as unread.
-    Prefetch,
+    Prefetch(Predictor),
 }
 
 impl CursorPurpose {
@@ -111,7 +111,7 @@ impl CursorPurpose {
     pub(super) fn urgency(self) -> Urgency {
         match self {
             Self::Read => Urgency::Foreground,
-            Self::Load | Self::Prefetch => Urgency::Bulk,
+            Self::Load | Self::Prefetch(_) => Urgency::Bulk,
         }
     }
 }
@@ -163,7 +163,7 @@ pub(crate) struct ReadCursor {
     pub(crate) from_store: u64,
     /// Parallel fetches started ahead of the cursor.
     pub(super) parallel: ParallelParts,
-    pub(super) purpose: CursorPurpose,
+    pub(crate) purpose: CursorPurpose,
     /// The reader is a peer that considers this node the owner.
     pub(crate) for_peer: bool,
     /// Set if the reader is a client of this node.
@@ -177,17 +177,6 @@ impl Drop for ReadCursor {
 }
 
 impl ReadCursor {
-    /// Marks the cursor as a load, whose bytes count as neither hits nor misses.
-    pub(crate) fn mark_as_load(&mut self) {
-        self.purpose = CursorPurpose::Load;
-    }
-
-    /// Marks the cursor as a prefetch, whose bytes enter the hit ratio only when a client first
-    /// reads them.
-    pub(crate) fn mark_as_prefetch(&mut self) {
-        self.purpose = CursorPurpose::Prefetch;
-    }
-
     /// Returns the offset of the next byte.
     pub(crate) fn position(&self) -> u64 {
         self.rest.start
@@ -399,7 +388,13 @@ impl ReadCursor {
             source => source,
         };
         let range = ByteRange::new(range.start, range.end.min(piece_end));
-        Gap { content, range, position, ahead_to, urgency, join_distance_max, source }
+        let asked = page::align(self.rest, content.length);
+        let prediction = match self.purpose {
+            CursorPurpose::Prefetch(predictor) => (predictor, range),
+            _ if range.start < asked.start => (Predictor::Footer, ByteRange::new(0, asked.start)),
+            _ => (Predictor::Sequential, ByteRange::new(asked.end, range.end)),
+        };
+        Gap { content, range, position, ahead_to, urgency, join_distance_max, source, prediction }
     }
 
     /// Merges the first gap with later gaps up to `end` into the range of one request.

@@ -9,6 +9,6 @@ mod parallel;
 mod reader;
 mod uncached;
 
-pub(crate) use cursor::ContentReader;
+pub(crate) use cursor::{ContentReader, CursorPurpose};
 pub(crate) use reader::Reader;
 pub(crate) use uncached::UncachedReader;

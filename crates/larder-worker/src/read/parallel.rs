@@ -119,11 +119,6 @@ impl ReadCursor {
         may_split.then(|| part_end(start))
     }
 
-    /// Returns whether one more stream is worthwhile.
-    fn can_add_stream(&self) -> bool {
-        self.source.fetcher.can_add_streams(1, &self.file.mount, self.purpose.urgency())
-    }
-
     /// Starts parts ahead of the reader as long as they are worthwhile.
     pub(super) fn start_parts(&mut self) {
         self.parallel.drop_passed(self.rest.start);
@@ -145,7 +140,7 @@ impl ReadCursor {
         let limit = wanted_end.min(self.rest.start.saturating_add(AHEAD_MAX));
         while self.parallel.scheduled_to < limit
             && self.parallel.reserved.len() < reserved_max
-            && self.can_add_stream()
+            && self.source.fetcher.can_add_streams(1, &self.file.mount, self.purpose.urgency())
         {
             let from = self.parallel.scheduled_to.max(self.split_current_fetch());
             let Some(gap) = self.next_gap(ByteRange::new(from, limit.max(from))) else {

@@ -68,7 +68,7 @@ impl Reader {
                 if is_range_read {
                     self.invalidator.check_plan(&mount, &request.path)?;
                 }
-                self.opener.head_predictor().record_read(&request.path, request.span);
+                self.fetcher.scheduler.stats.record_read(&request.path, request.span);
                 let intent = OpenIntent {
                     attributes: request.attributes.then_some(MissingAttributes::Checksums),
                     span: Some(request.span),
@@ -153,12 +153,13 @@ impl Reader {
     }
 
     /// Records one read of each segment of a file that a client reads directly from the cache
-    /// directory. The data would otherwise look unused, and the cache size advisor would
-    /// overestimate the hit ratio of a smaller cache.
+    /// directory. The data would otherwise look unused: the cache size advisor would
+    /// overestimate the hit ratio of a smaller cache, and its prefetch would look wasted.
     pub(crate) fn count_whole_read(&self, request: &WholeFileRequest) -> Result<()> {
         let mount = self.mounts.get(&request.path.mount)?;
         let content = mount.content(&request.path.key, &request.status);
         let length = content.length;
+        self.fetcher.unread().credit_predictors(content.id, ByteRange::new(0, length));
         let starts = (0..length).step_by(usize::try_from(SEGMENT_SIZE).unwrap_or(usize::MAX));
         for start in starts {
             let range = ByteRange::new(start, (start + SEGMENT_SIZE).min(length));

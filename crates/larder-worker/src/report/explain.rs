@@ -76,7 +76,7 @@ impl Explainer {
             explanation.resident_pages = u64::from(presence.pages);
             explanation.resident_bytes = presence.bytes;
             explanation.total_pages = page::pages_of(all).len() as u64;
-            explanation.fetches = self.fetcher.fetches().count(content.id);
+            explanation.fetches = self.fetcher.fetches.count(content.id);
             explanation.holders = self.router.holders_of(&mount, path, &status).await;
             explanation.status = Some(status);
         }

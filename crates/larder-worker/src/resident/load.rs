@@ -6,8 +6,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_core::{
-    ByteRange, Clock, ErrorKind, FileContent, FileStatus, MissingAttributes, Path, RangeSpec,
-    Result, SEGMENT_SIZE, TransferProgress, UnixMillis,
+    ByteRange, Clock, ErrorKind, FileContent, FileStatus, MissingAttributes, Path, Predictor,
+    RangeSpec, Result, SEGMENT_SIZE, TransferProgress, UnixMillis,
 };
 use larder_meta::PathState;
 use larder_pages::{PageStore, RangePart};
@@ -25,7 +25,7 @@ use crate::{
     mount::{FileVersion, Mount, WorkerMounts},
     open::{OpenIntent, Opener, ResolvedFile, no_such_file},
     peers::{FileToLoad, PeerRouter, pieces},
-    read::ContentReader,
+    read::{ContentReader, CursorPurpose},
     resources::Resources,
     rules::RuleEngine,
 };
@@ -45,16 +45,16 @@ const METADATA: OpenIntent = OpenIntent { urgency: Urgency::Bulk, ..OpenIntent::
 /// Loads files into the cache, either on this node or on the nodes that own them.
 #[derive(Debug)]
 pub(crate) struct Loader {
-    mounts: Arc<WorkerMounts>,
-    pages: Arc<PageStore>,
+    pub(super) mounts: Arc<WorkerMounts>,
+    pub(super) pages: Arc<PageStore>,
     clock: Clock,
     metadata: Arc<MetadataCache>,
     invalidator: Arc<Invalidator>,
     router: Arc<PeerRouter>,
-    rules: Arc<RuleEngine>,
+    pub(super) rules: Arc<RuleEngine>,
     fetcher: Arc<Fetcher>,
-    opener: Arc<Opener>,
-    contents: Arc<ContentReader>,
+    pub(super) opener: Arc<Opener>,
+    pub(super) contents: Arc<ContentReader>,
 }
 
 impl Loader {
@@ -99,13 +99,14 @@ impl Loader {
         for_peer: bool,
     ) -> Result<LoadReply> {
         let mount = self.mounts.get(&request.path.mount)?;
-        let reads_ahead = request.is_prefetch && request.part.is_some();
+        let reads_ahead = request.predictor.is_some() && request.part.is_some();
         if reads_ahead && self.metadata.is_recently_purged(&mount, &request.path) {
             return Ok(LoadReply::default());
         }
+        let from_store = for_peer || request.revalidates;
         let opened = match &request.part {
             Some(part) => self.opener.open_pinned(&request.path, &part.status),
-            None => self.open(&mount, &request.path, for_peer || request.revalidates).await?,
+            None => self.open(&mount, &request.path, from_store, request.predictor).await?,
         };
         self.load_opened(&mount, request, opened, for_peer).await
     }
@@ -117,7 +118,7 @@ impl Loader {
         mount: &Arc<Mount>,
         path: Path,
     ) -> Result<(Option<FileStatus>, LoadReply)> {
-        let opened = match self.open(mount, &path, true).await {
+        let opened = match self.open(mount, &path, true, None).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return Ok((None, LoadReply::default()));
             }
@@ -136,9 +137,10 @@ impl Loader {
         mount: &Arc<Mount>,
         path: &Path,
         from_store: bool,
+        predictor: Option<Predictor>,
     ) -> Result<ResolvedFile> {
         let span = (!self.rules.bypasses_cache(path)).then_some(RangeSpec::All);
-        let intent = OpenIntent { span, from_store, ..METADATA };
+        let intent = OpenIntent { span, from_store, predictor, ..METADATA };
         self.opener.open_file(mount, path, intent).await
     }
 
@@ -150,7 +152,7 @@ impl Loader {
         for_peer: bool,
     ) -> Result<LoadReply> {
         let all = ByteRange::new(0, opened.status.length);
-        let reads_ahead = request.is_prefetch && request.part.is_some();
+        let reads_ahead = request.predictor.is_some() && request.part.is_some();
         let range = request.part.map_or(Some(all), |part| part.range.overlap(all));
         let Some(range) = range else { return Ok(LoadReply::default()) };
         let length = range.length();
@@ -161,10 +163,7 @@ impl Loader {
         let pages = larder_core::page::align(range, opened.status.length);
         let mut cursor =
             self.contents.cursor(mount, &request.path, (&opened.status, opened.checked), pages);
-        match request.is_prefetch {
-            true => cursor.mark_as_prefetch(),
-            false => cursor.mark_as_load(),
-        }
+        cursor.purpose = request.predictor.map_or(CursorPurpose::Load, CursorPurpose::Prefetch);
         cursor.for_peer = for_peer;
         cursor.set_initial_fetch(opened.fetch);
         let progress = TransferProgress::current();
@@ -184,7 +183,7 @@ impl Loader {
         if self.resident_bytes(content, range) < length {
             // Bound the wait, since other readers can keep the fetch running indefinitely.
             tokio::select! {
-                () = self.fetcher.fetches().wait_settled(content.id, range) => {}
+                () = self.fetcher.fetches.wait_settled(content.id, range) => {}
                 () = self.clock.sleep(SETTLE_WAIT_MAX) => {}
             }
         }

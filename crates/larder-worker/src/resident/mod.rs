@@ -17,5 +17,4 @@ pub(crate) use free::Evictor;
 pub use index::ResidencyIndex;
 pub(crate) use load::Loader;
 pub(crate) use orphans::OrphanRemover;
-pub(crate) use prefetch::Prefetcher;
 pub(crate) use purge::Purger;

@@ -4,48 +4,14 @@
 //! The file is opened as a read would open it, so one request to the store returns both the data
 //! and all the metadata that the read will need.
 
-use std::sync::Arc;
-
-use larder_core::{ByteRange, MissingAttributes, Result, page::SMALL_FILE_MAX};
-use larder_pages::PageStore;
+use larder_core::{ByteRange, MissingAttributes, Predictor, Result, page::SMALL_FILE_MAX};
 use larder_protocol::wire::prefetch::{PrefetchRequest, Prefetched};
 use larder_ufs::priority::Urgency;
 
-use crate::{
-    foundation::Foundation,
-    mount::WorkerMounts,
-    open::{OpenIntent, Opener},
-    read::ContentReader,
-    resources::Resources,
-    rules::RuleEngine,
-};
+use super::Loader;
+use crate::{open::OpenIntent, read::CursorPurpose};
 
-/// Serves prefetch requests.
-#[derive(Debug)]
-pub(crate) struct Prefetcher {
-    mounts: Arc<WorkerMounts>,
-    pages: Arc<PageStore>,
-    rules: Arc<RuleEngine>,
-    opener: Arc<Opener>,
-    contents: Arc<ContentReader>,
-}
-
-impl Prefetcher {
-    pub(crate) fn new(
-        resources: &Resources,
-        foundation: &Foundation,
-        opener: &Arc<Opener>,
-        contents: &Arc<ContentReader>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            pages: Arc::clone(&resources.pages),
-            rules: Arc::clone(&foundation.rules),
-            opener: Arc::clone(opener),
-            contents: Arc::clone(contents),
-        })
-    }
-
+impl Loader {
     pub(crate) async fn handle_prefetch(
         &self,
         PrefetchRequest { path, span, grant }: PrefetchRequest,
@@ -57,6 +23,7 @@ impl Prefetcher {
         let intent = OpenIntent {
             attributes: Some(MissingAttributes::Checksums),
             span: Some(span),
+            predictor: Some(Predictor::Announced),
             urgency: Urgency::Bulk,
             ..OpenIntent::STAT
         };
@@ -72,7 +39,7 @@ impl Prefetcher {
         let range = ByteRange::new(wanted.start, wanted.start + granted);
         let mut cursor =
             self.contents.cursor(&mount, &path, (&opened.status, opened.checked), range);
-        cursor.mark_as_prefetch();
+        cursor.purpose = CursorPurpose::Prefetch(Predictor::Announced);
         cursor.ahead = if length <= SMALL_FILE_MAX { length } else { 0 };
         cursor.set_initial_fetch(opened.fetch);
         while cursor.next_chunk().await?.is_some() {}

@@ -17,10 +17,8 @@ impl StatResolver {
         if let Some(content) = content
             && let Some(found) = self.parts.get(content, number)
         {
-            let intent = OpenIntent {
-                attributes: Some(MissingAttributes::Checksums),
-                ..OpenIntent::STAT
-            };
+            let intent =
+                OpenIntent { attributes: Some(MissingAttributes::Checksums), ..OpenIntent::STAT };
             let status = self.opener.open_file(&mount, &path, intent).await?.status;
             if mount.content_id(&path.key, &status.version) == content {
                 return Ok(found.map(|(range, count)| PartReply { status, range, count }));

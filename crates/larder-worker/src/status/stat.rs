@@ -3,9 +3,13 @@
 
 use std::sync::Arc;
 
-use larder_core::{ByteRange, Clock, ErrorKind, MissingAttributes, Path, Result};
+use larder_core::{
+    ByteRange, Clock, ErrorKind, MissingAttributes, Path, Predictor, PrefetchScheduler, RangeSpec,
+    Result, prefetch::StatPredictor,
+};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{StatReply, StatRequest};
+use tokio::runtime::Handle;
 
 use super::part_map::PartMap;
 use crate::{
@@ -13,8 +17,8 @@ use crate::{
     invalidation::Invalidator,
     metadata::MetadataCache,
     mount::{Mount, WorkerMounts},
-    open::{OpenIntent, Opener, ResolvedFile, lookup_span},
-    read::ContentReader,
+    open::{OpenIntent, Opener, ResolvedFile},
+    read::{ContentReader, CursorPurpose},
     resources::Resources,
     rules::{CacheDecision, RuleEngine},
 };
@@ -30,6 +34,7 @@ pub(crate) struct StatResolver {
     pub(super) invalidator: Arc<Invalidator>,
     pub(super) opener: Arc<Opener>,
     contents: Arc<ContentReader>,
+    scheduler: Arc<PrefetchScheduler>,
 }
 
 impl StatResolver {
@@ -48,6 +53,7 @@ impl StatResolver {
             invalidator: Arc::clone(&foundation.invalidator),
             opener: Arc::clone(opener),
             contents: Arc::clone(contents),
+            scheduler: Arc::clone(&resources.metrics.prefetch),
         })
     }
 
@@ -58,6 +64,8 @@ impl StatResolver {
         if let Some(known) = self.opener.open_from_cache(&mount, &request.path, intent) {
             return Ok(self.stat_reply(&mount, &known?));
         }
+        // A predictor that has backed off fetches no data, so nothing else may move its time on.
+        self.scheduler.advance(self.clock.elapsed());
         if request.expects_read {
             match Box::pin(self.stat_before_read(&mount, &request.path, intent)).await {
                 // A file that cannot be read, such as an archived object, still has metadata.
@@ -70,9 +78,9 @@ impl StatResolver {
                     PathState::Present(status) => Some(status.length),
                     PathState::Absent => None,
                 });
-            if let Some(span) = self.opener.head_predictor().record_stat(&request.path, length) {
-                let intent = OpenIntent { span: Some(span), ..intent };
-                return self.stat_and_load(&mount, &request.path, intent).await;
+            if let span @ Some(_) = self.scheduler.stats.record_head(&request.path, length) {
+                let prediction = (Predictor::Head, span);
+                return self.stat_and_load(&mount, &request.path, intent, prediction).await;
             }
         }
         let opened = self.opener.open_file(&mount, &request.path, intent).await?;
@@ -89,17 +97,17 @@ impl StatResolver {
         let known = self.metadata.last_status(path);
         if let Some(status) = &known
             && status.attributes.is_none()
-            && self.opener.is_fetching(mount, path, status)
+            && self.contents.fetcher.fetches.covers(mount.content(&path.key, status).id, 0)
         {
             // Read-ahead has sent that request already, and caches the attributes of the response.
             let version = (status, self.metadata.validated_at(path));
             let mut cursor = self.contents.cursor(mount, path, version, ByteRange::new(0, 1));
-            cursor.mark_as_prefetch();
+            cursor.purpose = CursorPurpose::Prefetch(Predictor::Lookup);
             // If the fetch fails, the request below reports the error.
             let _ = cursor.next_chunk().await;
         }
-        let span = lookup_span(known.map(|status| status.length));
-        self.stat_and_load(mount, path, OpenIntent { span, ..intent }).await
+        let span = StatPredictor::lookup_span(known.map(|status| status.length));
+        self.stat_and_load(mount, path, intent, (Predictor::Lookup, span)).await
     }
 
     /// Counts a stat request and builds its reply.
@@ -116,21 +124,26 @@ impl StatResolver {
         mount: &Arc<Mount>,
         path: &Path,
         intent: OpenIntent,
+        (predictor, span): (Predictor, Option<RangeSpec>),
     ) -> Result<StatReply> {
         let bypasses_cache = self.rules.current().cache_decision(path) == CacheDecision::Bypass;
-        let intent = if bypasses_cache { OpenIntent { span: None, ..intent } } else { intent };
+        let permit = self.scheduler.try_admit(predictor);
+        let span = span.filter(|_| permit.is_some() && !bypasses_cache);
+        let intent = OpenIntent { span, predictor: Some(predictor), ..intent };
         let opened = self.opener.open_file(mount, path, intent).await?;
         let reply = self.stat_reply(mount, &opened);
-        let range = intent.span.and_then(|span| span.resolve(opened.status.length));
+        let range = span.and_then(|span| span.resolve(opened.status.length));
         if opened.fetch.is_some()
-            && let Some(range) = range
+            && let Some((range, permit)) = range.zip(permit)
         {
             let mut cursor =
                 self.contents.cursor(mount, path, (&opened.status, opened.checked), range);
-            cursor.mark_as_prefetch();
+            cursor.purpose = CursorPurpose::Prefetch(predictor);
             cursor.set_initial_fetch(opened.fetch);
             // Errors are ignored here; a later reader of the file gets them.
-            tokio::spawn(async move { while let Ok(Some(_)) = cursor.next_chunk().await {} });
+            permit.spawn(&Handle::current(), async move {
+                while let Ok(Some(_)) = cursor.next_chunk().await {}
+            });
         }
         Ok(reply)
     }

@@ -30,9 +30,7 @@ use crate::{
     read::{ContentReader, Reader, UncachedReader},
     replaced::ReplacedVersions,
     report::{Explainer, Reporter},
-    resident::{
-        CacheDirectories, Evictor, Loader, OrphanRemover, Prefetcher, Purger, ResidencyIndex, disks,
-    },
+    resident::{CacheDirectories, Evictor, Loader, OrphanRemover, Purger, ResidencyIndex, disks},
     resources::Resources,
     rules::{PinnedFiles, Rule, RuleEngine, RuleSet},
     status::{LeafResolver, StatResolver},
@@ -91,7 +89,7 @@ pub struct Worker {
     writer: Arc<Writer>,
     forwarder: Arc<Forwarder>,
     loader: Arc<Loader>,
-    prefetcher: Arc<Prefetcher>,
+    prefetcher: Arc<Loader>,
     evictor: Arc<Evictor>,
     purger: Arc<Purger>,
     orphans: Arc<OrphanRemover>,
@@ -281,6 +279,7 @@ impl Worker {
         let write_cache = WriteCache::new(&resources, &foundation);
         let sources = CopySources::new(&resources, &foundation);
         let evictor = Evictor::new(&resources, &foundation);
+        let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
         Self {
             reader: Reader::new(&resources, &foundation, &fetcher, &opener, &contents),
@@ -288,8 +287,8 @@ impl Worker {
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, &sources),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources),
-            loader: Loader::new(&resources, &foundation, &fetcher, &opener, &contents),
-            prefetcher: Prefetcher::new(&resources, &foundation, &opener, &contents),
+            prefetcher: Arc::clone(&loader),
+            loader,
             purger: Purger::new(&resources, &foundation, &opener, &evictor),
             orphans: OrphanRemover::new(&resources),
             handover: Handover::new(&resources, &foundation),

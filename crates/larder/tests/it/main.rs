@@ -10,6 +10,7 @@ mod corruption;
 mod fixture;
 mod malformed_listing;
 mod names;
+mod prefetch_waste;
 mod process;
 mod put;
 mod resident;

@@ -13,8 +13,7 @@ use larder_protocol::wire::{
 };
 
 use super::{
-    HeaderParser, ModelFile,
-    loader::ModelLoader,
+    HeaderParser, ModelFile, OpenModels,
     planner::{ModelPlanner, TensorTable},
 };
 use crate::{extent::VerifyResult, page_run::PageRun, read::next_chunk};
@@ -24,13 +23,13 @@ const HEADER_MAX: u64 = 32 << 20;
 /// Parsing may take this multiple of the header's length: the bytes, the names and their sort keys.
 const MEMORY_FACTOR: u64 = 3;
 
-impl ModelLoader {
+impl OpenModels {
     /// Reads ever longer prefixes of the file until one contains the header.
     pub(super) async fn read_tensors(&self, file: &ModelFile) -> Result<TensorTable> {
         let (parser, length) = (file.parser, file.status.length);
         let mut end = PAGE_SIZE;
         loop {
-            let lease = self.budget.try_acquire(MEMORY_FACTOR * end);
+            let lease = self.prefetcher.budget.try_acquire(MEMORY_FACTOR * end);
             let lease = lease.ok_or_else(|| Error::unavailable("no memory for the header"))?;
             let chunks = self.read_prefix(file, end).await?;
             let parsing = tokio::task::spawn_blocking(move || {
@@ -50,20 +49,20 @@ impl ModelLoader {
     }
 
     async fn read_prefix(&self, file: &ModelFile, end: u64) -> Result<Vec<Chunk>> {
-        let range = ByteRange::new(0, end);
+        let (worker, range) = (&self.worker, ByteRange::new(0, end));
         if file.is_likely.load(Ordering::Relaxed) {
             self.load(file, range).await?;
         }
         // Like a peer's read, this one must not count as a client's.
         let request =
             ReadRequest { for_peer: true, ..ReadRequest::pinned(&file.path, &file.status, range) };
-        let mut reply = self.worker.with_timeout(self.worker.read(request)).await?;
+        let mut reply = worker.with_timeout(worker.read(request)).await?;
         if reply.head.outcome != CacheOutcome::Hit && !file.is_likely.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the start of the file is not cached"));
         }
         let (mut chunks, mut received) = (Vec::new(), 0);
         while received < end {
-            let chunk = self.worker.with_timeout(next_chunk(&mut reply.body)).await?;
+            let chunk = worker.with_timeout(next_chunk(&mut reply.body)).await?;
             received += match &chunk {
                 Chunk::Bytes(streamed) => streamed.bytes.len() as u64,
                 Chunk::Resident { part, .. } => part.length(),

@@ -7,15 +7,11 @@
 //!
 //! The header parser is injected, for the reason given in [`crate::corrupt_parquet`].
 //!
-//! All files share the streams and the room in the cache.
-//!
-//! The table of files, the shares and each planner have a lock. None is held while another is
-//! taken.
+//! The table of files and each planner have a lock. Neither is held while another is taken.
 
 mod header;
 mod loader;
 mod planner;
-mod share;
 
 use std::{
     collections::HashMap,
@@ -27,10 +23,12 @@ use std::{
 };
 
 use larder_core::{ByteRange, ContentId, FileStatus, Path};
+use larder_protocol::wire::service::{AdminService, ReadService};
 use tokio::{runtime, sync::Notify, task::AbortHandle};
 
-use self::{loader::ModelLoader, planner::ModelPlanner};
-use crate::{prefetch::Prefetcher, resources::Resources};
+use self::planner::ModelPlanner;
+use super::Prefetcher;
+use crate::{resources::Resources, worker_link::WorkerLink};
 
 /// For a smaller file, ordinary read-ahead is about as fast.
 const LENGTH_MIN: u64 = 32 << 20;
@@ -48,7 +46,9 @@ pub(crate) type HeaderParser =
 #[derive(Debug)]
 pub(crate) struct OpenModels {
     parser: OnceLock<HeaderParser>,
-    loader: Arc<ModelLoader>,
+    prefetcher: Arc<Prefetcher>,
+    worker: Arc<WorkerLink<dyn ReadService>>,
+    admin: Arc<dyn AdminService>,
     files: Mutex<HashMap<ContentId, Weak<OpenModel>>>,
 }
 
@@ -70,6 +70,8 @@ struct ModelFile {
     is_likely: AtomicBool,
     /// Set if the file is not a model or prefetching it has failed. Ordinary read-ahead applies.
     is_ended: AtomicBool,
+    /// Whether the file has unread prefetched data, and so competes for the cache.
+    has_unread: AtomicBool,
     /// Wakes the background task.
     changed: Notify,
 }
@@ -78,7 +80,9 @@ impl OpenModels {
     pub(crate) fn new(resources: &Resources, prefetcher: &Arc<Prefetcher>) -> Arc<Self> {
         Arc::new(Self {
             parser: OnceLock::new(),
-            loader: ModelLoader::new(resources, prefetcher),
+            prefetcher: Arc::clone(prefetcher),
+            worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
+            admin: Arc::clone(&resources.worker.admin),
             files: Mutex::default(),
         })
     }
@@ -96,7 +100,7 @@ impl OpenModels {
 
     /// Starts tracking a file, or joins its other readers. Returns `None` if it is not tracked.
     pub(crate) fn join(
-        &self,
+        self: &Arc<Self>,
         runtime: &runtime::Handle,
         content: ContentId,
         (path, status): (&Path, &FileStatus),
@@ -117,12 +121,23 @@ impl OpenModels {
             planner: Mutex::new(ModelPlanner::new(status.length)),
             is_likely: is_model_name(path).into(),
             is_ended: false.into(),
+            has_unread: false.into(),
             changed: Notify::new(),
         });
-        let task = runtime.spawn(Arc::clone(&self.loader).run(Arc::clone(&file))).abort_handle();
+        let task = runtime.spawn(Arc::clone(self).run(Arc::clone(&file))).abort_handle();
         let model = Arc::new(OpenModel { file, task });
         files.insert(content, Arc::downgrade(&model));
         Some(model)
+    }
+
+    /// Returns the number and total length of the files that compete with `own` for the cache.
+    fn competitors(&self, own: &ModelFile) -> (u64, u64) {
+        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = files.values().filter_map(Weak::upgrade).filter(|other| {
+            let file = &*other.file;
+            file.has_unread.load(Ordering::Relaxed) && !file.is_ended() && !std::ptr::eq(file, own)
+        });
+        others.fold((0, 0), |(count, bytes), it| (count + 1, bytes + it.file.status.length))
     }
 }
 

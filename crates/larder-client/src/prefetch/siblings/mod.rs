@@ -12,10 +12,11 @@ mod predictor;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use larder_core::{Key, PAGE_SIZE, Path, Result};
+use larder_core::{Key, Path, Result};
 use larder_protocol::wire::message::{ListPage, ListStart, LoadReply};
 
-use self::predictor::{PrefetchLimits, PrefetchOutcome, ScanPredictor, SiblingFile};
+pub(super) use self::predictor::PrefetchLimits;
+use self::predictor::{PrefetchOutcome, ScanPredictor, SiblingFile};
 use crate::names;
 
 /// Maximum directories tracked; a new one replaces the least recently used.
@@ -26,8 +27,6 @@ const PAGES_MAX: usize = 64;
 const PAGES_PER_DIRECTORY_MAX: usize = 16;
 /// Number of file opens in a directory after which a scan predictor is built for it.
 const OPENS_MIN: usize = 3;
-/// Maximum file prefetches in flight across all readers.
-const IN_FLIGHT_MAX: usize = 128;
 
 /// Prefetch state for recently listed directories.
 #[derive(Debug, Default)]
@@ -37,8 +36,6 @@ pub(crate) struct SiblingPrefetcher(Mutex<SiblingState>);
 struct SiblingState {
     /// Ordered from least to most recently used.
     directories: Vec<TrackedDirectory>,
-    /// File prefetches in flight.
-    in_flight: usize,
     /// The number of files opened in sequence up to the end of the previous directory. A scan of
     /// the next directory continues from this count.
     carried_run: usize,
@@ -100,24 +97,24 @@ impl SiblingPrefetcher {
         }
     }
 
-    /// Records a read of a file and returns the files to prefetch, at most `bytes` in total.
-    pub(crate) fn record_read(&self, path: &Path, was_resident: bool, bytes: u64) -> Vec<Path> {
+    /// Records a read of a file and returns the files to prefetch.
+    pub(super) fn record_read(
+        &self,
+        path: &Path,
+        was_resident: bool,
+        limits: PrefetchLimits,
+    ) -> Vec<Path> {
         let mut state = self.lock();
-        // Limit the number of files by memory too: each fetch holds at least one page, however
-        // small the file.
-        let pages = usize::try_from(bytes / PAGE_SIZE).unwrap_or(usize::MAX);
-        let files = IN_FLIGHT_MAX.saturating_sub(state.in_flight).min(pages);
-        let (limits, mut carried_run) = (PrefetchLimits { files, bytes }, state.carried_run);
+        let mut carried_run = state.carried_run;
         let Some(predictor) = state.predictor(path) else { return Vec::new() };
         let next = predictor.record_read(&path.key, was_resident, &mut carried_run, limits);
-        (state.carried_run, state.in_flight) = (carried_run, state.in_flight + next.len());
+        state.carried_run = carried_run;
         next.into_iter().map(|file| Path::new(path.mount.clone(), file.key)).collect()
     }
 
     /// Records the result of a file prefetch.
     pub(crate) fn record_outcome(&self, path: &Path, reply: &Result<LoadReply>) {
         let mut state = self.lock();
-        state.in_flight -= 1;
         let (Some(predictor), Ok(reply)) = (state.predictor(path), reply) else { return };
         let outcome = match reply {
             LoadReply { not_kept_bytes: 1.., .. } => PrefetchOutcome::NotCached,
@@ -166,8 +163,7 @@ impl SiblingState {
 
 impl TrackedDirectory {
     fn new(path: Path) -> Self {
-        let (pages, first) = (Vec::new(), Vec::new());
-        Self { path, pages, first, predictor: None, is_outdated: false }
+        Self { path, pages: Vec::new(), first: Vec::new(), predictor: None, is_outdated: false }
     }
 
     /// Records a listing page; returns `false` if it was already recorded.

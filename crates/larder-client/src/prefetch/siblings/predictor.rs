@@ -136,15 +136,10 @@ impl ScanPredictor {
         let entries: Vec<Entry> = files.into_iter().map(entry).collect();
         let mut orders =
             [ScanOrder::by(&entries, |_| 0), ScanOrder::by(&entries, |file| file.number)];
-        let Some(before) = before else { return Self::of(entries, orders, 0) };
-        for (order, before) in orders.iter_mut().zip(&before.orders) {
+        for (order, before) in orders.iter_mut().zip(before.iter().flat_map(|it| &it.orders)) {
             order.credit = before.credit;
         }
-        Self::of(entries, orders, before.opens)
-    }
-
-    fn of(entries: Vec<Entry>, orders: [ScanOrder; 2], opens: u32) -> Self {
-        Self { entries, orders, opens, paused_to: 0 }
+        Self { entries, orders, opens: before.map_or(0, |before| before.opens), paused_to: 0 }
     }
 
     fn find(&self, key: &Key) -> Option<usize> {

@@ -79,7 +79,7 @@ pub(crate) struct ModelPlanner {
     /// The limit on the window that follows from the cache's capacity and the other files.
     share: u64,
     /// The number of back-offs. Loads that were planned before the last one cause no other.
-    generation: u64,
+    pub(super) generation: u64,
     /// Set from a failed load to the next read, so that an outage causes no loop of retries.
     is_suspended: bool,
     /// The number of consecutive touches of tensors. It stays once it is sufficient.
@@ -170,10 +170,6 @@ impl ModelPlanner {
         if self.loaded.first_gap(range).is_none() {
             self.back_off();
         }
-    }
-
-    pub(crate) fn generation(&self) -> u64 {
-        self.generation
     }
 
     /// Records a completed load that was planned in `generation`, and whether the cache kept it.

@@ -163,7 +163,7 @@ fn repeated_eviction_ends_the_prefetch() {
     (0..10).for_each(|_| planner.record_miss(range));
     assert!(!planner.is_futile(), "that range was never loaded");
     for _ in 0..5 {
-        planner.record_load(range, planner.generation(), true);
+        planner.record_load(range, planner.generation, true);
         planner.record_miss(range);
     }
     assert!(planner.is_futile());
