@@ -129,7 +129,9 @@ fn a_full_disk_shrinks_the_store_for_a_while() {
     }
     let before = allocated(directory.path());
     fail::cfg("pages::fill", "1*return(ENOSPC)").unwrap();
-    assert_eq!(put_four(&store, 100)[0], PutOutcome::Rejected(PutRejection::NoSpace));
+    // One page, because the fill thread may split several into a batch that fails and one that
+    // succeeds, and each success raises the limit again.
+    assert_eq!(put(&store, 100, 0, LENGTH), PutOutcome::Rejected(PutRejection::NoSpace));
     for name in 200..204 {
         assert_eq!(put_four(&store, name), [CACHED; 4], "eviction frees space");
         assert!(allocated(directory.path()) <= before);
