@@ -132,12 +132,21 @@ pub(super) struct ClassReservation<'a> {
     has_file_slot: bool,
 }
 
+impl ClassReservation<'_> {
+    /// Releases it under the lock that publishes the page. Otherwise the page would count twice for
+    /// a moment, and another thread could evict a file for room that exists.
+    pub(super) fn release(&mut self, catalogue: &mut Catalogue) {
+        catalogue.classes.unreserve(self.class, std::mem::take(&mut self.bytes));
+        if std::mem::take(&mut self.has_file_slot) {
+            catalogue.classes.unreserve_file(self.class);
+        }
+    }
+}
+
 impl Drop for ClassReservation<'_> {
     fn drop(&mut self) {
-        let mut catalogue = self.shared.catalogue();
-        catalogue.classes.unreserve(self.class, self.bytes);
-        if self.has_file_slot {
-            catalogue.classes.unreserve_file(self.class);
+        if self.bytes > 0 {
+            self.release(&mut self.shared.catalogue());
         }
     }
 }

@@ -41,7 +41,7 @@ struct SlotReservation<'a> {
     shared: &'a SharedState,
     number: SlotId,
     listed: bool,
-    _class_reservation: placement::ClassReservation<'a>,
+    quota: placement::ClassReservation<'a>,
 }
 
 impl Drop for SlotReservation<'_> {
@@ -142,14 +142,9 @@ fn place<'a>(
             ExistingPage::Absent => {
                 let bytes = class.slot_bytes();
                 let is_file = page.index == PageIndex(0);
-                let reservation = placement::reserve_class(shared, page.class, bytes, is_file)?;
+                let quota = placement::reserve_class(shared, page.class, bytes, is_file)?;
                 let number = reserve(shared, directory, class, page.ownership)?;
-                let slot = SlotReservation {
-                    shared,
-                    number,
-                    listed: false,
-                    _class_reservation: reservation,
-                };
+                let slot = SlotReservation { shared, number, listed: false, quota };
                 return Ok(SlotPlacement::Reserved(slot));
             }
         }
@@ -355,6 +350,7 @@ fn write_and_publish(
             let NewPage { class, ownership, .. } = placed.queued.page;
             let entered =
                 catalogue.publish_small(placed.slot.number, placed.entry, class, ownership);
+            placed.slot.quota.release(&mut catalogue);
             placed.slot.listed = entered == PublishOutcome::Published;
             entered
         };
