@@ -103,12 +103,7 @@ impl Forwarder {
             signer,
         } = request;
         let started = self.clock.now();
-        if let Effect::Part { key, upload, number } | Effect::PartCopy { key, upload, number, .. } =
-            &effect
-            && let Some(upload) = self.uploads.get(&mount, key, upload)
-        {
-            upload.announce(*number);
-        }
+        self.announce_part(&mount, &effect);
         let cacheable = is_cacheable(&headers, &query);
         let (caching, body) = match cacheable {
             true => self.cache_forwarded_body(&mount, &effect, length, body).await,
@@ -158,6 +153,15 @@ impl Forwarder {
                 Ok(reply(response))
             }
             (effect, _) => Ok(self.deferred_reply((mount, started), response, effect, source)),
+        }
+    }
+
+    fn announce_part(&self, mount: &Arc<Mount>, effect: &Effect) {
+        if let Effect::Part { key, upload, number } | Effect::PartCopy { key, upload, number, .. } =
+            effect
+            && let Some(upload) = self.uploads.get(mount, key, upload)
+        {
+            upload.announce(*number);
         }
     }
 
