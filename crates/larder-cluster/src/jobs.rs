@@ -2,7 +2,7 @@
 //! Tells jobs who the members are, fetches their file lists, and carries their updates to releases
 //! that have no replicator.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::Result;
 use larder_protocol::{
     member::WorkerId,

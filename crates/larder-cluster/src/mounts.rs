@@ -8,8 +8,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use async_trait::async_trait;
 use futures::future::join_all;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

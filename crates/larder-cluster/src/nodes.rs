@@ -16,12 +16,12 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use larder_async_trait::async_trait;
 use larder_core::{
     ByteRange, Clock, Error, ErrorKind, Result,
     request::{self, TraceContext, Wait},

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::rights::{
     self,
     key_store::{ForgottenNode, KeyStoreCluster},

@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
+use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem,
     message::{DiskReport, NodeReport, WorkerReport},

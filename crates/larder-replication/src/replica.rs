@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::Result;
 use serde_json::Value;
 

@@ -15,8 +15,8 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
+use larder_async_trait::async_trait;
 use larder_core::{Clock, Error, Random, Result};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};

@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use futures::future::{BoxFuture, poll_fn};
+use larder_async_trait::async_trait;
 use larder_core::{Clock, Error, Random, Result, UnixMillis};
 use serde_json::json;
 

@@ -12,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use jsonwebtoken::{
     AlgorithmFamily, DecodingKey, Validation,
     dangerous::insecure_decode_claims,
     decode, decode_header,
     jwk::{Jwk, JwkSet},
 };
+use larder_async_trait::async_trait;
 use larder_core::{Clock, Error, ErrorKind, Result};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Mutex;

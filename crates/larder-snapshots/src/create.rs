@@ -7,8 +7,8 @@ use std::{
     io::{self, SeekFrom},
 };
 
-use async_trait::async_trait;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, Result, SnapshotName,
     StoreKind, UnixMillis,

@@ -30,7 +30,7 @@ struct Fixture {
     events: mpsc::Receiver<SnapshotEvent>,
 }
 
-#[async_trait::async_trait]
+#[larder_async_trait::async_trait]
 impl CreationObserver for EventSender {
     async fn checkpoint(&self) -> Result<()> {
         Ok(())

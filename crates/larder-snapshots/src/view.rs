@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::{TryStreamExt, future::ready};
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, PosixMetadata, RangeSpec, Result,
 };

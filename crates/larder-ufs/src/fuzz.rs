@@ -11,8 +11,8 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use async_trait::async_trait;
 use futures::FutureExt;
+use larder_async_trait::async_trait;
 use larder_core::{Error, FileStatus, Result};
 use larder_xml::Element;
 

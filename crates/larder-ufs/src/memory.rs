@@ -14,9 +14,9 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, ByteRange, Clock, Error, FileStatus, Key, RangeSpec, Result, UnixMillis, Version,
 };

@@ -13,9 +13,9 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, ByteRange, FileStatus, Key, RangeSpec, Result, UnixMillis, Version};
 
 /// A streaming body. A truncated stream yields an error instead of ending silently, and a stream

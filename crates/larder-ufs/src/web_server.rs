@@ -5,9 +5,9 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, header::CONTENT_LENGTH};
+use larder_async_trait::async_trait;
 use larder_core::{Error, ErrorKind, FileStatus, Result, UnixMillis};
 use percent_encoding::percent_decode_str;
 use url::Url;

@@ -10,8 +10,9 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 34] = [
+const ALLOWED: [(&str, &[&str]); 35] = [
     ("larder-core", &[]),
+    ("larder-async-trait", &[]),
     ("larder-atomic-file", &[]),
     ("larder-xml", &[]),
     ("larder-ufs", &["larder-core"]),
@@ -56,6 +57,7 @@ const ALLOWED: [(&str, &[&str]); 34] = [
             "larder-fuse",
             "larder-keeper",
             "larder-staging",
+            "larder-protocol",
             "larder-pages",
             "larder-worker",
         ],
@@ -105,7 +107,8 @@ const ALLOWED: [(&str, &[&str]); 34] = [
 
 /// Crates that hold one mechanism and depend on no workspace crate. Any crate that has workspace
 /// dependencies may use them, which keeps them out of `larder-core` and of each other.
-const MECHANISMS: &[&str] = &["larder-atomic-file", "larder-grpc", "larder-xml"];
+const MECHANISMS: &[&str] =
+    &["larder-async-trait", "larder-atomic-file", "larder-grpc", "larder-xml"];
 
 /// Every other library of the workspace.
 const LIBRARIES: &[&str] = &[

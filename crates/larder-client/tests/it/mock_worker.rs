@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts};
 use larder_core::{
     ByteRange, Clock, Error, Extent, FileStatus, Freshness, Generations, Key, MemoryBudget,

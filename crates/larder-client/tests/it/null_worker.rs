@@ -4,7 +4,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
     attribute::{Lookups, StoreDefaults},

@@ -17,6 +17,7 @@ use larder_core::{ByteSize, Clock, ErrorKind, MemoryBudget, Metrics, Result, Uni
 use larder_fuse::{Settings, adoption_unavailable_reason, is_mounted};
 use larder_keeper::{Holdings, Keeper, KeeperLink, Role};
 use larder_pages::{DirectoryOptions, PageStoreOptions};
+use larder_protocol::wire::service::Services;
 use larder_staging::StagingBacklog;
 use larder_worker::{Worker, WorkerParts};
 use rustix::{
@@ -94,7 +95,7 @@ fn filesystem(state: &Path, clock: &Clock) -> Arc<Filesystem> {
     });
     Filesystem::new(FilesystemParts {
         mounts: Vec::new(),
-        worker: worker.unwrap(),
+        worker: Services::of(&worker.unwrap()),
         rights: Arc::default(),
         budget,
         clock: clock.clone(),

@@ -14,9 +14,9 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem, FilesystemParts, MountRecord,
     message::{

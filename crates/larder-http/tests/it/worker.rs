@@ -4,9 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_client::{
     MountRecord,
     advice::CapacityAdvice,

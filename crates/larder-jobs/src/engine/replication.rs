@@ -10,8 +10,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use futures::future::{join, join_all};
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use larder_protocol::{
     member::WorkerId,

@@ -9,8 +9,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use async_trait::async_trait;
 use futures::{FutureExt, TryStreamExt};
+use larder_async_trait::async_trait;
 use larder_client::message::ListStart;
 use larder_core::{ByteSize, Error, ErrorKind, Result};
 use larder_formats::CheckOutcome;

@@ -2,8 +2,8 @@
 //! `larder cp -r`, `mv -r`, `put -r`, `sync` and `snapshot restore`. This file decides what happens
 //! in which round; `transfer` does the work on each file.
 
-use async_trait::async_trait;
 use futures::TryStreamExt;
+use larder_async_trait::async_trait;
 use larder_core::{Error, ErrorKind, Result};
 use larder_protocol::wire::job::{CopySpec, JobCounters, JobError, JobOptions, SkipCriterion};
 

@@ -2,7 +2,7 @@
 //! `larder free`: evicts a file or a prefix from the caches of all nodes. The worker does the
 //! eviction and notifies its peers. Each peer that does not confirm is a failure of the job.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::message::{FreeReply, FreeRequest};
 use larder_core::{Error, Path, Result};
 use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};

@@ -4,7 +4,7 @@
 //! A [`Kind`] validates a job and opens it as [`Work`]. Work is either a [`FileWork`], whose files
 //! the engine lists and spreads over all nodes, or one [`Operation`] on one node.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};
 

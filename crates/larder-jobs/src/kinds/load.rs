@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem, Grant,
     message::{Explanation, LoadPart, LoadReply, StatRequest},

@@ -6,7 +6,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::message::StatRequest;
 use larder_core::{ByteRange, Error, Path, Result};
 use larder_protocol::wire::{

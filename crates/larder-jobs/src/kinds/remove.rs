@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{FileStatus, Result};
 use larder_protocol::wire::job::JobCounters;
 

@@ -2,7 +2,7 @@
 //! `larder verify` with one location: reads each file and verifies it against the checksum that its
 //! store reports.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 
 use crate::{

@@ -9,7 +9,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, ErrorKind, MountName, Path, Result, SnapshotName, UnixMillis};
 use larder_protocol::wire::job::{
     FileResult, JobError, JobKind, JobOptions, JobReport, JobState, ResultCode,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder verify` with two locations: reports every file that differs or that one side lacks.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Attribute, Error, ErrorKind, Result};
 use larder_protocol::wire::job::{CompareSpec, JobCounters, JobError, JobOptions, ResultCode};
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts, MountRecord};
 use larder_cluster::{MountPeers, PeerMounts};
 use larder_control::{MountChangeBody, MountChangeResult, MountOperation, MountOrigin};

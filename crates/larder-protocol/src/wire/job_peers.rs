@@ -3,7 +3,7 @@
 
 use std::fmt::Debug;
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::Result;
 use serde::{Deserialize, Serialize};
 

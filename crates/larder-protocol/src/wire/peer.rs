@@ -7,9 +7,9 @@
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use larder_async_trait::async_trait;
 use larder_core::{
     ByteRange, Error, FileId, FileStatus, Key, MountName, PAGE_SIZE, Path, RangeSpec, Result,
     SEGMENT_SIZE, SegmentIndex, UnixMillis, Version,

@@ -3,10 +3,10 @@
 
 use std::{fmt, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Method, StatusCode};
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, ByteRange, FileStatus, Key, MountName, Path, RangeSpec, Result, Version,
 };

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use larder_replication::{LegacyProtocol, Peer, Record, Replica, next_batch};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

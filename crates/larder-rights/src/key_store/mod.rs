@@ -21,8 +21,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 pub use keys::{KeyChange, KeyChangeResult, KeyOperation, KeyReport};
+use larder_async_trait::async_trait;
 use larder_core::{Clock, Path, Result};
 use larder_replication::{
     Entry, Fingerprints, LegacyProtocol, Record, Replica, ReplicatedMap, Replicator, decode_entries,

@@ -12,9 +12,9 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts, MountRecord};
 use larder_core::{
     Attributes, ByteRange, Clock, Error, ErrorKind, Extent, FileStatus, Freshness, Key,

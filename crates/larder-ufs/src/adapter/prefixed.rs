@@ -3,8 +3,8 @@
 
 use std::{collections::HashSet, fmt};
 
-use async_trait::async_trait;
 use futures::{StreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, UnixMillis, Version,
 };

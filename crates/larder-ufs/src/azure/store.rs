@@ -3,8 +3,8 @@
 
 use std::sync::OnceLock;
 
-use async_trait::async_trait;
 use http::{HeaderMap, Method, request::Parts};
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, ErrorKind, FileStatus, RangeSpec, Result, Version};
 use reqsign_azure_storage::Credential;
 

@@ -7,10 +7,10 @@
 
 use std::path::PathBuf;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode, request::Parts};
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, FileStatus, Random, Result, Version, attribute::field};
 use reqsign_core::{Context, ProvideCredential, Signer};
 use reqsign_google::{

@@ -2,7 +2,7 @@
 //! The file system operations that both HDFS transports implement. Paths have no leading or
 //! trailing slash.
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, FileStatus, Result, UnixMillis, Version};
 
 use super::umask::CreateMode;

@@ -4,12 +4,12 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use hdfs_native::{
     Client, ClientBuilder, HdfsError, WriteOptions, acl::AclEntryScope, client::FileStatus,
     file::FileReader,
 };
+use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, ErrorKind, Result, Version, fence};
 use quick_cache::sync::Cache;
 use tokio::{sync::OnceCell, time::timeout};

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::{StreamExt, stream};
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version, fence,
 };

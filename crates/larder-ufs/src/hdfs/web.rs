@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{Method, StatusCode};
+use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, ErrorKind, Result, Version};
 use serde_json::Value;
 

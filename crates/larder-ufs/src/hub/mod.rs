@@ -15,10 +15,10 @@ mod token;
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, ErrorKind, FileId, FileStatus, Result};
 use quick_cache::sync::Cache;
 use serde_json::{Map, Value};

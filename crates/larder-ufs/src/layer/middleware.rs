@@ -7,7 +7,7 @@
 
 use std::fmt::Debug;
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, FileStatus, Key, RangeSpec, Result};
 
 use crate::{

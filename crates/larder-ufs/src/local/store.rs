@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result, fence,
     link::{EntryOperation, SymlinkEntry},

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock, atomic::AtomicBool};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Clock, FileStatus, Key, MemoryBudget, RangeSpec, Result};
 
 use crate::{

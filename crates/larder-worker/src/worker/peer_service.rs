@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{
     ByteRange, Error, FileContent, MissingAttributes, Path, Random, Result, UnixMillis,
 };

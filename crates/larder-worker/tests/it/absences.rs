@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use futures::future::join_all;
+use larder_async_trait::async_trait;
 use larder_core::{Error, Key, Result};
 use larder_protocol::{
     member::WorkerId,

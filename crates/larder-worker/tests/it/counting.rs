@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use futures::StreamExt;
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Clock, Error, FileStatus, Key, RangeSpec, Result};
 use larder_ufs::{
     memory::MemoryStore,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_core::{Error, ErrorKind, Key, RangeSpec, Result};
 use larder_protocol::{
     member::WorkerId,

@@ -4,7 +4,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::rights::{DefaultKeys, DocumentFetcher, Issuer, IssuerSettings};
 use larder_core::{Clock, Error, Result};
 use larder_ufs::DocumentClient;

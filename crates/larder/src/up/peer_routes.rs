@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
+use larder_async_trait::async_trait;
 use larder_client::Filesystem;
 use larder_cluster::{Cluster, DelegatedRoutes};
 use larder_core::{Error, Result};

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use async_trait::async_trait;
+use larder_async_trait::async_trait;
 use larder_client::{
     MountRecord,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},

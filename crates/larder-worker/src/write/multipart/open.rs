@@ -7,8 +7,8 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-use async_trait::async_trait;
 use futures::{FutureExt, TryFutureExt};
+use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, FileStatus, Path, Result};
 use larder_protocol::wire::write::{FilePart, OpenUpload, Precondition};
 use larder_ufs::{
