@@ -31,6 +31,15 @@ impl Random {
         z ^ (z >> 31)
     }
 
+    /// Returns `length` random bytes.
+    #[must_use]
+    pub fn bytes(&self, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length.next_multiple_of(8)];
+        bytes.as_chunks_mut().0.fill_with(|| self.next().to_le_bytes());
+        bytes.truncate(length);
+        bytes
+    }
+
     /// Returns a number in `0..bound`. `bound` must not be zero.
     pub fn below(&self, bound: u64) -> u64 {
         assert!(bound > 0, "bound must be positive");

@@ -97,9 +97,7 @@ pub(super) fn measure(plan: &Plan) -> Result<Vec<Row>> {
 /// Generates the pages to put, with their checksums.
 fn pool() -> Vec<(Bytes, u32)> {
     let pages = (0..POOL).map(|seed| {
-        let random = Random::seeded(seed as u64);
-        let words = (0..PAGE_SIZE / 8).flat_map(|_| random.next().to_le_bytes());
-        let bytes: Bytes = words.collect();
+        let bytes = Bytes::from(Random::seeded(seed as u64).bytes(PAGE_SIZE as usize));
         let checksum = crc32c(&bytes);
         (bytes, checksum)
     });
@@ -265,8 +263,7 @@ impl Disk {
             .open(folder.join("reference"))?;
         fallocate(&file, FallocateFlags::empty(), 0, length)
             .context("failed to allocate the reference file")?;
-        let random = Random::seeded(1);
-        let bytes = (0..WRITE / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+        let bytes = Random::seeded(1).bytes(WRITE);
         let disk = Self { file, bytes };
         // Write once before measuring: the file system zeroes unwritten blocks on first write.
         disk.round(length)?;

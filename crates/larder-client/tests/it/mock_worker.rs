@@ -256,8 +256,7 @@ impl MetadataService for MockWorker {
 }
 
 pub(crate) fn noise(length: usize) -> Vec<u8> {
-    let random = larder_core::Random::seeded(length as u64);
-    (0..length).map(|_| random.next() as u8).collect()
+    larder_core::Random::seeded(length as u64).bytes(length)
 }
 
 pub(crate) const PAGE: usize = PAGE_SIZE as usize;

@@ -37,9 +37,7 @@ pub(crate) fn sized(name: u64, length: u64) -> FileContent {
 /// Returns a page's pseudo-random bytes, determined by the content name and page number.
 pub(crate) fn page_bytes(name: u64, page: u32, length: u64) -> Bytes {
     let range = PageIndex(page).range(length);
-    let random = Random::seeded(name << 32 | u64::from(page));
-    let words = (0..range.length().div_ceil(8)).flat_map(|_| random.next().to_le_bytes());
-    words.take(range.length() as usize).collect()
+    Random::seeded(name << 32 | u64::from(page)).bytes(range.length() as usize).into()
 }
 
 pub(crate) fn new_page(name: u64, page: u32, length: u64) -> NewPage {

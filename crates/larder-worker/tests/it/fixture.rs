@@ -233,11 +233,5 @@ pub(crate) async fn drain(mut body: Body) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn random_bytes(length: usize, seed: u64) -> Vec<u8> {
-    let random = Random::seeded(seed);
-    let mut bytes: Vec<u8> = std::iter::repeat_with(|| random.next().to_le_bytes())
-        .take(length / 8 + 1)
-        .flatten()
-        .collect();
-    bytes.truncate(length);
-    bytes
+    Random::seeded(seed).bytes(length)
 }

@@ -14,7 +14,7 @@ const LENGTH: usize = 48 << 20;
 
 /// Creates a fixture with one fully cached file.
 async fn loaded() -> (Fixture, Vec<u8>) {
-    let bytes: Vec<u8> = (0..LENGTH).map(|at| (at * 7 + (at >> 13)) as u8).collect();
+    let bytes = larder_core::Random::seeded(1).bytes(LENGTH);
     let files = [("file".to_owned(), bytes.clone())];
     let fixture = Fixture::new(files, Freshness::Immutable, Vec::new());
     assert!(read(&fixture).await == bytes);

@@ -12,8 +12,7 @@ const PAGE: usize = PAGE_SIZE as usize;
 
 /// Creates a fixture with a slow store that holds one uncached file of `pages` pages.
 async fn setup(pages: usize, freshness: Freshness, rules: Vec<Rule>) -> (Fixture, Vec<u8>) {
-    let random = Random::seeded(5);
-    let bytes: Vec<u8> = (0..pages * PAGE / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+    let bytes = Random::seeded(5).bytes(pages * PAGE);
     let files = [("file".to_owned(), bytes.clone())];
     let fixture = Fixture::new(files, freshness, rules);
     let request = StatRequest::new(path("file"));
