@@ -9,6 +9,7 @@ import threading
 import time
 
 import pytest
+from conftest import stop_all
 from nodes import others, until
 
 MIB = 1 << 20
@@ -54,14 +55,18 @@ def read_everywhere(nodes, content, readers, during=lambda: None):
 
 def test_many_readers_on_all_nodes_are_one_fetch(origin, bucket, proxy, make_cluster, content):
     origin.s3.put_object(Bucket=bucket, Key="cold", Body=content)
-    nodes = make_cluster(2).nodes
-    proxy.reset()
-    assert read_everywhere(nodes, content, 4) == []
+    # A node that a busy machine starves counts as failed, and is rightly bypassed. Such a round
+    # shows nothing, and is repeated with new nodes.
+    for _ in range(5):
+        nodes = make_cluster(2).nodes
+        proxy.reset()
+        assert read_everywhere(nodes, content, 4) == []
+        if not any("node is unreachable" in node.log.read_text() for node in nodes):
+            break
+        stop_all(nodes)
     # Where several streams bring more than one, a request may be cut short for another; what the
     # sockets held of it, some MiB, has come in vain.
-    # A node that a busy machine starves for half a second is bypassed, so each may fetch for itself.
-    fetchers = len(nodes) if any("node is unreachable" in node.log.read_text() for node in nodes) else 1
-    assert proxy.bytes() <= 1.1 * fetchers * LENGTH, f"{proxy.bytes() / LENGTH:.3f} times its size"
+    assert proxy.bytes() <= 1.1 * LENGTH, f"{proxy.bytes() / LENGTH:.3f} times its size"
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])

@@ -41,14 +41,17 @@ def test_percentiles_of_a_cluster_and_of_each_node_match_the_metrics(make_cluste
     fast, slow = nodes = make_cluster(2).nodes
     for key in "abcd":
         origin.s3.put_object(Bucket=bucket, Key=key, Body=bytes(1_000))
-    assert all(get(fast.s3, "a") == bytes(1_000) for _ in range(60))
+    assert get(fast.s3, "a") == bytes(1_000)
+    # Until the page is cached, a read joins the fetch and is no hit.
+    until(lambda: fast.metric("larder_pages_filled_total") == 1)
+    assert all(get(fast.s3, "a") == bytes(1_000) for _ in range(59))
     proxy.delay(delay_ms=300)
     assert all(get(slow.s3, key) == bytes(1_000) for key in "bcd")
     until(lambda: buckets(nodes)[-1][1] == 63)
     whole = total(fast)
     assert whole["latency"]["s3"] == pytest.approx(percentiles(buckets(nodes)))
     assert whole["bytes"] == {"cache": 59_000, "store": 4_000} and whole["errors"] == {}
-    # A repeated read is not a hit if it joins the first one's fetch, so the metrics give the count.
+    assert whole["read_latency"]["hit"]["requests"] == 59
     assert whole["read_latency"]["hit"] == pytest.approx(percentiles(buckets(nodes, 'outcome="hit"')))
     assert sum(it["requests"] for it in whole["read_latency"].values()) == 63
     for node, told in zip(nodes, api(fast, "overview")["nodes"], strict=True):
