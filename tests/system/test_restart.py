@@ -494,7 +494,9 @@ os.execv("{BINARIES}/larder", sys.argv)
         try:
             if name == "SIGHUP":
                 until(lambda: "reloaded" in node.log.read_text())
-                assert "SigBlk:\t0000000000000000" in pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
+                # The C library blocks all signals while it starts a thread.
+                status = pathlib.Path(f"/proc/{node.process.pid}/status")
+                until(lambda: "SigBlk:\t0000000000000000" in status.read_text())
             else:
                 assert node.process.wait(WAIT_S) == 0
         finally:
