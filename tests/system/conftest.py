@@ -7,13 +7,13 @@ its process id whatever happens to the test.
 
 import configparser
 import contextlib
+import fcntl
 import importlib
 import itertools
 import json
 import os
 import pathlib
 import select
-import shutil
 import signal
 import socket
 import subprocess
@@ -25,19 +25,21 @@ import boto3
 import pytest
 from botocore.config import Config
 
+pytest_plugins = ["record"]
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BINARIES = pathlib.Path(os.environ.get("LARDER_TEST_BINARIES", ROOT / "target" / "debug"))
-# Where `./check` wants to find the origin, to end it should this process not come to it.
-ORIGIN_NOTE = os.environ.get("LARDER_TEST_ORIGIN_NOTE")
-# Tests mostly wait, so several processes run them, each with its own origin and ports.
+# Tests mostly wait, so up to eight processes run them, each with its own ports.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
+IS_WORKER = "PYTEST_XDIST_WORKER" in os.environ
 WAIT_S = 30
 # What takes a minute by its nature runs with `./check --full`.
 FULL = pytest.mark.skipif("LARDER_TEST_FULL" not in os.environ, reason="./check --full runs it")
 
 
-# Below those that the kernel gives to clients; each is handed out once a run.
-PORTS = itertools.count(10_000 + WORKER * 7_000 + os.getpid() % 8 * 500)
+# Below those that the kernel gives to clients. Two runs at once begin at different ones.
+OWN_PORTS = range(10_000 + WORKER * 2_800, 12_800 + WORKER * 2_800)
+PORTS = itertools.islice(itertools.cycle(OWN_PORTS), os.getpid() % 7 * 400, None)
 
 
 def rounds(quick, full):
@@ -49,8 +51,8 @@ def free_port(count=1):
     """The first of `count` ports in a row that are free now, and nobody else's later."""
     while True:
         ports = [next(PORTS) for _ in range(count)]
-        assert ports[-1] < 32_768, "the tests take more ports than there are"
-        if all(is_free(port) for port in ports):
+        assert ports[-1] < 32_768, "there are ports for eight workers at most"
+        if ports == sorted(ports) and all(is_free(port) for port in ports):
             return ports[0]
 
 
@@ -86,31 +88,40 @@ def call(url, method="GET", body=None):
         return reply.read().decode()
 
 
+def start_testbed(script, directory, port):
+    """Starts a server of `tests/testbed`, which is stopped when the run ends, however it ends."""
+    command = ["bash", ROOT / "tests" / "testbed" / script, directory, str(port)]
+    watcher = 'tail --pid="$0" -s 0.2 -f /dev/null; "$@" stop; rm -rf "$3"'
+    run = os.getppid() if IS_WORKER else os.getpid()
+    quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
+    subprocess.run(["setsid", "--fork", "sh", "-c", watcher, str(run), *command], check=True, **quiet)
+    subprocess.run([*command, "start"], check=True, timeout=900, stdout=subprocess.DEVNULL)
+
+
 class Origin:
     """radosgw: keeps every key apart and checks signatures."""
 
     name = "radosgw"
     access, secret = "larder", "larder-secret"
-    script, note = "radosgw.sh", ORIGIN_NOTE and f"{ORIGIN_NOTE}.{WORKER}"
 
     def __init__(self, directory):
-        self.directory, self.port = directory, free_port(3)
+        """Joins the Ceph in `directory`, which all workers share, as a user of its own."""
+        self.directory, self.access = directory, f"larder-{WORKER}"
+        directory.mkdir(exist_ok=True)
+        with open(directory / "lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not (directory / "pid").exists():
+                start_testbed("radosgw.sh", directory, free_port(3))
+        self.port = int((directory / "port").read_text())
         self.url = f"http://127.0.0.1:{self.port}"
-        if self.note:
-            pathlib.Path(self.note).write_text(f"{directory} {self.port}\n")
-        self._script("start")
+        self.add_user(self.access, "--access-key", self.access, "--secret-key", self.secret, "--caps", "user-policy=*")
         self.s3 = s3_client(self.url, self.access, self.secret)
         self.buckets = 0
         self.tokens = None
 
-    def _script(self, what):
-        script = ROOT / "tests" / "testbed" / self.script
-        command = ["bash", script, self.directory, str(self.port), what]
-        subprocess.run(command, check=True, timeout=900, stdout=subprocess.DEVNULL)
-
     def bucket(self):
         self.buckets += 1
-        name = f"origin-{self.buckets}"
+        name = f"origin-{WORKER}-{self.buckets}"
         self.s3.create_bucket(Bucket=name)
         return name
 
@@ -121,10 +132,10 @@ class Origin:
             if keys:
                 self.s3.delete_objects(Bucket=bucket, Delete={"Objects": keys, "Quiet": True})
 
-    def add_user(self, name):
+    def add_user(self, name, *options):
         """The pair of another user, who may nothing in the buckets of the first."""
         command = ["radosgw-admin", "-c", self.directory / "ceph/ceph.conf", "user", "create"]
-        told = subprocess.check_output([*command, "--uid", name, "--display-name", name])
+        told = subprocess.check_output([*command, "--uid", name, "--display-name", name, *options])
         key = json.loads(told)["keys"][0]
         return {"AccessKeyId": key["access_key"], "SecretAccessKey": key["secret_key"]}
 
@@ -134,7 +145,7 @@ class Origin:
             policy = {"Effect": "Allow", "Action": ["sts:*", "s3:*"], "Resource": ["*"]}
             document = json.dumps({"Version": "2012-10-17", "Statement": [policy]})
             self.client("iam").put_user_policy(
-                UserName="larder", PolicyName="tokens", PolicyDocument=document
+                UserName=self.access, PolicyName="tokens", PolicyDocument=document
             )
             self.tokens = self.client("sts")
         return self.tokens.get_session_token(DurationSeconds=900)["Credentials"]
@@ -152,17 +163,17 @@ class Origin:
             "AWS_REGION": "us-east-1",
         }
 
-    def stop(self):
-        self._script("stop")
-        shutil.rmtree(self.directory, ignore_errors=True)
-        if self.note:
-            pathlib.Path(self.note).unlink(missing_ok=True)
-
 
 class Gateway(Origin):
     """versitygw: objects are files, and it judges all conditions and checksums."""
 
-    name, script, note = "versitygw", "versitygw.sh", None
+    name = "versitygw"
+
+    def __init__(self, directory):
+        self.directory, self.port, self.buckets = directory, free_port(), 0
+        self.url = f"http://127.0.0.1:{self.port}"
+        start_testbed("versitygw.sh", directory, self.port)
+        self.s3 = s3_client(self.url, self.access, self.secret)
 
 
 class Proxy:
@@ -374,17 +385,14 @@ def clean_environment():
 
 @pytest.fixture(scope="session")
 def origin(tmp_path_factory):
-    server = Origin(tmp_path_factory.mktemp("origin"))
-    yield server
-    server.stop()
+    own = tmp_path_factory.getbasetemp()
+    return Origin((own.parent if IS_WORKER else own) / "origin")
 
 
 @pytest.fixture(scope="session")
 def gateway(tmp_path_factory):
     """Takes minutes to build, so it is for `./check --full`."""
-    server = Gateway(tmp_path_factory.mktemp("gateway"))
-    yield server
-    server.stop()
+    return Gateway(tmp_path_factory.mktemp("gateway"))
 
 
 def running_server(name, tmp_path_factory):

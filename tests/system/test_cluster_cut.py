@@ -6,10 +6,12 @@ import subprocess
 import threading
 
 import pytest
-from conftest import Larder
+from conftest import WORKER, Larder
 from nodes import others, until
 
 KIB = 1 << 10
+# Tests of several workers may have machines at the same time.
+SUBNET = f"198.18.{78 + WORKER}"
 
 
 class Machines:
@@ -20,7 +22,7 @@ class Machines:
 
     def __enter__(self):
         run(f"ip link add {self.name} type bridge")
-        run(f"ip addr add 198.18.78.1/24 dev {self.name}")
+        run(f"ip addr add {SUBNET}.1/24 dev {self.name}")
         run(f"ip link set {self.name} up")
         for number in range(self.count):
             name = self.of(number)
@@ -41,7 +43,7 @@ class Machines:
         return f"{self.name}-{number}"
 
     def address(self, number):
-        return f"198.18.78.{number + 2}"
+        return f"{SUBNET}.{number + 2}"
 
     def cut(self, number, other):
         """From now on nothing of `number` comes to `other`; the way back stays open."""
