@@ -49,8 +49,9 @@ fn drift(expected: &str, found: &str) -> Option<usize> {
 }
 
 /// Builds `larder` and returns the path of the binary. To avoid rebuilding half the
-/// tree, the build matches that of `./check`: it covers the whole workspace and omits the package
-/// variables that Cargo set for `xtask`, which the build script of `ring` depends on.
+/// tree, the build matches that of `./check`: it covers the whole workspace, compiles with clippy,
+/// and omits the package variables that Cargo set for `xtask`, which the build script of `ring`
+/// depends on.
 fn build(root: &Path) -> Result<PathBuf> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let own = env::vars_os().map(|(name, _)| name).filter(|name| {
@@ -61,6 +62,7 @@ fn build(root: &Path) -> Result<PathBuf> {
     own.for_each(|name| _ = command.env_remove(name));
     let built = command
         .args(["build", "--quiet", "--workspace", "--bins", "--examples"])
+        .env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver")
         .current_dir(root)
         .status()
         .context("building larder")?;
