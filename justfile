@@ -4,16 +4,13 @@
 ci:
     ./check
 
-# What fails most often, in seconds
+# Lints, and the Rust tests that the uncommitted changes can affect
 quick:
-    cargo fmt --all --check
-    cargo xtask tidy
-    cargo clippy --workspace --all-targets -- -D warnings
-    ./check --only scripts
+    ./check --quick
 
-# Unit and integration tests
+# Unit and integration tests: `just test freshness`
 test *args:
-    cargo nextest run --workspace {{args}}
+    ./check --only unit -- {{args}}
 
 # System tests against a real S3 server: `just system -k warm`
 system *args:

@@ -1,4 +1,4 @@
-# Publishes the tag vVERSION: the image on ghcr.io, and a draft release with all files.
+# Publishes the tag vVERSION if `./check --full` passes: the image on ghcr.io, and a draft release with all files.
 name: release
 
 on:
@@ -13,6 +13,21 @@ defaults:
     shell: bash
 
 jobs:
+  check:
+    # Not in a container: the tests need FUSE, loop devices, network namespaces and cgroups.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The mixed-release tests build earlier releases.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Run every test
+        run: |
+          rustup toolchain install 1.95 --profile default && rustup override set 1.95
+          sudo --preserve-env env "PATH=$PATH:$CONDA/bin" "HOME=$HOME" .ci/run --full
+
   build:
     strategy:
       matrix:
@@ -46,7 +61,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [check, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
