@@ -125,6 +125,16 @@ class Origin:
         self.s3.create_bucket(Bucket=name)
         return name
 
+    def uploads(self, bucket):
+        """The unfinished uploads. MinIO lists those of all buckets, but has their parts in only one."""
+        found = []
+        for entry in self.s3.list_multipart_uploads(Bucket=bucket).get("Uploads", []):
+            upload = {"Key": entry["Key"], "UploadId": entry["UploadId"]}
+            with contextlib.suppress(self.s3.exceptions.NoSuchUpload):
+                self.s3.list_parts(Bucket=bucket, MaxParts=1, **upload)
+                found.append(upload)
+        return found
+
     def empty(self, bucket):
         """Gives its memory back, of which all tests together would take more than there is."""
         for page in self.s3.get_paginator("list_objects_v2").paginate(Bucket=bucket):

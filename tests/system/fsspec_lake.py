@@ -12,7 +12,7 @@ class Lake:
     """`lake` and `alias` are the same bucket, and so is the read-only `frozen`. `disk` is local."""
 
     def __init__(self, minio, directory):
-        self.s3, self.bucket = minio.s3, minio.bucket()
+        self.store, self.s3, self.bucket = minio, minio.s3, minio.bucket()
         self.proxy = Proxy(minio.url, directory / "requests.log")
         self.disk = directory / "disk"
         self.disk.mkdir()
@@ -43,7 +43,7 @@ class Lake:
 
     def uploads(self):
         """The keys of the store's unfinished multipart uploads."""
-        return [it["Key"] for it in self.s3.list_multipart_uploads(Bucket=self.bucket).get("Uploads", [])]
+        return [it["Key"] for it in self.store.uploads(self.bucket)]
 
 
 @contextlib.contextmanager

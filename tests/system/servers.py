@@ -6,8 +6,6 @@ fails its tests. Each server is a child that the kernel kills when the test proc
 """
 
 import base64
-import contextlib
-import itertools
 import json
 import os
 import pathlib
@@ -87,19 +85,6 @@ class Minio(Server):
             MINIO_BROWSER="off", MINIO_UPDATE="off",
             MINIO_KMS_SECRET_KEY=f"{self.kms_key}:{base64.b64encode(bytes(32)).decode()}",
         )
-
-    def bucket(self):
-        """MinIO lists the unfinished uploads of all buckets in each, so earlier ones are aborted."""
-        def uploads():
-            return self.s3.list_multipart_uploads(Bucket="ready").get("Uploads", [])
-
-        # The listing does not say in which bucket an upload is.
-        newest_first = sorted(self.s3.list_buckets()["Buckets"], key=lambda it: it["CreationDate"], reverse=True)
-        for bucket in itertools.takewhile(lambda _: uploads(), newest_first):
-            for upload in uploads():
-                with contextlib.suppress(self.s3.exceptions.NoSuchUpload):
-                    self.s3.abort_multipart_upload(Bucket=bucket["Name"], Key=upload["Key"], UploadId=upload["UploadId"])
-        return super().bucket()
 
 
 class SeaweedFS(Server):

@@ -33,9 +33,6 @@ class StreamedLake(Lake):
         super().__init__(server, larder_on)
         self.proxy = Proxy(server.url, directory / "requests.log")
         self.fuse, self.root = directory / "mnt", directory / "mnt/lake"
-        # MinIO lists the uploads of all buckets.
-        self.foreign = []
-        self.foreign = self.uploads()
 
     def mount(self, settings=""):
         config = mount(f"s3://{self.bucket}", writable=True) + settings
@@ -45,9 +42,7 @@ class StreamedLake(Lake):
         return self
 
     def uploads(self):
-        listed = self.server.s3.list_multipart_uploads(Bucket=self.bucket).get("Uploads", [])
-        found = [{"Key": it["Key"], "UploadId": it["UploadId"]} for it in listed]
-        return [it for it in found if it not in self.foreign]
+        return self.server.uploads(self.bucket)
 
     def requests(self, method, containing=""):
         lines = map(json.loads, self.proxy.log.read_text().split("\n")[:-1])

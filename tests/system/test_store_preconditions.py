@@ -165,8 +165,7 @@ def test_no_version_or_upload_stays_of_a_probe(lake):
     lake.keep_versions()
     assert "could not test" not in lake.start().cli("doctor", check=False).stdout
     assert versions(lake) == []
-    uploads = lake.server.s3.list_multipart_uploads(Bucket=lake.bucket).get("Uploads", [])
-    assert [it["Key"] for it in uploads if SCRATCH in it["Key"]] == []
+    assert [it["Key"] for it in lake.server.uploads(lake.bucket) if SCRATCH in it["Key"]] == []
 
 
 def test_no_probe_where_object_lock_would_retain_it(at_minio):
