@@ -130,7 +130,8 @@ class Origin:
         found = []
         for entry in self.s3.list_multipart_uploads(Bucket=bucket).get("Uploads", []):
             upload = {"Key": entry["Key"], "UploadId": entry["UploadId"]}
-            with contextlib.suppress(self.s3.exceptions.NoSuchUpload):
+            # Ceph answers NoSuchKey for an upload that is being aborted.
+            with contextlib.suppress(self.s3.exceptions.NoSuchUpload, self.s3.exceptions.NoSuchKey):
                 self.s3.list_parts(Bucket=bucket, MaxParts=1, **upload)
                 found.append(upload)
         return found

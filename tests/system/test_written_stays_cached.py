@@ -185,6 +185,8 @@ def test_a_rename_moves_the_pages_and_they_outlive_a_restart(node):
 
 
 def test_copies_of_every_kind(node):
+    if node.lake.server.name == "garage":
+        pytest.skip("Garage keeps no versions")
     node.lake.keep_versions()
     node.start()
     node.write_in_parts("a")
