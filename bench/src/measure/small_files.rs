@@ -27,7 +27,7 @@ use crate::{
     report::row::{Bound, Row},
 };
 
-const RATE_FLOOR: f64 = 0.4;
+const RATE_FLOOR: f64 = 0.45;
 const RATE_GOAL: f64 = 1.0;
 const MOUNT: &str = "tree";
 const FILES_PER_FOLDER: u64 = 500;

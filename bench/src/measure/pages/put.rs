@@ -31,8 +31,8 @@ use crate::{
     report::row::{Bound, Row},
 };
 
-/// A file system that discards each freed block at once reaches 0.4 to 0.8.
-const RATE_FLOOR: f64 = 0.3;
+/// A fast disk whose file system discards each freed block at once misses this, with 0.4 to 0.8.
+const RATE_FLOOR: f64 = 0.85;
 const RATE_GOAL: f64 = 0.9;
 const PAUSE_CEILING_MS: f64 = 50.0;
 /// Length of each file that is put: four segments.

@@ -24,7 +24,7 @@ const SEQUENTIAL_READ: usize = 1 << 20;
 const RANDOM_READ: usize = 4 << 10;
 /// Size of a memory page.
 const ALIGNMENT: usize = 4096;
-const SEQUENTIAL_FLOOR: f64 = 0.5;
+const SEQUENTIAL_FLOOR: f64 = 0.55;
 const SEQUENTIAL_GOAL: f64 = 0.8;
 const RANDOM_FLOOR: f64 = 0.8;
 
