@@ -31,7 +31,8 @@ use crate::{
     report::row::{Bound, Row},
 };
 
-/// A fast disk whose file system discards each freed block at once misses this, with 0.4 to 0.8.
+/// Minimum write rate, as a fraction of the disk's. A fast disk that is mounted with `discard`
+/// reaches only 0.4 to 0.8, and fails this floor.
 const RATE_FLOOR: f64 = 0.85;
 const RATE_GOAL: f64 = 0.9;
 const PAUSE_CEILING_MS: f64 = 50.0;
