@@ -161,12 +161,18 @@ fn soak_power_cuts() {
     cut_power_repeatedly(500);
 }
 
+/// Cuts the power at least `cuts` times, and until both kinds of content have survived a cut and
+/// been torn by one: some seeds need more cuts for that.
 fn cut_power_repeatedly(cuts: u32) {
     let directory = tempdir().unwrap();
     let index = Arc::new(LossyIndex::default());
     let random = random();
     let (mut survived, mut torn) = ([0; 2], [0; 2]);
-    for cut in 0..cuts {
+    for cut in 0.. {
+        if cut >= cuts && survived.iter().chain(&torn).all(|pages| *pages > 0) {
+            break;
+        }
+        assert!(cut < cuts + 200, "the cuts prove nothing: {survived:?} survived, {torn:?} torn");
         let store = open(directory.path(), CAPACITY, index.clone());
         work(&store, &index, &random);
         let synced = snapshot(directory.path());
@@ -192,6 +198,4 @@ fn cut_power_repeatedly(cuts: u32) {
         });
         assert!(store.usage()[0].resident.0 <= CAPACITY, "cut {cut}");
     }
-    assert!(survived.iter().all(|pages| *pages > 0), "some pages survive a power cut");
-    assert!(torn.iter().all(|pages| *pages > 0), "pages and small files were torn");
 }
