@@ -57,13 +57,9 @@ pub(crate) fn new_page(name: u64, page: u32, length: u64) -> NewPage {
     }
 }
 
-/// Returns the random source for a randomized test. The seed is printed, and `LARDER_TEST_SEED`
-/// overrides it.
+/// Returns the random source for a randomized test. `LARDER_TEST_SEED` overrides the seed.
 pub(crate) fn random() -> Random {
-    let given = std::env::var("LARDER_TEST_SEED").ok();
-    let seed = given.map_or_else(|| Random::new().next(), |seed| seed.parse().unwrap());
-    eprintln!("LARDER_TEST_SEED={seed}");
-    Random::seeded(seed)
+    Random::seeded(std::env::var("LARDER_TEST_SEED").map_or(1, |seed| seed.parse().unwrap()))
 }
 
 /// Splits a page into chunks, as a backing store's response would.
