@@ -16,6 +16,8 @@ use crate::http::headers::{etag_version, modified, number, text};
 pub(super) const META: &str = "x-amz-meta-";
 /// The prefix of checksum headers.
 const CHECKSUM: &str = "x-amz-checksum-";
+/// The header that says whether a checksum is of the content or of the parts' checksums.
+const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
 
 /// Prefixes of the headers that are passed through to clients unchanged.
 const PASSED_THROUGH: [&str; 7] = [
@@ -54,8 +56,18 @@ pub(super) fn status(headers: &HeaderMap, length: u64, what: &str) -> Result<Fil
         ))
     })?;
     let modified = modified(headers).unwrap_or_default();
-    let attributes = Some(Box::new(attributes(headers)));
-    Ok(FileStatus { length, version, modified, attributes, execute_bits: 0 })
+    let mut attributes = Box::new(attributes(headers));
+    if version.as_str().contains('-') && !headers.contains_key(CHECKSUM_TYPE) {
+        attributes.passed_on.retain(|(name, value)| !may_be_of_parts(name, value));
+    }
+    Ok(FileStatus { length, version, modified, attributes: Some(attributes), execute_bits: 0 })
+}
+
+/// Returns whether a header of a multipart object may hold a checksum of its parts' checksums
+/// without the suffix `-N` that says so, as at Garage. Clients would compare it with the content.
+fn may_be_of_parts(name: &str, value: &str) -> bool {
+    name.strip_prefix(CHECKSUM).is_some_and(|algorithm| algorithm != "crc64nvme")
+        && !value.contains('-')
 }
 
 /// Returns the length of a full-object response, or a permanent error if it is missing.
@@ -148,6 +160,23 @@ mod tests {
         assert_eq!((length(&packed), is_decompressed(&packed)), (Some(7), false));
         let plain = headers(&[("content-length", "5")]);
         assert_eq!((length(&plain), is_decompressed(&plain)), (Some(5), false));
+    }
+
+    #[test]
+    fn checksum_of_a_multipart_object_is_kept_only_if_its_type_is_known() {
+        let is_kept = |pairs: &[(&'static str, &'static str)]| {
+            let parsed = pairs.iter().map(|(name, value)| {
+                (HeaderName::from_static(name), HeaderValue::from_static(value))
+            });
+            let status = status(&parsed.collect(), 5, "k").expect("a status");
+            !status.attributes.expect("attributes").passed_on.is_empty()
+        };
+        let (in_parts, crc32) = (("etag", "abc-2"), ("x-amz-checksum-crc32", "0n1OSA=="));
+        assert!(!is_kept(&[in_parts, crc32]));
+        assert!(is_kept(&[("etag", "abc"), crc32]));
+        assert!(is_kept(&[in_parts, crc32, (CHECKSUM_TYPE, "FULL_OBJECT")]));
+        assert!(is_kept(&[in_parts, ("x-amz-checksum-crc32", "0n1OSA==-2")]));
+        assert!(is_kept(&[in_parts, ("x-amz-checksum-crc64nvme", "AAAAAAAAAAA=")]));
     }
 
     #[test]
