@@ -247,6 +247,8 @@ def test_the_abort_after_a_crash_outlasts_an_outage(lake):
 
 
 def test_a_completed_upload_that_another_write_hides_is_sent_again(lake):
+    if lake.server.name == "radosgw":
+        pytest.skip("radosgw does not return the ETag of a completed upload")
     with lake.begin():
         lake.proxy.faults({"match": {"method": "HEAD", "path_contains": "/file", "times": 1}, "action": "other_version"})
     lake.check(file=DATA)

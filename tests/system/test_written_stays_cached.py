@@ -197,8 +197,10 @@ def test_copies_of_every_kind(node):
     shifted = {"CopySource": "lake/a", "CopySourceRange": f"bytes=3-{PART_MIN + 9}"}
     node.upload("appended", [(1, shifted), (2, b"more")])
     node.s3.copy_object(Bucket="lake", Key="a", CopySource="lake/a", MetadataDirective="REPLACE", Metadata={"k": "v"})
+    # At SeaweedFS the ETag of a copied part is no digest, so nothing proves which bytes it has.
+    unproven = ("in-parts", "appended") if node.lake.server.name == "seaweedfs" else ()
     for key in ("by-id", "in-parts", "appended", "a"):
-        assert node.fetched(key) < NO_DATA, key
+        assert (node.fetched(key) < NO_DATA) == (key not in unproven), key
 
 
 @pytest.mark.parametrize("in_parts", [False, True])
