@@ -88,14 +88,14 @@ def call(url, method="GET", body=None):
         return reply.read().decode()
 
 
-def start_testbed(script, directory, port):
+def start_testbed(script, directory, port, **environment):
     """Starts a server of `tests/testbed`, which is stopped when the run ends, however it ends."""
     command = ["bash", ROOT / "tests" / "testbed" / script, directory, str(port)]
     watcher = 'tail --pid="$0" -s 0.2 -f /dev/null; "$@" stop; rm -rf "$3"'
     run = os.getppid() if IS_WORKER else os.getpid()
     quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
     subprocess.run(["setsid", "--fork", "sh", "-c", watcher, str(run), *command], check=True, **quiet)
-    subprocess.run([*command, "start"], check=True, timeout=900, stdout=subprocess.DEVNULL)
+    subprocess.run([*command, "start"], check=True, timeout=900, stdout=subprocess.DEVNULL, env=os.environ | environment)
 
 
 class Origin:
@@ -183,7 +183,9 @@ class Gateway(Origin):
     def __init__(self, directory):
         self.directory, self.port, self.buckets = directory, free_port(), 0
         self.url = f"http://127.0.0.1:{self.port}"
-        start_testbed("versitygw.sh", directory, self.port)
+        # One node reaches both this and the origin, with the same credentials.
+        self.access = f"larder-{WORKER}"
+        start_testbed("versitygw.sh", directory, self.port, ORIGIN_ACCESS=self.access)
         self.s3 = s3_client(self.url, self.access, self.secret)
 
 

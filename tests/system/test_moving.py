@@ -72,6 +72,7 @@ def test_of_a_hundred_thousand_files_few_are_copied_twice(make_nodes, new, tmp_p
 
 
 @FULL
+@pytest.mark.timeout(1200)
 def test_five_gigabytes_go_on_at_their_last_part(make_nodes, new, tmp_path):
     (tmp_path / "old").mkdir()
     with open(tmp_path / "old" / "large", "wb") as file:

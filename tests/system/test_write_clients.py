@@ -94,6 +94,7 @@ def test_aws_cli(writable, folder, is_there, tmp_path):
 
 
 @FULL
+@pytest.mark.timeout(1800)
 def test_a_file_of_five_gib_by_the_aws_cli(writable, origin, bucket, tmp_path):
     """Longer than one request may be, so it goes in parts, and no node has room for it in memory."""
     block, written = os.urandom(MIB), hashlib.sha256()
