@@ -8,7 +8,7 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -56,7 +56,7 @@ pub struct Clock(Arc<TimeSource>);
 
 enum TimeSource {
     System { start: Instant },
-    Manual { now_ms: AtomicU64, moved: Notify },
+    Manual { now_ms: AtomicU64, wall_offset_ms: AtomicI64, moved: Notify },
 }
 
 impl Clock {
@@ -72,6 +72,7 @@ impl Clock {
     pub fn manual(now: UnixMillis) -> Self {
         Self(Arc::new(TimeSource::Manual {
             now_ms: AtomicU64::new(now.0.cast_unsigned()),
+            wall_offset_ms: AtomicI64::new(0),
             moved: Notify::new(),
         }))
     }
@@ -82,9 +83,9 @@ impl Clock {
     pub fn now(&self) -> UnixMillis {
         match &*self.0 {
             TimeSource::System { .. } => UnixMillis::from_system_time(SystemTime::now()),
-            TimeSource::Manual { now_ms, .. } => {
-                UnixMillis(now_ms.load(Ordering::SeqCst).cast_signed())
-            }
+            TimeSource::Manual { now_ms, wall_offset_ms, .. } => UnixMillis(
+                now_ms.load(Ordering::SeqCst).cast_signed() + wall_offset_ms.load(Ordering::SeqCst),
+            ),
         }
     }
 
@@ -116,7 +117,7 @@ impl Clock {
     pub async fn sleep(&self, duration: Duration) {
         match &*self.0 {
             TimeSource::System { .. } => tokio::time::sleep(duration).await,
-            TimeSource::Manual { now_ms, moved } => {
+            TimeSource::Manual { now_ms, moved, .. } => {
                 let until = self.elapsed() + duration;
                 loop {
                     let moved = moved.notified();
@@ -136,13 +137,24 @@ impl Clock {
     pub fn advance(&self, by: Duration) {
         match &*self.0 {
             TimeSource::System { .. } => panic!("only a manual clock can be advanced"),
-            TimeSource::Manual { now_ms, moved } => {
+            TimeSource::Manual { now_ms, moved, .. } => {
                 let by = u64::try_from(by.as_millis())
                     .expect("the step fits in 64 bits of milliseconds");
                 now_ms.fetch_add(by, Ordering::SeqCst);
                 moved.notify_waiters();
             }
         }
+    }
+
+    /// Sets the wall time of a manual clock forward or back. Its monotonic time does not move.
+    ///
+    /// # Panics
+    /// If called on the system clock.
+    pub fn step_wall(&self, millis: i64) {
+        let TimeSource::Manual { wall_offset_ms, .. } = &*self.0 else {
+            panic!("only a manual clock can be stepped")
+        };
+        wall_offset_ms.fetch_add(millis, Ordering::SeqCst);
     }
 }
 

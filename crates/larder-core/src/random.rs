@@ -19,7 +19,7 @@ impl Random {
     #[must_use]
     pub fn new() -> Self {
         use std::hash::{BuildHasher, RandomState};
-        Self::seeded(RandomState::new().hash_one(std::process::id()))
+        Self::seeded(RandomState::new().hash_one(()))
     }
 
     /// Returns the next 64 random bits.

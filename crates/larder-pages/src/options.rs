@@ -17,7 +17,8 @@ pub struct PageStoreOptions {
     pub directories: Vec<DirectoryOptions>,
     /// Maximum number of backing files kept open for readers, capped at half the process's limit.
     pub descriptors_max: usize,
-    /// Number of fill threads per directory.
+    /// Number of fill threads per directory. With 0 the store starts no thread, and the caller
+    /// calls [`crate::PageStore::run_fills`]. That makes a simulation deterministic.
     pub fill_threads: usize,
     /// Maximum bytes queued for writing. Pages that would exceed this limit are not cached. With
     /// several directories, no directory's queue may grow larger than the unused part of the limit.

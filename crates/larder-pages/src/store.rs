@@ -27,7 +27,7 @@ use crate::{
     },
     content::{AccessKind, Ownership},
     disks::disk::ShutdownState,
-    fill::{self, CloseMode, PutCallback, QueuedPage},
+    fill::{self, CloseMode, OnIdle, PutCallback, QueuedPage},
     lock::lock,
     lookup,
     maintenance::{
@@ -99,6 +99,10 @@ impl PageStore {
             open: AtomicBool::new(true),
             whole_file_usage: Arc::default(),
         });
+        if options.fill_threads == 0 {
+            recover::run(&shared);
+            return Ok(store);
+        }
         open::spawn(&shared, "larder-recover", recover::run)?;
         shared.directory_indexes().try_for_each(|lane| fill::spawn(&shared, lane))?;
         open::spawn(&shared, "larder-expire", expire::run)?;
@@ -138,6 +142,12 @@ impl PageStore {
     #[must_use]
     pub fn whole_file(&self, content: FileContent) -> Option<Extent> {
         whole_file::get(&self.shared, &self.whole_file_usage, content)
+    }
+
+    /// Writes the queued pages on this thread. Returns whether there was work.
+    pub fn run_fills(&self) -> bool {
+        let lanes = self.shared.directory_indexes();
+        lanes.map(|lane| fill::run(&self.shared, lane, OnIdle::Return)).sum::<usize>() > 0
     }
 
     /// Queues a page for the fill threads without blocking. `done` is called exactly once, either

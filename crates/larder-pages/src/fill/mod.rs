@@ -16,6 +16,6 @@ mod write;
 pub(crate) use directory_queue::FillBatch;
 pub(crate) use placement::{is_backlogged, put, reject};
 pub(crate) use queue::{
-    CloseMode, FillJob, FillQueue, PushOutcome, PutCallback, QueueLimits, QueuedPage,
+    CloseMode, FillJob, FillQueue, OnIdle, PushOutcome, PutCallback, QueueLimits, QueuedPage,
 };
-pub(crate) use write::{add_directory, spawn};
+pub(crate) use write::{add_directory, run, spawn};

@@ -96,6 +96,13 @@ pub(crate) enum CloseMode {
     Discard,
 }
 
+/// What to do if the queue has no job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnIdle {
+    Wait,
+    Return,
+}
+
 #[derive(Default)]
 struct QueueState {
     queues: Vec<DirectoryQueue>,
@@ -229,9 +236,9 @@ impl FillQueue {
         self.stopped.notify_all();
     }
 
-    /// Blocks until the directory has a job, or returns `None` if the thread should exit. Call
+    /// Returns the directory's next job, or `None` if the thread should exit. Call
     /// [`FillQueue::finished`] with the returned byte count after running the job.
-    pub(crate) fn next(&self, lane: LaneIndex) -> Option<(FillJob, u64)> {
+    pub(crate) fn next(&self, lane: LaneIndex, on_idle: OnIdle) -> Option<(FillJob, u64)> {
         let mut state = self.state();
         loop {
             // Writing the reserve to a slow disk would hold up a restart.
@@ -249,7 +256,7 @@ impl FillQueue {
                     return Some((job, bytes));
                 }
             }
-            if state.closed {
+            if state.closed || on_idle == OnIdle::Return {
                 return None;
             }
             let work = &self.work[usize::from(lane.0)];

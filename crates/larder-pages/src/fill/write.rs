@@ -16,7 +16,7 @@ use std::{
 use larder_core::{ContentId, Error, Result, SegmentIndex};
 
 use super::{
-    FillBatch, FillJob, QueuedPage,
+    FillBatch, FillJob, OnIdle, QueuedPage,
     placement::{self, FillAbort, reject},
     small,
 };
@@ -55,13 +55,16 @@ pub(crate) fn add_directory(shared: &Arc<SharedState>, lane: LaneIndex) -> Resul
 
 /// Starts the threads that write to a directory.
 pub(crate) fn spawn(shared: &Arc<SharedState>, lane: LaneIndex) -> Result<()> {
+    let work = move |shared: &SharedState| _ = run(shared, lane, OnIdle::Wait);
     (0..shared.queue.threads_per_directory())
-        .try_for_each(|_| open::spawn(shared, "larder-fill", move |shared| run(shared, lane)))
+        .try_for_each(|_| open::spawn(shared, "larder-fill", work))
 }
 
-/// Runs jobs until the queue is closed.
-fn run(shared: &SharedState, lane: LaneIndex) {
-    while let Some((job, bytes)) = shared.queue.next(lane) {
+/// Runs jobs until the queue yields no more, and returns their number.
+pub(crate) fn run(shared: &SharedState, lane: LaneIndex, on_idle: OnIdle) -> usize {
+    let mut jobs = 0;
+    while let Some((job, bytes)) = shared.queue.next(lane, on_idle) {
+        jobs += 1;
         let result = catch_unwind(AssertUnwindSafe(|| match job {
             FillJob::Write(batch) => fill(shared, lane, batch),
             FillJob::WriteSmall(files) => small::fill(shared, lane, files),
@@ -77,6 +80,7 @@ fn run(shared: &SharedState, lane: LaneIndex) {
             tracing::error!("a fill thread panicked; its pages were not cached");
         }
     }
+    jobs
 }
 
 /// The pages of a batch to write, keyed by their index in the segment.

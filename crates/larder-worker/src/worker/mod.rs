@@ -177,6 +177,11 @@ impl Worker {
         self.meta.close()
     }
 
+    /// Writes the queued pages if the page store has no threads. Returns whether there was work.
+    pub fn run_fills(&self) -> bool {
+        self.pages.run_fills()
+    }
+
     /// Connects the worker to its peers, so that misses go to the owning node first. Call only
     /// once.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
