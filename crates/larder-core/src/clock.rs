@@ -50,9 +50,48 @@ impl UnixMillis {
     }
 }
 
+/// Orders the events of one process: nanoseconds since the Unix epoch on the
+/// [steady](Clock::steady) clock. The default is earlier than any event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Timestamp(pub i64);
+
+impl Timestamp {
+    /// Rounds down to milliseconds.
+    #[must_use]
+    pub fn millis(self) -> UnixMillis {
+        UnixMillis(self.0.div_euclid(NANOS_PER_MILLI))
+    }
+
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.0.saturating_sub(earlier.0).try_into().unwrap_or_default())
+    }
+
+    /// Returns the time `age` before this one, but not before the epoch.
+    #[must_use]
+    pub fn before(self, age: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(age)).max(0))
+    }
+}
+
+const NANOS_PER_MILLI: i64 = 1_000_000;
+
+fn nanos(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}
+
 /// A source of time. Cheap to clone.
 #[derive(Clone)]
-pub struct Clock(Arc<TimeSource>);
+pub struct Clock(Arc<ClockState>);
+
+struct ClockState {
+    source: TimeSource,
+    /// The most that the wall clock has been ahead of the monotonic one, in nanoseconds.
+    offset: AtomicI64,
+    /// The last timestamp that was issued.
+    issued: AtomicI64,
+}
 
 enum TimeSource {
     System { start: Instant },
@@ -64,24 +103,29 @@ impl Clock {
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the wrapper that all other code uses")]
     pub fn system() -> Self {
-        Self(Arc::new(TimeSource::System { start: Instant::now() }))
+        Self::new(TimeSource::System { start: Instant::now() })
     }
 
     /// Returns a clock that stays at `now` until [`Clock::advance`] is called.
     #[must_use]
     pub fn manual(now: UnixMillis) -> Self {
-        Self(Arc::new(TimeSource::Manual {
+        Self::new(TimeSource::Manual {
             now_ms: AtomicU64::new(now.0.cast_unsigned()),
             wall_offset_ms: AtomicI64::new(0),
             moved: Notify::new(),
-        }))
+        })
+    }
+
+    fn new(source: TimeSource) -> Self {
+        let (offset, issued) = (AtomicI64::new(i64::MIN), AtomicI64::new(0));
+        Self(Arc::new(ClockState { source, offset, issued }))
     }
 
     /// Returns the wall-clock time.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the wrapper that all other code uses")]
     pub fn now(&self) -> UnixMillis {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { .. } => UnixMillis::from_system_time(SystemTime::now()),
             TimeSource::Manual { now_ms, wall_offset_ms, .. } => UnixMillis(
                 now_ms.load(Ordering::SeqCst).cast_signed() + wall_offset_ms.load(Ordering::SeqCst),
@@ -89,10 +133,34 @@ impl Clock {
         }
     }
 
+    /// Returns the wall-clock time as if it had never been set back, for the age of cached data.
+    #[must_use]
+    pub fn steady(&self) -> UnixMillis {
+        Timestamp(self.steady_nanos()).millis()
+    }
+
+    /// Returns the steady time. Each result is later than all before it.
+    #[must_use]
+    pub fn timestamp(&self) -> Timestamp {
+        let now = self.steady_nanos();
+        let next = |last: i64| last.saturating_add(1).max(now);
+        Timestamp(next(self.0.issued.update(Ordering::SeqCst, Ordering::SeqCst, next)))
+    }
+
+    fn steady_nanos(&self) -> i64 {
+        let wall = self.now().0.saturating_mul(NANOS_PER_MILLI);
+        let elapsed = nanos(self.elapsed());
+        let (offset, highest) = (wall - elapsed, self.0.offset.load(Ordering::Relaxed));
+        if offset > highest {
+            self.0.offset.fetch_max(offset, Ordering::Relaxed);
+        }
+        offset.max(highest) + elapsed
+    }
+
     /// Returns monotonic time since an arbitrary origin, for measurements and deadlines.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { start } => start.elapsed(),
             TimeSource::Manual { now_ms, .. } => {
                 Duration::from_millis(now_ms.load(Ordering::SeqCst))
@@ -104,7 +172,7 @@ impl Clock {
     /// machine was suspended. Leases are measured with it.
     #[must_use]
     pub fn since_boot(&self) -> Duration {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { .. } => Duration::try_from(clock_gettime(ClockId::Boottime))
                 .expect("the time since boot is not negative"),
             TimeSource::Manual { .. } => self.elapsed(),
@@ -115,7 +183,7 @@ impl Clock {
     /// far.
     #[expect(clippy::disallowed_methods, reason = "this is the wrapper that all other code uses")]
     pub async fn sleep(&self, duration: Duration) {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { .. } => tokio::time::sleep(duration).await,
             TimeSource::Manual { now_ms, moved, .. } => {
                 let until = self.elapsed() + duration;
@@ -135,7 +203,7 @@ impl Clock {
     /// # Panics
     /// If called on the system clock. Only tests use manual clocks.
     pub fn advance(&self, by: Duration) {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { .. } => panic!("only a manual clock can be advanced"),
             TimeSource::Manual { now_ms, moved, .. } => {
                 let by = u64::try_from(by.as_millis())
@@ -151,7 +219,7 @@ impl Clock {
     /// # Panics
     /// If called on the system clock.
     pub fn step_wall(&self, millis: i64) {
-        let TimeSource::Manual { wall_offset_ms, .. } = &*self.0 else {
+        let TimeSource::Manual { wall_offset_ms, .. } = &self.0.source else {
             panic!("only a manual clock can be stepped")
         };
         wall_offset_ms.fetch_add(millis, Ordering::SeqCst);
@@ -160,11 +228,27 @@ impl Clock {
 
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &*self.0 {
+        match &self.0.source {
             TimeSource::System { .. } => f.write_str("Clock::System"),
             TimeSource::Manual { now_ms, .. } => {
                 write!(f, "Clock::Manual({})", now_ms.load(Ordering::SeqCst))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_time_follows_only_forward_steps() {
+        let clock = Clock::manual(UnixMillis(5_000));
+        assert!(clock.timestamp() < clock.timestamp());
+        clock.step_wall(-3_000);
+        clock.advance(Duration::from_secs(1));
+        assert_eq!((clock.now().0, clock.steady().0), (3_000, 6_000));
+        clock.step_wall(7_000);
+        assert_eq!(clock.timestamp().millis(), UnixMillis(10_000));
     }
 }

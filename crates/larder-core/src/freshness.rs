@@ -30,10 +30,16 @@ impl Freshness {
     /// Returns whether metadata of this age may be used without revalidation.
     #[must_use]
     pub fn allows(self, age: Duration) -> bool {
+        self.lifetime(age).is_some()
+    }
+
+    /// Returns for how much longer metadata of this age may be used, if at all.
+    #[must_use]
+    pub fn lifetime(self, age: Duration) -> Option<Duration> {
         match self {
-            Self::Immutable => true,
-            Self::MaxAge(limit) => age <= limit,
-            Self::Always => false,
+            Self::Immutable => Some(Duration::MAX),
+            Self::MaxAge(limit) => limit.checked_sub(age),
+            Self::Always => None,
         }
     }
 

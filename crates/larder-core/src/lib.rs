@@ -43,7 +43,7 @@ pub mod version;
 
 pub use attribute::Attribute;
 pub use checksum::crc32c;
-pub use clock::{Clock, UnixMillis};
+pub use clock::{Clock, Timestamp, UnixMillis};
 pub use credentials::Credentials;
 pub use error::{Error, ErrorKind, Result};
 pub use extent::{Extent, GenerationStamp, Generations, NO_PUNCH_BIT};
