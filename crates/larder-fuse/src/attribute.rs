@@ -7,7 +7,7 @@ use std::{
 };
 
 use fuser::{FileAttr, FileType, INodeNo};
-use larder_core::{FileStatus, Freshness, PAGE_SIZE, PosixMetadata, table_layout::CommitFile};
+use larder_core::{FileStatus, PAGE_SIZE, PosixMetadata};
 use larder_staging::StatFields;
 
 use crate::inode::Inode;
@@ -115,16 +115,9 @@ pub(crate) enum UsePosixMetadata {
     No,
 }
 
-/// Returns how long the kernel may cache a name whose metadata is `age` old, under the mount's
-/// freshness rule.
-pub(crate) fn entry_ttl(freshness: Freshness, inode: &Inode, age: Duration) -> Duration {
-    match (freshness, inode) {
-        (Freshness::Always, _) | (_, Inode::Draft(_)) => Duration::ZERO,
-        (_, Inode::File(path, _)) if CommitFile::of(path.key.as_str()).is_some() => Duration::ZERO,
-        (Freshness::Immutable, Inode::File(..)) => IMMUTABLE_TTL,
-        (Freshness::Immutable, Inode::Root | Inode::Directory(_)) => ENTRY_TTL_MAX,
-        (Freshness::MaxAge(limit), _) => limit.saturating_sub(age).min(ENTRY_TTL_MAX),
-    }
+/// Returns how long the kernel may cache a name whose metadata may be used for another `lifetime`.
+pub(crate) fn entry_ttl(lifetime: Duration) -> Duration {
+    if lifetime == Duration::MAX { IMMUTABLE_TTL } else { lifetime.min(ENTRY_TTL_MAX) }
 }
 
 /// Returns how long the kernel may cache the attributes of `inode`.
@@ -133,22 +126,5 @@ pub(crate) fn attribute_ttl(inode: &Inode) -> Duration {
         Inode::Draft(draft) if draft.is_abandoned() => Duration::ZERO,
         Inode::Draft(_) => DRAFT_TTL,
         _ => IMMUTABLE_TTL,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn entry_ttl_never_exceeds_freshness() {
-        let directory = Inode::Directory("/lake/d/".parse().expect("valid path"));
-        let seconds = Duration::from_secs;
-        let of = |freshness, age| entry_ttl(freshness, &directory, seconds(age));
-        assert_eq!(of(Freshness::Always, 0), Duration::ZERO);
-        assert_eq!(of(Freshness::MaxAge(seconds(10)), 4), seconds(6));
-        assert_eq!(of(Freshness::MaxAge(seconds(10)), 11), Duration::ZERO);
-        assert_eq!(of(Freshness::MaxAge(seconds(9999)), 0), ENTRY_TTL_MAX);
-        assert_eq!(of(Freshness::Immutable, 9999), ENTRY_TTL_MAX);
     }
 }

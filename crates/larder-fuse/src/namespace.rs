@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
-use larder_core::{Error, FileStatus, Freshness, MountName, Path, Result};
+use larder_core::{Error, FileStatus, MountName, Path, Result};
 
 use crate::{
     attribute::{MOUNT_TTL, entry_ttl},
@@ -72,7 +72,6 @@ impl Namespace {
     }
 
     async fn resolve_below(&self, parent: &Path, name: &str) -> Result<ResolvedEntry> {
-        let freshness = self.freshness(&parent.mount)?;
         let found = self.filesystem.find(&current_grant(), parent, name).await?;
         let path = directory::child(parent, name, &found.node)?;
         let (inode, age) = match found.node {
@@ -82,7 +81,7 @@ impl Namespace {
                 (Inode::File(path, status), age)
             }
         };
-        let ttl = entry_ttl(freshness, &inode, age);
+        let ttl = self.ttl(&inode, age);
         Ok(ResolvedEntry { inode, ttl })
     }
 
@@ -128,23 +127,20 @@ impl Namespace {
     }
 
     /// Returns how long the kernel may cache a name from a listing that is `age` old.
-    pub(crate) fn listed_ttl(
-        &self,
-        freshness: Freshness,
-        inode: &Inode,
-        age: Duration,
-    ) -> Duration {
+    pub(crate) fn listed_ttl(&self, inode: &Inode, age: Duration) -> Duration {
         match inode {
             Inode::File(path, _) if self.lock().contains(path) => Duration::ZERO,
-            Inode::Root | Inode::Directory(_) | Inode::File(..) | Inode::Draft(_) => {
-                entry_ttl(freshness, inode, age)
-            }
+            _ => self.ttl(inode, age),
         }
     }
 
-    /// Returns the freshness rule of a mount.
-    pub(crate) fn freshness(&self, mount: &MountName) -> Result<Freshness> {
-        Ok(self.filesystem.mount(mount)?.freshness)
+    fn ttl(&self, inode: &Inode, age: Duration) -> Duration {
+        match inode {
+            Inode::Directory(path) | Inode::File(path, _) => {
+                entry_ttl(self.filesystem.lifetime(path, age))
+            }
+            Inode::Root | Inode::Draft(_) => Duration::ZERO,
+        }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashSet<Path>> {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use fuser::{FileAttr, INodeNo};
 use larder_client::{DirectoryEntry, Node, directory};
-use larder_core::{Freshness, Key, Path, Result};
+use larder_core::{Key, Path, Result};
 
 use crate::{
     attribute::IMMUTABLE_TTL,
@@ -25,13 +25,9 @@ impl Tree {
         let listing = self.current_listing(inode, handle)?;
         let filesystem = self.namespace.filesystem();
         let window = listing.window(&self, position.max(DOTS)).await?;
-        let freshness = match listing.directory() {
-            Some(directory) => self.namespace.freshness(&directory.mount)?,
-            None => Freshness::Always,
-        };
         let age = window.age(filesystem.clock());
         let directory = listing.directory().cloned();
-        Ok(ReaddirPage { tree: self, directory, window, freshness, age })
+        Ok(ReaddirPage { tree: self, directory, window, age })
     }
 
     /// Returns an open directory. If it was renamed, its listing restarts under the new name.
@@ -55,7 +51,6 @@ pub(crate) struct ReaddirPage {
     /// The listed directory; `None` for the root.
     directory: Option<Path>,
     window: Arc<ListingWindow>,
-    freshness: Freshness,
     age: Duration,
 }
 
@@ -142,7 +137,8 @@ impl ReaddirPage {
         let ttl = match &inode {
             // Listings carry no permissions or times, so force a lookup to get them.
             Inode::File(path, _) if self.tree.shows_posix(path) => Duration::ZERO,
-            inode => self.tree.namespace.listed_ttl(self.freshness, inode, self.age),
+            _ if self.directory.is_none() => Duration::ZERO,
+            inode => self.tree.namespace.listed_ttl(inode, self.age),
         };
         let (name, ttl) = (listed.name.clone(), self.tree.shared_ttl(ttl));
         Some(ReaddirEntry { name, next_position, attributes, ttl, inode: Some(inode) })

@@ -8,7 +8,7 @@ use larder_core::{FileStatus, MissingAttributes, UnixMillis};
 pub struct MetadataEntry {
     /// The state that the backing store reported.
     pub state: PathState,
-    /// When the backing store was queried.
+    /// When the backing store was queried. Zero if the answer is known to be outdated.
     pub checked_at: UnixMillis,
     /// Whether a listing showed that this path is a file and that no directory has the same name.
     pub is_leaf: bool,
@@ -27,6 +27,25 @@ pub enum PathState {
 }
 
 impl MetadataEntry {
+    /// Creates an entry. Only a file can be a leaf.
+    #[must_use]
+    pub fn new(state: PathState, checked_at: UnixMillis, is_leaf: bool) -> Self {
+        let is_leaf = is_leaf && state != PathState::Absent;
+        Self { state, checked_at, is_leaf, needs_revalidation: false }
+    }
+
+    /// Returns when the store was queried, unless the entry has expired.
+    #[must_use]
+    pub fn trusted_at(&self) -> Option<UnixMillis> {
+        (!self.is_expired()).then_some(self.checked_at)
+    }
+
+    /// Returns whether the entry must be revalidated, whatever its age.
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        self.needs_revalidation || self.checked_at == UnixMillis(0)
+    }
+
     /// Fills in missing attributes from the previous entry `before`, unless the file has been
     /// rewritten since. Metadata from a listing has no attributes, and metadata from a range read
     /// has no checksums.

@@ -12,7 +12,6 @@ mod database;
 mod directory;
 mod entry;
 mod environment;
-mod freshness;
 mod key;
 mod overlay;
 mod record;
@@ -22,5 +21,4 @@ mod store;
 mod writer;
 
 pub use entry::{MetadataEntry, PathState};
-pub use freshness::{FreshnessVerdict, check_freshness};
 pub use store::{MetaStore, MetaStoreOptions, ResidencyVisitor, SweepCursor};

@@ -97,7 +97,7 @@ pub(crate) async fn head(
     if length == 0 {
         // Check the version against cached listings on HEAD, because clients send no GET for an
         // empty object.
-        check_listed(state, &params.path, &reply.status).await?;
+        check_listed(state, &params.path, &reply.status, RangeSpec::All).await?;
     }
     let span = params.span.filter(|_| condition::range_applies(checked.headers, &reply.status));
     let span = span.filter(|span| !is_suffix_of_empty(*span, length));
@@ -151,19 +151,26 @@ pub(crate) async fn read(
     path: &Path,
     options: ReadOptions,
 ) -> Result<ReadStream, ErrorReply> {
-    let is_part = options.span != RangeSpec::All;
+    let span = options.span;
     let stream = state.filesystem.read(caller, path, options).await;
-    let stream = stream.map_err(|error| match is_part && state.caches_listings(&path.mount) {
-        true => planned_read_error(state, path, &error),
-        false => state.object_error(path, &error),
+    let stream = stream.map_err(|error| {
+        match span != RangeSpec::All && state.caches_listings(&path.mount) {
+            true => planned_read_error(state, path, &error),
+            false => state.object_error(path, &error),
+        }
     })?;
-    check_listed(state, path, &stream.head.status).await?;
+    check_listed(state, path, &stream.head.status, span).await?;
     Ok(stream)
 }
 
 /// Fails with 412 if a cached listing reported a different version of the object than `status`.
-async fn check_listed(state: &S3State, path: &Path, status: &FileStatus) -> Result<(), ErrorReply> {
-    let checked = state.filesystem.check_listed(path, status).await;
+async fn check_listed(
+    state: &S3State,
+    path: &Path,
+    status: &FileStatus,
+    span: RangeSpec,
+) -> Result<(), ErrorReply> {
+    let checked = state.filesystem.check_listed(path, status, span).await;
     checked.map_err(|error| planned_read_error(state, path, &error))
 }
 
@@ -255,7 +262,7 @@ async fn get_part(
     let mut retries = 0;
     loop {
         let part = find_part(state, checked, path, number).await?;
-        check_listed(state, path, &part.status).await?;
+        check_listed(state, path, &part.status, RangeSpec::All).await?;
         // Request no range for an empty part: an empty object has one, and no byte range can
         // express it.
         let span = (!part.range.is_empty()).then_some(RangeSpec::Range(part.range));

@@ -62,12 +62,6 @@ where
         }
     }
 
-    /// Detaches the in-flight work for matching keys, so that later callers start new work.
-    pub(crate) fn invalidate(&self, is_outdated: impl Fn(&K) -> bool) {
-        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
-        in_flight.retain(|key, _| !is_outdated(key));
-    }
-
     fn join_or_start<F>(
         &self,
         key: K,
@@ -88,8 +82,7 @@ where
         let flight =
             Flight { result: result.clone(), priority: priority.clone(), waits: waits.clone() };
         in_flight.insert(key.clone(), flight);
-        let (in_flight, own) = (Arc::clone(&self.in_flight), result.clone());
-        let guard = FlightGuard { in_flight, key, own };
+        let guard = FlightGuard { in_flight: Arc::clone(&self.in_flight), key };
         let work = BatchScope::inherit(waits.run(work(priority)));
         tokio::spawn(async move {
             let result = work.await;
@@ -105,16 +98,11 @@ where
 struct FlightGuard<K: Eq + Hash, T> {
     in_flight: Arc<Mutex<Table<K, T>>>,
     key: K,
-    own: watch::Receiver<Shared<T>>,
 }
 
 impl<K: Eq + Hash, T> Drop for FlightGuard<K, T> {
     fn drop(&mut self) {
-        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
-        // Remove only our own entry: it may have been invalidated and replaced by a newer call's.
-        if in_flight.get(&self.key).is_some_and(|it| it.result.same_channel(&self.own)) {
-            in_flight.remove(&self.key);
-        }
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
     }
 }
 

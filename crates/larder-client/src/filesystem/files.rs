@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The methods of [`Filesystem`] that look up, read and change files.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, FileStatus, MountName, Path, Result};
+use larder_core::{ByteRange, FileStatus, MountName, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
@@ -27,8 +27,19 @@ impl Filesystem {
     ///
     /// # Errors
     /// `Stale` if a cached listing showed a different version.
-    pub async fn check_listed(&self, path: &Path, status: &FileStatus) -> Result<()> {
-        self.worker.freshness.check_listed(path, status).await
+    pub async fn check_listed(
+        &self,
+        path: &Path,
+        status: &FileStatus,
+        span: RangeSpec,
+    ) -> Result<()> {
+        self.worker.freshness.check_listed(path, status, span).await
+    }
+
+    /// Returns for how much longer a front end may cache metadata that is `age` old.
+    #[must_use]
+    pub fn lifetime(&self, path: &Path, age: Duration) -> Duration {
+        self.worker.freshness.lifetime(path, age)
     }
 
     /// Returns a file's cached metadata, if the mount's `stale_if_error` setting allows serving it.

@@ -2,11 +2,12 @@
 //! Stands in for the services that a test's mock worker does not implement: it caches nothing and
 //! rejects every change. The tests of the front ends include this file too.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Error, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
+    Attributes, Error, FileContent, FileStatus, Freshness, Key, MountName, Path, RangeSpec, Result,
+    UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
@@ -28,19 +29,20 @@ use larder_protocol::wire::{
     },
 };
 
-#[derive(Debug)]
-struct NullWorker;
+/// Knows only how long metadata may be cached.
+#[derive(Debug, Default)]
+pub(crate) struct NullWorker(pub(crate) Freshness);
 
 /// Returns services in which `mock` serves reads and metadata.
 pub(crate) fn services<W: ReadService + MetadataService + 'static>(mock: &Arc<W>) -> Services {
     Services {
         reads: Arc::clone(mock) as _,
         metadata: Arc::clone(mock) as _,
-        freshness: Arc::new(NullWorker),
-        loads: Arc::new(NullWorker),
-        writes: Arc::new(NullWorker),
-        stores: Arc::new(NullWorker),
-        admin: Arc::new(NullWorker),
+        freshness: Arc::new(NullWorker::default()),
+        loads: Arc::new(NullWorker::default()),
+        writes: Arc::new(NullWorker::default()),
+        stores: Arc::new(NullWorker::default()),
+        admin: Arc::new(NullWorker::default()),
     }
 }
 
@@ -61,7 +63,10 @@ macro_rules! implement {
 
 implement!(FreshnessService [] {
     fn stale_status(&self, _: &Path) -> Option<FileStatus> { None }
-    async fn check_listed(&self, _: &Path, _: &FileStatus) -> Result<()> { Ok(()) }
+    async fn check_listed(&self, _: &Path, _: &FileStatus, _: RangeSpec) -> Result<()> { Ok(()) }
+    fn lifetime(&self, _: &Path, age: Duration) -> Duration {
+        self.0.lifetime(age).unwrap_or_default()
+    }
     fn on_replaced(&self, _: &Arc<dyn ChangeListener>) {}
     async fn expire(&self, _: &MountName, _: Vec<Key>) {}
     fn last_expired_by_peer(&self) -> Option<UnixMillis> { None }

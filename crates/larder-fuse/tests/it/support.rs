@@ -37,7 +37,7 @@ use larder_protocol::wire::{
     table::PinnedTables,
 };
 
-use crate::null_worker::{services, unsupported};
+use crate::null_worker::{NullWorker, services, unsupported};
 
 /// How the mock store responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -390,7 +390,11 @@ fn filesystem_with_budget(
     };
     Filesystem::new(FilesystemParts {
         mounts: vec![record("lake"), record("pond")],
-        worker: Services { admin: Arc::clone(store) as _, ..services(store) },
+        worker: Services {
+            admin: Arc::clone(store) as _,
+            freshness: Arc::new(NullWorker(freshness)),
+            ..services(store)
+        },
         rights: Arc::default(),
         budget: MemoryBudget::new(memory),
         clock: Clock::system(),

@@ -4,11 +4,12 @@
 //! All calls are cancel-safe: dropping one does not affect others. No method has a default, so an
 //! implementation cannot omit one unnoticed.
 
-use std::{fmt::Debug, path::PathBuf, sync::Arc};
+use std::{fmt::Debug, path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
+    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
+    UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
@@ -119,7 +120,11 @@ pub trait FreshnessService: Send + Sync + Debug {
     /// Checks that the version in `status` is consistent with earlier listings, because query
     /// engines plan their reads from listings. Fails with `Stale` if a cached listing returned a
     /// different version of this file, and no later listing has returned the version in `status`.
-    async fn check_listed(&self, path: &Path, status: &FileStatus) -> Result<()>;
+    /// A read of a range also fails, once, if it has found a version that was cached replaced.
+    async fn check_listed(&self, path: &Path, status: &FileStatus, span: RangeSpec) -> Result<()>;
+    /// Returns for how much longer metadata that is `age` old may be cached. The key of a directory
+    /// is empty or ends with a slash.
+    fn lifetime(&self, path: &Path, age: Duration) -> Duration;
     /// Registers a listener that is called when a previously seen file is found to be replaced or
     /// deleted, or is written through Larder. The listener runs before any caller sees the response
     /// that revealed the change.

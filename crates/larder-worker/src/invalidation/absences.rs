@@ -14,7 +14,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use larder_core::{FileStatus, Key, Path, UnixMillis};
+use larder_core::{FileStatus, Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetadataEntry, PathState};
 use larder_protocol::wire::{
     message::ListRequest,
@@ -38,17 +38,10 @@ const SAME_WRITE_WITHIN: Duration = Duration::from_secs(2);
 const DATE_SKEW_MAX: Duration = Duration::from_secs(86_400);
 
 impl Invalidator {
-    /// Returns whether `known` is a negative entry that must be checked with the store. Entries of
-    /// an earlier process must be too, because its watermark is lost.
-    pub(crate) fn is_outdated_absence(&self, mount: &Mount, known: &MetadataEntry) -> bool {
-        known.state == PathState::Absent
-            && known.checked_at < mount.history.watermark.wall().max(self.started)
-    }
-
     /// Records that a peer has just changed a file.
     pub(crate) fn record_peer_write(&self, mount: &Mount, key: &Key) {
         let path = Path::new(mount.record.name.clone(), key.clone());
-        self.peer_writes.insert(path, self.clock.now());
+        self.peer_writes.insert(path, self.clock.steady());
     }
 
     /// Raises the watermark for a file version, unless it is known or old.
@@ -81,7 +74,7 @@ impl Invalidator {
             Some(if is_added { Duration::ZERO } else { age })
         });
         let rise = mount.history.watermark.raise(ages.min()?.max(page_age), &self.clock)?;
-        if rise.from <= listed.requested_at {
+        if rise.from <= listed.sent {
             listed.complete_at = listed.complete_at.max(rise.to);
         }
         Some(rise)
@@ -94,7 +87,7 @@ impl Invalidator {
         let watermark = &mount.history.watermark;
         let mut shared = watermark.shared.lock().await;
         if *shared < rise.to {
-            let to = watermark.elapsed();
+            let to = watermark.get();
             self.broadcast_watermark(mount, peers, to).await;
             *shared = to;
         }
@@ -102,9 +95,9 @@ impl Invalidator {
 
     /// Sends a watermark to all peers. Errors are ignored, because nodes of older releases reject
     /// the request. A peer that has timed out is not waited for until it responds in time again.
-    async fn broadcast_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Duration) {
-        let now = self.clock.elapsed();
-        let request = peer_request(mount, PeerOperation::Watermark(now.saturating_sub(to)));
+    async fn broadcast_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Timestamp) {
+        let (now, age) = (self.clock.elapsed(), self.clock.timestamp().since(to));
+        let request = peer_request(mount, PeerOperation::Watermark(age));
         let mut awaited = Vec::new();
         for node in peers.reachable() {
             let late = Arc::clone(&mount.history.watermark.late_peers);

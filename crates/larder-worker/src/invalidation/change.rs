@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Applies a change that was made through Larder to this node's cached metadata and listings.
 
-use larder_core::{FileStatus, Path, UnixMillis, Version};
+use larder_core::{FileStatus, Path, Timestamp, UnixMillis, Version};
 use larder_meta::{MetadataEntry, PathState};
 
-use super::invalidator::Invalidator;
+use super::{answers::agree, invalidator::Invalidator};
+use crate::mount::Mount;
 
 /// The state of a file after a change.
 #[derive(Debug, Clone)]
@@ -13,72 +14,88 @@ pub(crate) enum NewFileState {
     Unknown,
     /// Attributes or tags may differ. The cached content is kept until the store shows another.
     AttributesChanged,
-    /// The file was removed.
-    Removed,
     /// The new version and length are known; other metadata must come from the store.
     Version(Version, u64),
-    /// The complete metadata that the store returned for the change.
-    Complete(FileStatus),
+    /// What the store returned for a change that was sent at this time.
+    Known(PathState, Timestamp),
 }
 
 impl Invalidator {
-    /// Updates the cached metadata and listings after `path` was changed at `time`.
-    pub(crate) fn apply_change(&self, path: &Path, now: NewFileState, time: UnixMillis) {
-        let before = self.metadata.cached_metadata(path);
-        let now = match (now, before.as_ref().map(|known| &known.state)) {
-            (NewFileState::AttributesChanged, Some(PathState::Present(old))) => {
-                NewFileState::Version(old.version.clone(), old.length)
-            }
-            (now, _) => now,
-        };
-        let observed = match &now {
-            NewFileState::Removed => Some(None),
-            NewFileState::Complete(status) => {
-                Some(Some(FileStatus { attributes: None, ..status.clone() }))
-            }
-            NewFileState::Unknown | NewFileState::AttributesChanged | NewFileState::Version(..) => {
-                None
-            }
-        };
-        self.directory_changes.record(path.key.as_str(), self.clock.now());
-        self.listings.apply_change(path, observed.as_ref());
-        self.stale_plans.remove(path);
+    /// Updates the cached metadata and listings after `path` was changed.
+    pub(crate) fn apply_change(&self, mount: &Mount, path: &Path, now: NewFileState) {
+        let _learning = mount.history.lock();
+        let before = self.metadata.cached_metadata(path).map(|known| known.state);
+        let now = certain_part(mount, path, now, before.as_ref());
+        mount.history.timeline.record_change(&path.key, self.clock.timestamp());
+        self.metadata.expire_versions(path);
         self.served.remove(&path.mount, [&path.key]);
-        let (fact, checked) = match now {
-            NewFileState::Unknown | NewFileState::AttributesChanged | NewFileState::Removed => {
-                (None, time)
+        let known = match &now {
+            NewFileState::Known(state, sent) => Some((state, *sent)),
+            _ => None,
+        };
+        let has_conflict = self.listings.apply_change(path, known);
+        let entry = match now {
+            NewFileState::Known(PathState::Present(status), sent) => {
+                Some((status, if has_conflict { UnixMillis(0) } else { sent.millis() }))
             }
-            NewFileState::Complete(status) => (Some(status), time),
             // Cache the new version as already expired, so that the next access revalidates its
             // metadata without downloading its pages again.
             NewFileState::Version(version, length) => {
                 let (modified, execute_bits) = (UnixMillis(0), 0);
                 let status =
                     FileStatus { length, version, modified, attributes: None, execute_bits };
-                (Some(status), UnixMillis(0))
+                Some((status, UnixMillis(0)))
             }
+            _ => None,
         };
-        if let Some(PathState::Present(old)) = before.map(|known| known.state) {
-            if fact.as_ref().is_some_and(|new| new.version == old.version) {
+        match (before, &entry) {
+            (Some(PathState::Present(old)), Some((new, _))) if new.version == old.version => {
                 self.replaced.notify(path, &old);
-            } else {
-                self.replaced.drop_replaced(path, old);
+            }
+            (Some(PathState::Present(old)), _) => self.replaced.drop_replaced(path, old),
+            _ => {}
+        }
+        match entry {
+            Some((status, checked)) => {
+                self.put_entry(
+                    path,
+                    MetadataEntry::new(PathState::Present(status), checked, false),
+                );
+            }
+            None => self.metadata.invalidate_metadata(path),
+        }
+    }
+}
+
+/// Returns what is still true of the state `now`. The order of responses does not show which of two
+/// concurrent writes has won, or whether a concurrent answer is from after the write.
+fn certain_part(
+    mount: &Mount,
+    path: &Path,
+    now: NewFileState,
+    before: Option<&PathState>,
+) -> NewFileState {
+    let (history, key) = (&mount.history, &path.key);
+    match (now, before) {
+        // The name may refer to another store by now, or to this one again.
+        _ if mount.is_retired() => NewFileState::Unknown,
+        (NewFileState::AttributesChanged, Some(PathState::Present(old))) => {
+            NewFileState::Version(old.version.clone(), old.length)
+        }
+        (NewFileState::Known(_, sent), _) if history.purges.purged_since(key, sent.millis()) => {
+            NewFileState::Unknown
+        }
+        (NewFileState::Known(state, sent), before)
+            if history.timeline.last_change(key) > sent
+                || before.is_some_and(|before| {
+                    history.timeline.last_answer(key) > sent && !agree(before, &state)
+                }) =>
+        {
+            match state {
+                PathState::Present(status) => NewFileState::Version(status.version, status.length),
+                PathState::Absent => NewFileState::Unknown,
             }
         }
-        let is_stored = fact.is_some_and(|status| {
-            let state = PathState::Present(status);
-            self.metadata.put_metadata(
-                path,
-                MetadataEntry {
-                    state,
-                    checked_at: checked,
-                    is_leaf: false,
-                    needs_revalidation: false,
-                },
-            )
-        });
-        if !is_stored {
-            self.metadata.invalidate_metadata(path);
-        }
+        (now, _) => now,
     }
 }

@@ -1,21 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Caches the file metadata that a store returns, and invalidates any cached state that contradicts
-//! it.
+//! The [`Invalidator`], and what it does with a version that the store no longer has.
 
 use std::sync::Arc;
 
-use larder_core::{Clock, FileStatus, Path, UnixMillis};
+use larder_core::{Clock, FileStatus, Path, UnixMillis, Version};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::{ContentClass, PageStore};
 use quick_cache::sync::Cache;
 
 use crate::{
-    listing_cache::{
-        DirectoryChangeTimes, ListingCache, ListingState, ServedVersions, StalePlans,
-        is_same_content,
-    },
+    listing_cache::{ListingCache, ListingState, ServedVersions},
     metadata::{MetadataCache, MetadataSweeper},
-    mount::{FileVersion, Mount, WorkerMounts},
+    mount::{FileVersion, Mount, Subject},
     peers::PeerRouter,
     replaced::ReplacedVersions,
     resources::Resources,
@@ -28,19 +24,15 @@ const PEER_WRITES_MAX: usize = 16_384;
 /// it.
 #[derive(Debug)]
 pub(crate) struct Invalidator {
-    pub(super) mounts: Arc<WorkerMounts>,
     pub(super) meta: Arc<MetaStore>,
     pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) listings: Arc<ListingCache>,
-    pub(super) served: Arc<ServedVersions>,
-    pub(super) stale_plans: Arc<StalePlans>,
-    pub(super) directory_changes: Arc<DirectoryChangeTimes>,
+    pub(crate) served: Arc<ServedVersions>,
     pub(super) metadata: Arc<MetadataCache>,
     sweeper: Arc<MetadataSweeper>,
     pub(super) replaced: Arc<ReplacedVersions>,
     pub(super) router: Arc<PeerRouter>,
-    pub(super) started: UnixMillis,
     /// When peers reported that they had changed a file.
     pub(super) peer_writes: Cache<Path, UnixMillis>,
 }
@@ -54,113 +46,69 @@ impl Invalidator {
         router: &Arc<PeerRouter>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
             meta: Arc::clone(&resources.meta),
             pages: Arc::clone(&resources.pages),
             clock: resources.clock.clone(),
             listings: Arc::clone(&listing.listings),
             served: Arc::clone(&listing.served),
-            stale_plans: Arc::clone(&listing.stale_plans),
-            directory_changes: Arc::clone(&listing.directory_changes),
             metadata: Arc::clone(metadata),
             sweeper: MetadataSweeper::new(resources),
             replaced: Arc::clone(replaced),
             router: Arc::clone(router),
-            started: resources.clock.now(),
             peer_writes: Cache::new(PEER_WRITES_MAX),
         })
     }
 
-    /// Caches the metadata that the store returned for a request sent at time `checked`. Does
-    /// nothing if a newer entry is cached, or if the file was changed or freed after that time.
-    pub(crate) fn cache_metadata(
-        &self,
-        mount: &Mount,
-        path: &Path,
-        fact: PathState,
-        checked: UnixMillis,
-    ) {
-        if let PathState::Present(status) = &fact {
-            self.observe_file(mount, path, status);
-        }
-        self.cache_metadata_with_leaf((mount, path), fact, None, checked);
-    }
-
-    /// Like [`Self::cache_metadata`], but also records whether the file is a leaf, meaning that it
-    /// is not also a directory prefix of other keys. `is_leaf` is `None` if that is unknown. The
-    /// caller must have raised the watermark ([`Self::observe_page`]).
-    pub(crate) fn cache_metadata_with_leaf(
-        &self,
-        (mount, path): (&Mount, &Path),
-        fact: PathState,
-        is_leaf: Option<bool>,
-        checked: UnixMillis,
-    ) {
-        let before = self.metadata.cached_metadata(path);
-        let now = self.clock.now();
-        let is_newer = |b: &MetadataEntry| {
-            !b.needs_revalidation && b.checked_at > checked && !b.is_ahead_of(now)
-        };
-        if before.as_ref().is_some_and(is_newer) {
-            return;
-        }
-        if mount.is_outdated(&path.key, checked) {
-            return;
-        }
-        let is_leaf = is_leaf.or_else(|| before.as_ref().map(|before| before.is_leaf));
-        let is_leaf = is_leaf == Some(true) && fact != PathState::Absent;
-        self.stale_plans.remove(path);
-        let was_known = before.is_some();
-        let has_changed = self.invalidate_if_changed(path, before, &fact);
-        if has_changed {
-            self.directory_changes.record(path.key.as_str(), checked);
-        }
-        let known =
-            MetadataEntry { state: fact, checked_at: checked, is_leaf, needs_revalidation: false };
-        let is_lost = !self.metadata.put_metadata(path, known) && was_known && has_changed;
-        // A write may have finished since the check above, and this entry has replaced its own.
-        if is_lost || mount.is_outdated(&path.key, checked) {
+    /// Replaces a file's entry. If that fails, the old one must not stay.
+    pub(super) fn put_entry(&self, path: &Path, entry: MetadataEntry) {
+        if !self.metadata.put_metadata(path, entry) && self.metadata.cached_metadata(path).is_some()
+        {
             self.metadata.invalidate_metadata(path);
         }
         self.sweeper.sweep_if_due();
     }
 
-    /// Compares a file's new state `now` with its cached state `before`. If they differ,
-    /// invalidates all cached data that conflicts with `now` and returns `true`.
-    fn invalidate_if_changed(
-        &self,
-        path: &Path,
-        before: Option<MetadataEntry>,
-        now: &PathState,
-    ) -> bool {
-        let before = before.map(|known| known.state);
-        let has_changed = match (&before, now) {
-            (Some(PathState::Present(old)), PathState::Present(new)) => !is_same_content(old, new),
-            (Some(PathState::Absent), PathState::Absent) => false,
-            _ => true,
-        };
-        if has_changed {
-            self.listings.invalidate_conflicting(path, now);
-            if let Some(PathState::Present(old)) = before {
-                self.served.record_change(path, self.clock.elapsed());
-                self.replaced.drop_replaced(path, old);
-            }
+    /// Has the next access revalidate the entry `known`. Its pages stay.
+    pub(super) fn expire_entry(&self, path: &Path, known: MetadataEntry) {
+        if let PathState::Present(status) = &known.state {
+            self.replaced.notify(path, status);
         }
-        has_changed
+        self.put_entry(path, MetadataEntry::new(known.state, UnixMillis(0), false));
     }
 
     /// Invalidates a version that the store no longer has, so that the next open queries the store.
     /// Its pages remain available to open handles until they are evicted.
     pub(crate) fn invalidate_version(&self, file: &FileVersion) {
         self.pages.classify(file.content_id(), ContentClass::NONE);
-        let Some(known) = self.metadata.cached_metadata(&file.path) else { return };
-        let PathState::Present(status) = &known.state else { return };
-        if status.version != file.version {
-            return;
-        }
-        self.replaced.notify(&file.path, status);
-        self.record_stale_plan(&file.mount, &file.path, &known);
+        let _learning = file.mount.history.lock();
+        let Some(status) = self.record_gone(&file.mount, &file.path, &file.version) else { return };
+        self.replaced.notify(&file.path, &status);
+        let now = self.clock.timestamp();
+        file.mount.history.timeline.record_change(&file.path.key, now);
+        self.listings.expire_contradicted(&file.path, &PathState::Absent, now);
         self.metadata.invalidate_metadata(&file.path);
+    }
+
+    /// Records that a range read has found the version `old` replaced.
+    pub(crate) fn record_replaced(&self, mount: &Mount, path: &Path, old: &FileStatus) {
+        let _learning = mount.history.lock();
+        self.record_gone(mount, path, &old.version);
+    }
+
+    /// Records that a version is gone from whose length a client may have computed its ranges.
+    /// Returns its metadata, or `None` if a change has removed that from the cache already.
+    fn record_gone(&self, mount: &Mount, path: &Path, version: &Version) -> Option<FileStatus> {
+        let known = self.metadata.cached_metadata(path)?;
+        let verdict = mount.verdict(Subject::Listing, known.trusted_at(), self.clock.steady());
+        let PathState::Present(status) = known.state else { return None };
+        if status.version != *version {
+            return None;
+        }
+        self.served.record_change(path, self.clock.timestamp());
+        if let Some(lifetime) = verdict.lifetime.filter(|_| !mount.bypasses_listing_cache(true)) {
+            self.served.record_replaced(path, &status, lifetime, self.clock.now());
+        }
+        Some(status)
     }
 
     /// Drops the cached metadata of a file and the pages of its version `old`.

@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Expires the cached metadata of files that a newer listing no longer shows.
 
-use larder_core::{Key, MountName, Path, UnixMillis};
+use larder_core::{Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetadataEntry, PathState};
 use larder_protocol::wire::message::ListRequest;
 
 use super::invalidator::Invalidator;
-use crate::listing_cache::{CachedListing, ListingCoverage, ListingLookup};
+use crate::{
+    listing_cache::{CachedListing, ListingCoverage, ListingLookup},
+    mount::Mount,
+};
 
 /// Number of metadata entries in the first batch of a scan. The batch size doubles with each batch,
 /// and returns to this value when the scan skips a common prefix.
@@ -18,22 +21,27 @@ const SCAN_MAX: usize = 20_000;
 impl Invalidator {
     /// Expires the cached metadata of files that are missing from a newer listing, so that the next
     /// access revalidates it. The files are not treated as deleted, because some stores list new
-    /// files with a delay.
-    pub(crate) fn expire_unlisted(&self, request: &ListRequest, listed: &CachedListing) {
+    /// files with a delay. Returns `false` if one of them conflicts with the page.
+    pub(super) fn expire_unlisted(
+        &self,
+        mount: &Mount,
+        request: &ListRequest,
+        listed: &CachedListing,
+    ) -> bool {
         let ListingCoverage { after: behind, end, .. } = &listed.coverage;
         let is_beyond =
             |key: &str| end.as_ref().is_some_and(|end| *key > **end && !key.starts_with(&**end));
         let mut after = Key::new(behind).ok().filter(|key| !key.as_str().is_empty());
-        let (mut step, mut scanned) = (INITIAL_BATCH_SIZE, 0);
+        let (mut step, mut scanned, mut is_newest) = (INITIAL_BATCH_SIZE, 0, true);
         while scanned < SCAN_MAX {
             let found = self.meta.statuses(&request.mount, &request.prefix, after.as_ref(), step);
-            let Ok(found) = found else { return };
+            let Ok(found) = found else { break };
             let is_last = found.len() < step;
             scanned += found.len() + 1;
             let mut skipped_prefix = None;
             for (key, known) in found {
                 if is_beyond(key.as_str()) {
-                    return;
+                    return is_newest;
                 }
                 match listed.lookup(request, key.as_str()) {
                     ListingLookup::InPrefix(group) => {
@@ -41,7 +49,7 @@ impl Invalidator {
                         break;
                     }
                     ListingLookup::Absent => {
-                        self.expire_entry(&request.mount, &key, known, listed.checked)
+                        is_newest &= self.expire_missing(mount, &key, known, listed.sent);
                     }
                     ListingLookup::File(_) | ListingLookup::NotCovered => {}
                 }
@@ -51,31 +59,36 @@ impl Invalidator {
                 // Skip all cached entries under the common prefix.
                 Some(group) => match Key::new(&group) {
                     Ok(group) => (after, step) = (Some(group), INITIAL_BATCH_SIZE),
-                    Err(_) => return,
+                    Err(_) => break,
                 },
-                None if is_last => return,
+                None if is_last => break,
                 None => step *= 2,
             }
         }
+        is_newest
     }
 
-    fn expire_entry(&self, mount: &MountName, key: &Key, known: MetadataEntry, listed: UnixMillis) {
-        let PathState::Present(status) = &known.state else { return };
-        if known.checked_at >= listed || known.checked_at == UnixMillis(0) {
-            return;
+    /// Returns whether a page that was requested at `sent` is newer than the entry that it lacks.
+    fn expire_missing(
+        &self,
+        mount: &Mount,
+        key: &Key,
+        known: MetadataEntry,
+        sent: Timestamp,
+    ) -> bool {
+        if known.state == PathState::Absent {
+            return true;
         }
-        let path = Path::new(mount.clone(), key.clone());
-        self.directory_changes.record(path.key.as_str(), self.clock.now());
-        self.listings.invalidate_conflicting(&path, &PathState::Absent);
-        self.replaced.notify(&path, status);
-        // A zero timestamp forces revalidation on the next access.
-        let expired = MetadataEntry { checked_at: UnixMillis(0), is_leaf: false, ..known };
-        if let Err(error) = self.meta.put_status(&path, expired) {
-            tracing::debug!(
-                %path,
-                %error,
-                "failed to expire the metadata of a file that is no longer listed"
-            );
+        let (path, timeline) =
+            (Path::new(mount.record.name.clone(), key.clone()), &mount.history.timeline);
+        let mut has_conflict = self.listings.expire_contradicted(&path, &PathState::Absent, sent);
+        if known.checked_at != UnixMillis(0) {
+            has_conflict |= timeline.last_answer(key) > sent;
+            self.expire_entry(&path, known);
         }
+        if has_conflict {
+            timeline.record_change(key, self.clock.timestamp());
+        }
+        !has_conflict
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! On a single node, [`ServedVersions`] is sufficient. In a cluster, the listing and the read may
 //! reach different nodes. A node therefore announces a file version to its peers before it first
-//! lists or serves that version. Each peer drops any older version from its cache. If a peer has
+//! lists or serves that version. Each peer expires any other version. If a peer has
 //! already listed the older version, it reports a conflict and the read is rejected.
 //!
 //! Only recently written files are announced, once per version, and only on mounts whose listings
@@ -13,10 +13,9 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{
-    Clock, Error, FileStatus, Freshness, Key, Path, Result, StoreKind, UnixMillis,
+    Clock, Error, FileStatus, Freshness, Key, Path, RangeSpec, Result, StoreKind,
     freshness::DEFAULT_MAX_AGE,
 };
-use larder_meta::PathState;
 use larder_protocol::wire::{
     message::ListReply,
     peer::{Announcement, PeerOperation, PeerResponse},
@@ -26,10 +25,7 @@ use super::announced::AnnouncedVersions;
 use crate::{
     foundation::Foundation,
     invalidation::Invalidator,
-    listing_cache::{
-        CachedListing, ListingCache, ListingState, PLAN_LIFETIME, ServedVersions, StalePlans,
-        is_same_content,
-    },
+    listing_cache::{CachedListing, ListingState, PLAN_LIFETIME, ServedVersions},
     metadata::MetadataCache,
     mount::{Mount, WorkerMounts},
     peers::{PeerRouter, peer_request},
@@ -38,6 +34,9 @@ use crate::{
 
 /// Timeout for a peer's response to an announcement.
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The pauses before a read is refused. The new version may have been written through Larder, by a
+/// node whose notification is still on its way.
+const REFUSAL_PAUSES_MS: [u64; 5] = [10, 40, 150, 300, 500];
 
 /// Checks reads against the versions that listings on any node have shown to query planners.
 #[derive(Debug)]
@@ -45,9 +44,7 @@ pub(crate) struct PlanGuard {
     announced: AnnouncedVersions,
     mounts: Arc<WorkerMounts>,
     clock: Clock,
-    listings: Arc<ListingCache>,
     served: Arc<ServedVersions>,
-    stale_plans: Arc<StalePlans>,
     metadata: Arc<MetadataCache>,
     router: Arc<PeerRouter>,
     invalidator: Arc<Invalidator>,
@@ -63,9 +60,7 @@ impl PlanGuard {
             announced: AnnouncedVersions::default(),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
-            listings: Arc::clone(&listing.listings),
             served: Arc::clone(&listing.served),
-            stale_plans: Arc::clone(&listing.stale_plans),
             metadata: Arc::clone(&foundation.metadata),
             router: Arc::clone(&foundation.router),
             invalidator: Arc::clone(&foundation.invalidator),
@@ -76,7 +71,7 @@ impl PlanGuard {
     /// planner. Returns `false` if the page must be fetched from the store instead.
     pub(super) fn record_served(&self, mount: &Mount, listed: &CachedListing) -> bool {
         let (name, entries) = (&mount.record.name, &listed.page.entries);
-        if self.served.is_invalidated(name, listed.requested_at) {
+        if self.served.is_invalidated(name, listed.sent) {
             return false;
         }
         let max_age = match mount.record.freshness {
@@ -104,22 +99,33 @@ impl PlanGuard {
         &self,
         path: &Path,
         status: &FileStatus,
+        span: RangeSpec,
     ) -> Result<()> {
-        let mount = self.mounts.get(&path.mount)?;
-        let mut is_refused = self.served.rejects(&path.mount, &path.key, status, self.clock.now());
-        if !is_refused && self.needs_announcing(&mount, &path.key, status) {
-            let age = self.clock.now().since(self.metadata.validated_at(path));
-            let files = vec![(path.key.clone(), FileStatus { attributes: None, ..status.clone() })];
-            let announcement = Announcement { files, age, is_listed: false };
-            is_refused = Box::pin(self.announce(&mount, announcement)).await;
+        let (mount, now) = (self.mounts.get(&path.mount)?, self.clock.now());
+        if span == RangeSpec::All {
+            self.served.remove_replaced(path);
         }
-        if is_refused {
-            return Err(Error::stale(format!(
-                "{path} was overwritten in the store, but a cached listing showed its previous \
-                 version; list it again before reading it"
-            )));
+        let mut pauses = REFUSAL_PAUSES_MS.into_iter();
+        while self.served.rejects(&path.mount, &path.key, status, now)
+            || (self.needs_announcing(&mount, &path.key, status)
+                && Box::pin(self.announce_read(&mount, path, status)).await)
+        {
+            let Some(pause) = pauses.next() else {
+                self.served.remove_replaced(path);
+                return Err(Error::stale(format!(
+                    "{path} was overwritten in the store, but cached metadata showed its previous \
+                     version; list it again before reading it"
+                )));
+            };
+            Box::pin(self.clock.sleep(Duration::from_millis(pause))).await;
         }
         Ok(())
+    }
+
+    async fn announce_read(&self, mount: &Mount, path: &Path, status: &FileStatus) -> bool {
+        let age = self.clock.steady().since(self.metadata.validated_at(path));
+        let files = vec![(path.key.clone(), FileStatus { attributes: None, ..status.clone() })];
+        self.announce(mount, Announcement { files, age, is_listed: false }).await
     }
 
     /// Applies a peer's announcement and reports whether it conflicts with a listing served here.
@@ -128,26 +134,17 @@ impl PlanGuard {
         mount: &Mount,
         announced: Announcement,
     ) -> PeerResponse {
-        let Announcement { files, age, is_listed } = announced;
+        let Announcement { files, is_listed, .. } = announced;
         let (name, now) = (&mount.record.name, self.clock.now());
-        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let checked = UnixMillis(now.0.saturating_sub_unsigned(age).max(0));
         let mut has_conflict = false;
         for (key, status) in files {
-            let (path, fact) = (Path::new(name.clone(), key), PathState::Present(status.clone()));
-            match self.metadata.cached_metadata(&path).map(|known| (known.state, known.checked_at))
-            {
-                Some((PathState::Present(known), _)) if is_same_content(&known, &status) => {}
-                // Ignore this file: our cached metadata is newer than the announcement.
-                Some((_, known_at)) if known_at > checked => continue,
-                Some(_) => self.invalidator.cache_metadata(mount, &path, fact, checked),
-                None => self.listings.invalidate_conflicting(&path, &fact),
-            }
+            let path = Path::new(name.clone(), key);
+            self.invalidator.expire_other_versions(mount, &path, status.clone());
             if !is_listed {
+                self.served.remove_replaced(&path);
                 has_conflict |= self.served.rejects(name, &path.key, &status, now);
                 continue;
             }
-            self.stale_plans.remove(&path);
             self.record_announced(mount, &path.key, &status);
             if self.served.differs(name, &path.key, &status) {
                 self.served.remove(name, [&path.key]);

@@ -10,10 +10,9 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Error, ErrorKind, Freshness, Key, Path, Result,
+    Clock, Error, ErrorKind, Freshness, Key, Path, Result, Timestamp,
     table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
 };
-use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
 use larder_ufs::{
     priority::{Priority, Urgency},
@@ -24,21 +23,15 @@ use super::consistency::PlanGuard;
 use crate::{
     foundation::Foundation,
     invalidation::Invalidator,
-    listing_cache::{
-        CachedListing, DirectoryChangeTimes, ListKey, ListingCache, ListingState, ServedVersions,
-    },
-    mount::{Mount, WorkerMounts},
+    listing_cache::{CachedListing, ListKey, ListingCache, ListingState, ServedVersions},
+    mount::{LOG_LISTING_AGE_MAX, Mount, Subject, WorkerMounts},
     open::{STALE_FALLBACK_TIMEOUT, check_length},
     peers::PeerRouter,
     replaced::{PageInheritance, VERIFY_BYTES_MAX},
     resources::Resources,
-    rules::{LOG_LISTING_AGE_MAX, RuleEngine},
+    rules::RuleEngine,
     single_flight::SingleFlight,
 };
-
-/// Maximum attempts to fetch a listing page. A page is requested again if it conflicts with a file
-/// change observed while it was in flight.
-const ATTEMPTS_MAX: u32 = 3;
 
 /// How recent a listing page must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,7 +39,7 @@ pub(super) enum ListingRecency {
     /// The page must not have expired under the mount's freshness setting.
     Fresh,
     /// The page must come from a store request that started at or after this time.
-    Since(Duration),
+    Since(Timestamp),
 }
 
 /// What a caller needs of a listing page, beyond what its request says.
@@ -57,7 +50,7 @@ enum ListingNeed {
     /// The store's current state, unless the store is unavailable.
     Current,
     /// A page from a request at or after this time, except under `stale_if_error`.
-    Since(Duration),
+    Since(Timestamp),
 }
 
 /// The node whose client gets a listing page. That node shares a rise of the watermark. If the
@@ -76,7 +69,8 @@ pub(crate) struct Lister {
     pub(super) clock: Clock,
     pub(super) listings: Arc<ListingCache>,
     served: Arc<ServedVersions>,
-    pub(super) directory_changes: Arc<DirectoryChangeTimes>,
+    /// Older pages of peers are not used, because changes before that time are not remembered.
+    pub(super) started: Timestamp,
     pub(super) router: Arc<PeerRouter>,
     inheritance: Arc<PageInheritance>,
     invalidator: Arc<Invalidator>,
@@ -97,7 +91,7 @@ impl Lister {
             clock: resources.clock.clone(),
             listings: Arc::clone(&listing.listings),
             served: Arc::clone(&listing.served),
-            directory_changes: Arc::clone(&listing.directory_changes),
+            started: resources.clock.timestamp(),
             router: Arc::clone(&foundation.router),
             inheritance: Arc::clone(&foundation.inheritance),
             invalidator: Arc::clone(&foundation.invalidator),
@@ -117,19 +111,29 @@ impl Lister {
                 self.list_reply(&self.checked_listing(&mount, request, need, is_empty).await?)
             );
         }
-        let started = self.clock.elapsed();
+        let started = self.clock.timestamp();
         let mut listed = self.checked_listing(&mount, request.clone(), need, is_empty).await?;
-        if listed.requested_at < started && !self.plans.record_served(&mount, &listed) {
+        if listed.sent < started && !self.record_served(&mount, &request, &listed) {
             let request = ListRequest { now: true, ..request };
             listed = Box::pin(self.get_or_fetch_listing(&mount, request, need)).await?;
         }
-        if listed.requested_at >= started {
+        if listed.sent >= started {
             let keys = listed.page.entries.iter().map(|entry| &entry.key);
             self.served.remove(&mount.record.name, keys);
         }
         let reply = self.list_reply(&listed);
         self.plans.announce_listed(&mount, &reply).await;
         Ok(reply)
+    }
+
+    /// Records a cached page for a planner. Returns `false` if it must not be served.
+    fn record_served(&self, mount: &Mount, request: &ListRequest, listed: &CachedListing) -> bool {
+        // A change that comes between the lookup and the record would not lift the record.
+        let _learning = mount.history.lock();
+        let request = ListRequest { current: false, now: false, ..request.clone() };
+        let cached = self.listings.get(&(mount.history.generation.load(Ordering::SeqCst), request));
+        cached.is_some_and(|it| Arc::ptr_eq(&it.page, &listed.page))
+            && self.plans.record_served(mount, listed)
     }
 
     /// Returns one listing page in which to look up `key`.
@@ -170,7 +174,7 @@ impl Lister {
             return ListingNeed::Fresh;
         };
         let listed = self.fresh_page(mount, request.clone()).filter(|it| !lacks(&it.page, key));
-        let age = listed.map(|it| self.clock.elapsed().saturating_sub(it.requested_at));
+        let age = listed.map(|it| self.age(&it));
         match (file, age) {
             (CommitFile::CatalogTarget, Some(_)) => ListingNeed::Fresh,
             (CommitFile::LogEntry, Some(age)) if age <= LOG_LISTING_AGE_MAX => ListingNeed::Fresh,
@@ -181,7 +185,7 @@ impl Lister {
     /// Returns whether [`Self::handle_lookup`] would be served from the cache.
     pub(crate) fn has_page(&self, mount: &Mount, request: ListRequest, key: &str) -> bool {
         self.fresh_page(mount, request).is_some_and(|listed| {
-            listed.complete_at >= mount.history.watermark.elapsed() || !lacks(&listed.page, key)
+            listed.complete_at >= mount.history.watermark.get() || !lacks(&listed.page, key)
         })
     }
 
@@ -194,7 +198,7 @@ impl Lister {
         need: ListingNeed,
         shows_absence: impl Fn(&ListPage) -> bool,
     ) -> Result<CachedListing> {
-        let watermark = mount.history.watermark.elapsed();
+        let watermark = mount.history.watermark.get();
         let listed = self.get_or_fetch_listing(mount, request.clone(), need).await?;
         if listed.complete_at >= watermark
             || !shows_absence(&listed.page)
@@ -219,7 +223,7 @@ impl Lister {
         let recency = match need {
             ListingNeed::Fresh if !is_current => ListingRecency::Fresh,
             ListingNeed::Since(time) if !is_current => ListingRecency::Since(time),
-            _ => ListingRecency::Since(self.clock.elapsed()),
+            _ => ListingRecency::Since(self.clock.timestamp()),
         };
         let request = ListRequest { current: false, now: false, ..request };
         let key = (mount.history.generation.load(Ordering::SeqCst), request);
@@ -230,7 +234,7 @@ impl Lister {
             return Ok(listed.clone());
         }
         let fallback = cached.filter(|listed| match need {
-            ListingNeed::Since(_) => mount.allows_stale(self.clock.now().since(listed.checked)),
+            ListingNeed::Since(_) => mount.allows_stale(self.age(listed)),
             ListingNeed::Fresh | ListingNeed::Current => {
                 !now && self.may_serve_stale_listing(mount, listed)
             }
@@ -269,8 +273,11 @@ impl Lister {
         recency: ListingRecency,
         requester: Requester,
     ) -> Result<CachedListing> {
+        let began = self.clock.timestamp();
         loop {
+            let mut is_own = false;
             let work = |priority| {
+                is_own = true;
                 let (this, mount) = (Arc::clone(self), Arc::clone(mount));
                 this.fetch_listing(mount, key.clone(), (recency, requester), priority)
             };
@@ -278,9 +285,13 @@ impl Lister {
             // files.
             let urgency = Urgency::Foreground;
             let listed = self.list_flights.run(key.clone(), urgency, work).await?;
-            match recency {
-                ListingRecency::Since(time) if listed.requested_at < time => {}
-                ListingRecency::Since(_) | ListingRecency::Fresh => return Ok(listed),
+            if is_own || listed.sent > began {
+                return Ok(listed);
+            }
+            // The request is older than this call, so its answer counts only if it is still cached.
+            let cached = self.listings.get(key);
+            if let Some(listed) = cached.filter(|it| self.is_recent_enough(mount, it, recency)) {
+                return Ok(listed);
             }
         }
     }
@@ -291,10 +302,11 @@ impl Lister {
         listed: &CachedListing,
         recency: ListingRecency,
     ) -> bool {
-        match recency {
-            ListingRecency::Fresh => self.is_fresh(mount, listed),
-            ListingRecency::Since(time) => listed.requested_at >= time,
-        }
+        self.is_fresh(mount, listed)
+            && match recency {
+                ListingRecency::Fresh => true,
+                ListingRecency::Since(time) => listed.sent >= time,
+            }
     }
 
     /// Returns the cached page for a request, unless it has expired.
@@ -303,9 +315,12 @@ impl Lister {
         listed.filter(|listed| self.is_fresh(mount, listed))
     }
 
+    fn age(&self, listed: &CachedListing) -> Duration {
+        self.clock.steady().since(listed.sent.millis())
+    }
+
     fn list_reply(&self, listed: &CachedListing) -> ListReply {
-        let age = self.clock.now().since(listed.checked);
-        ListReply { page: Arc::clone(&listed.page), age }
+        ListReply { page: Arc::clone(&listed.page), age: self.age(listed) }
     }
 
     /// Returns whether a cached page may be served while the store is unavailable.
@@ -313,12 +328,13 @@ impl Lister {
         // On an immutable mount, a page of any age may be served, because the files it lists still
         // exist.
         let lasts = mount.record.freshness == Freshness::Immutable;
-        let age = self.clock.now().since(listed.checked);
+        let age = self.age(listed);
         lasts || self.is_fresh(mount, listed) || mount.allows_stale(age)
     }
 
     pub(super) fn is_fresh(&self, mount: &Mount, listed: &CachedListing) -> bool {
-        mount.record.freshness.allows_negative(self.clock.now().since(listed.checked))
+        let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
+        mount.verdict(Subject::Listing, checked, self.clock.steady()).is_fresh()
     }
 
     async fn fetch_listing(
@@ -334,50 +350,42 @@ impl Lister {
         {
             return Ok(listed);
         }
-        let request = &key.1;
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            let pending = self.listings.register_pending(request);
-            let started = self.clock.elapsed();
-            let mut listed = match self.fetch_listing_from_owner(&mount, request, recency).await {
-                Some(listed) => listed,
-                None => self.fetch_listing_from_store(&mount, request, &priority).await?,
-            };
-            let before = self.listings.get(&key);
-            let age = started.saturating_sub(listed.requested_at);
-            let rise =
-                self.invalidator.observe_page(&mount, request, (before.as_ref(), &mut listed), age);
-            if let Some(rise) = rise.filter(|_| requester == Requester::ThisNode) {
-                self.invalidator.share_watermark(&mount, rise).await;
-            }
-            self.listings.insert(key.clone(), listed.clone());
-            self.invalidator.expire_unlisted(request, &listed);
-            let mut bytes_left = VERIFY_BYTES_MAX;
-            for ListEntry { key, status, .. } in &listed.page.entries {
-                if !status.version.is_known() {
-                    continue;
-                }
-                let path = Path::new(mount.record.name.clone(), key.clone());
-                self.inheritance.inherit(&mount, &path, status, &mut bytes_left).await;
-                let fact = PathState::Present(status.clone());
-                let is_leaf = listed.page.is_leaf(key.as_str());
-                self.invalidator.cache_metadata_with_leaf(
-                    (&mount, &path),
-                    fact,
-                    is_leaf,
-                    listed.checked,
-                );
-            }
-            if !pending.is_outdated(&listed) {
-                self.rules.record_listing(&mount, &request.prefix, listed.requested_at);
-                return Ok(listed);
-            }
-            self.listings.remove(&key);
-            if attempts == ATTEMPTS_MAX {
+        let started = self.clock.timestamp();
+        let relayed = self.fetch_listing_from_owner(&mount, &key.1, recency).await;
+        if let Some(listed) = relayed {
+            let listed = self.cache_listing(&mount, &key, listed, (started, requester)).await;
+            if listed.is_current || listed.sent >= started {
                 return Ok(listed);
             }
         }
+        let listed = self.fetch_listing_from_store(&mount, &key.1, &priority).await?;
+        Ok(self.cache_listing(&mount, &key, listed, (started, requester)).await)
+    }
+
+    /// Caches a page that this node asked for at the time `started`.
+    async fn cache_listing(
+        &self,
+        mount: &Arc<Mount>,
+        key: &ListKey,
+        mut listed: CachedListing,
+        (started, requester): (Timestamp, Requester),
+    ) -> CachedListing {
+        let (request, before, age) = (&key.1, self.listings.get(key), started.since(listed.sent));
+        let rise =
+            self.invalidator.observe_page(mount, request, (before.as_ref(), &mut listed), age);
+        if let Some(rise) = rise.filter(|_| requester == Requester::ThisNode) {
+            self.invalidator.share_watermark(mount, rise).await;
+        }
+        let mut bytes_left = VERIFY_BYTES_MAX;
+        for entry in listed.page.entries.iter().filter(|it| it.status.version.is_known()) {
+            let path = Path::new(mount.record.name.clone(), entry.key.clone());
+            self.inheritance.inherit(mount, &path, &entry.status, &mut bytes_left).await;
+        }
+        listed.is_current = self.invalidator.cache_page(mount, key.clone(), &listed);
+        if listed.is_current {
+            self.rules.record_listing(mount, &request.prefix, listed.sent);
+        }
+        listed
     }
 
     async fn fetch_listing_from_store(
@@ -386,7 +394,7 @@ impl Lister {
         request: &ListRequest,
         priority: &Priority,
     ) -> Result<CachedListing> {
-        let (checked, requested_at) = (self.clock.now(), self.clock.elapsed());
+        let sent = self.clock.timestamp();
         let start = match request.start.clone() {
             ListStart::Beginning => ufs::ListStart::Beginning,
             ListStart::After(key) => ufs::ListStart::After(key),
@@ -418,17 +426,7 @@ impl Lister {
         });
         let page =
             ListPage { entries: entries.collect(), prefixes: page.prefixes, next: page.next };
-        let coverage = self.listings.coverage(request, &page);
-        let page = Arc::new(page);
-        Ok(CachedListing { page, checked, requested_at, complete_at: requested_at, coverage })
-    }
-
-    /// Detaches the in-flight listings that cover a changed file, so that later callers do not join
-    /// them.
-    pub(crate) fn detach_listings(&self, path: &Path) {
-        self.list_flights.invalidate(|(_, request)| {
-            request.mount == path.mount && path.key.as_str().starts_with(&request.prefix)
-        });
+        Ok(self.listings.listing(request, Arc::new(page), sent))
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Error, Freshness, Key, Result, UnixMillis};
+use larder_core::{Error, Key, Result};
 use larder_protocol::{
     member::WorkerId,
     wire::{
@@ -35,14 +35,15 @@ impl Lister {
         recency: ListingRecency,
     ) -> Option<CachedListing> {
         let owner = self.listing_owner(mount, request)?;
-        let (now, elapsed) = (self.clock.now(), self.clock.elapsed());
-        let age_max = match (recency, mount.record.freshness) {
-            (ListingRecency::Since(_), _) | (_, Freshness::Always) => Duration::ZERO,
-            (ListingRecency::Fresh, _) => {
-                now.since(self.directory_changes.last(&request.prefix).max(mount.freed_at()))
+        let now = self.clock.timestamp();
+        let age_max = match recency {
+            ListingRecency::Since(_) => Duration::ZERO,
+            ListingRecency::Fresh => {
+                let changed = mount.history.timeline.last_change_below(&request.prefix);
+                let known_from = mount.freed_at().max(mount.distrusted_at()).max(self.started);
+                now.since(changed.max(known_from)).saturating_sub(Duration::from_millis(1))
             }
         };
-        let age_max = age_max.saturating_sub(Duration::from_millis(1));
         let response = self.router.peers(mount)?.send_request(
             owner,
             peer_request(mount, PeerOperation::List(request.clone(), age_max)),
@@ -53,12 +54,8 @@ impl Lister {
             return None;
         };
         let age = age.min(age_max);
-        let checked = UnixMillis(now.0 - i64::try_from(age.as_millis()).ok()?);
-        let coverage = self.listings.coverage(request, &page);
-        let requested_at = elapsed.saturating_sub(age);
+        let listed = self.listings.listing(request, page, now.before(age));
         // Check the page against this node's freshness setting, since the owner's may differ.
-        let listed =
-            CachedListing { page, checked, requested_at, complete_at: requested_at, coverage };
         Some(listed).filter(|it| age.is_zero() || self.is_fresh(mount, it))
     }
 
@@ -74,9 +71,9 @@ impl Lister {
             return Err(Error::invalid("this listing is owned by another node"));
         }
         let (key, now) =
-            ((mount.history.generation.load(Ordering::SeqCst), request), self.clock.elapsed());
+            ((mount.history.generation.load(Ordering::SeqCst), request), self.clock.timestamp());
         let is_expired = self.listings.get(&key).is_some_and(|it| !self.is_fresh(mount, &it));
-        let since = if is_expired { now } else { now.saturating_sub(age_max) };
+        let since = if is_expired { now } else { now.before(age_max) };
         let recency = ListingRecency::Since(since);
         let listed = self.fetch_listing_shared(mount, &key, recency, Requester::Peer).await?;
         if !mount.storage.skipped().report().is_empty() {
@@ -85,6 +82,6 @@ impl Lister {
                  store directly",
             ));
         }
-        Ok(PeerResponse::Page(listed.page, now.saturating_sub(listed.requested_at)))
+        Ok(PeerResponse::Page(listed.page, now.since(listed.sent)))
     }
 }

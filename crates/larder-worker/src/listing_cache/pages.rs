@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Cache of listing pages. A page is dropped when it expires or as soon as newly observed file
-//! metadata contradicts it.
+//! Cache of listing pages. A page expires as soon as newer file metadata contradicts it.
 //!
 //! A client that lists a table's files and then reads them must not see two different states of the
 //! table. So whenever a read, a stat or another listing returns a file's metadata, it is checked
-//! against every page that covers the file's name. This includes pages still in flight from the
-//! store, which are requested again if they conflict.
+//! against every page that covers the file's name.
 //!
 //! Locking: one lock guards the maps, and is held only for lookups and updates. The only lock
 //! acquired while it is held is the cache's internal lock.
@@ -13,23 +11,16 @@
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use larder_core::{FileStatus, Key, MountName, Path, UnixMillis};
+use larder_core::{FileStatus, Key, MountName, Path, Timestamp};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart};
 use quick_cache::{Weighter, sync::Cache};
 
 /// Maximum total number of keys and prefixes in all cached pages.
 const CACHED_ENTRIES_MAX: u64 = 200_000;
-/// Maximum number of file metadata updates recorded for an in-flight listing page. Updates beyond
-/// this limit are not checked for conflicts with the page.
-const OBSERVATIONS_MAX: usize = 10_000;
 
 /// Maximum number of continuation tokens for which the last name of the preceding page is
 /// remembered.
@@ -38,15 +29,16 @@ const ENDS_MAX: usize = 4_096;
 /// Cache key of a page: the mount's generation and the list request.
 pub(crate) type ListKey = (u64, ListRequest);
 
-/// A listing page and the time it was requested from the store.
+/// A listing page and the times at which it was requested and received.
 #[derive(Debug, Clone)]
 pub(crate) struct CachedListing {
     pub(crate) page: Arc<ListPage>,
-    pub(crate) checked: UnixMillis,
-    /// The request time on the monotonic clock.
-    pub(crate) requested_at: Duration,
+    pub(crate) sent: Timestamp,
+    pub(crate) received: Timestamp,
     /// The highest watermark at which a name that the page lacks counts as absent.
-    pub(crate) complete_at: Duration,
+    pub(crate) complete_at: Timestamp,
+    /// Whether the page may be served. If not, it is kept to detect conflicts with older requests.
+    pub(crate) is_current: bool,
     /// The range of names that the page covers.
     pub(crate) coverage: ListingCoverage,
 }
@@ -95,19 +87,15 @@ impl CachedListing {
 
     /// Returns a copy of the page with `name` updated to `observed`, or `None` if the page cannot
     /// be updated in place.
-    fn with_update(
-        &self,
-        request: &ListRequest,
-        name: &str,
-        observed: &ObservedStatus,
-    ) -> Option<Self> {
+    fn with_update(&self, request: &ListRequest, name: &str, observed: &PathState) -> Option<Self> {
         match (self.lookup(request, name), observed) {
-            (ListingLookup::NotCovered, _) | (ListingLookup::InPrefix(_), Some(_)) => {
+            (ListingLookup::NotCovered, _)
+            | (ListingLookup::InPrefix(_), PathState::Present(_)) => {
                 return Some(self.clone());
             }
             // The removed file may have been the last one under this common prefix, so the page
             // cannot be updated in place.
-            (ListingLookup::InPrefix(_), None) => return None,
+            (ListingLookup::InPrefix(_), PathState::Absent) => return None,
             (ListingLookup::File(_) | ListingLookup::Absent, _)
                 if common_prefix(request, name).is_some() =>
             {
@@ -117,14 +105,16 @@ impl CachedListing {
         }
         let mut page = ListPage::clone(&self.page);
         let position = page.entries.binary_search_by(|entry| entry.key.as_str().cmp(name));
-        match (position, observed.clone()) {
-            (Ok(at), Some(status)) => page.entries[at].status = status,
-            (Ok(at), None) => drop(page.entries.remove(at)),
-            (Err(at), Some(status)) => {
+        let listed = |status: &FileStatus| FileStatus { attributes: None, ..status.clone() };
+        match (position, observed) {
+            (Ok(at), PathState::Present(status)) => page.entries[at].status = listed(status),
+            (Ok(at), PathState::Absent) => drop(page.entries.remove(at)),
+            (Err(at), PathState::Present(status)) => {
                 let key = Key::new(name).ok()?;
-                page.entries.insert(at, ListEntry { key, status, storage_class: None });
+                page.entries
+                    .insert(at, ListEntry { key, status: listed(status), storage_class: None });
             }
-            (Err(_), None) => {}
+            (Err(_), PathState::Absent) => {}
         }
         let names = page.entries.len() + page.prefixes.len();
         // Discard the updated page if it is empty but has a continuation, or is too long: clients
@@ -133,14 +123,17 @@ impl CachedListing {
         is_valid.then(|| Self { page: Arc::new(page), ..self.clone() })
     }
 
-    fn conflicts_with(&self, request: &ListRequest, name: &str, observed: &ObservedStatus) -> bool {
+    fn conflicts_with(&self, request: &ListRequest, name: &str, observed: &PathState) -> bool {
         match (self.lookup(request, name), observed) {
-            (ListingLookup::File(shown), Some(status)) => !is_same_content(shown, status),
-            (ListingLookup::File(_), None) | (ListingLookup::Absent, Some(_)) => true,
+            (ListingLookup::File(shown), PathState::Present(status)) => {
+                !is_same_content(shown, status)
+            }
+            (ListingLookup::File(_), PathState::Absent)
+            | (ListingLookup::Absent, PathState::Present(_)) => true,
             // A name under a common prefix never conflicts, since the page does not show which
             // files the prefix contains.
             (ListingLookup::NotCovered | ListingLookup::InPrefix(_), _)
-            | (ListingLookup::Absent, None) => false,
+            | (ListingLookup::Absent, PathState::Absent) => false,
         }
     }
 }
@@ -160,9 +153,6 @@ pub(crate) fn is_same_content(one: &FileStatus, other: &FileStatus) -> bool {
     one.length == other.length && (one.version == other.version || !have_versions)
 }
 
-/// A file's metadata, or `None` if the file does not exist.
-pub(crate) type ObservedStatus = Option<FileStatus>;
-
 #[derive(Debug, Clone)]
 struct EntryCountWeighter;
 
@@ -179,7 +169,6 @@ pub(crate) struct ListingCache {
     /// The last name before each continuation token, by mount and token.
     ends: Cache<(MountName, Box<str>), Arc<str>>,
     by_prefix: Mutex<PagesByPrefix>,
-    next_id: AtomicU64,
 }
 
 /// Index for finding the pages that cover a name.
@@ -188,55 +177,18 @@ struct PagesByPrefix {
     /// Keys of cached pages (some possibly evicted), by mount and prefix.
     cached: BTreeMap<Vec<u8>, Vec<ListKey>>,
     count: usize,
-    pending: BTreeMap<u64, PendingObservations>,
-}
-
-/// File metadata observed under a prefix while a listing page for that prefix is in flight.
-#[derive(Debug)]
-struct PendingObservations {
-    prefix: Vec<u8>,
-    /// A file under the prefix was changed through Larder.
-    is_outdated: bool,
-    names: Vec<(Box<str>, ObservedStatus)>,
-}
-
-/// Registration of a page in flight from the store; removed on drop.
-pub(crate) struct PendingListing<'a> {
-    listings: &'a ListingCache,
-    number: u64,
-    request: &'a ListRequest,
-}
-
-impl PendingListing<'_> {
-    /// Returns whether the listing page conflicts with a file change or file metadata observed
-    /// since it was requested.
-    pub(crate) fn is_outdated(&self, listed: &CachedListing) -> bool {
-        let by_prefix = self.listings.lock();
-        by_prefix.pending.get(&self.number).is_some_and(|observations| {
-            let conflicts = |(name, observed): &(Box<str>, ObservedStatus)| {
-                listed.conflicts_with(self.request, name, observed)
-            };
-            observations.is_outdated || observations.names.iter().any(conflicts)
-        })
-    }
-}
-
-impl Drop for PendingListing<'_> {
-    fn drop(&mut self) {
-        self.listings.lock().pending.remove(&self.number);
-    }
 }
 
 impl ListingCache {
     pub(crate) fn new() -> Self {
         let pages = Cache::with_weighter(4_096, CACHED_ENTRIES_MAX, EntryCountWeighter);
         let ends = Cache::new(ENDS_MAX);
-        Self { pages, ends, by_prefix: Mutex::default(), next_id: AtomicU64::new(0) }
+        Self { pages, ends, by_prefix: Mutex::default() }
     }
 
     /// Computes the range of names that a new listing page covers. If the position of its
     /// continuation token is not remembered, the range begins at the page's first name.
-    pub(crate) fn coverage(&self, request: &ListRequest, page: &ListPage) -> ListingCoverage {
+    fn coverage(&self, request: &ListRequest, page: &ListPage) -> ListingCoverage {
         let token = |token: &str| (request.mount.clone(), token.into());
         let end: Option<Arc<str>> =
             page.next.as_ref().map(|_| page.last().unwrap_or_default().into());
@@ -253,18 +205,19 @@ impl ListingCache {
         ListingCoverage { after, end, is_start_unknown }
     }
 
-    pub(crate) fn get(&self, key: &ListKey) -> Option<CachedListing> {
-        self.pages.get(key)
+    /// Wraps a page that was requested at the time `sent`.
+    pub(crate) fn listing(
+        &self,
+        request: &ListRequest,
+        page: Arc<ListPage>,
+        sent: Timestamp,
+    ) -> CachedListing {
+        let coverage = self.coverage(request, &page);
+        CachedListing { page, sent, received: sent, complete_at: sent, is_current: true, coverage }
     }
 
-    /// Registers a page as in flight. Call this before sending the request to the store.
-    pub(crate) fn register_pending<'a>(&'a self, request: &'a ListRequest) -> PendingListing<'a> {
-        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let prefix = index_key(&request.mount, &request.prefix);
-        self.lock()
-            .pending
-            .insert(number, PendingObservations { prefix, is_outdated: false, names: Vec::new() });
-        PendingListing { listings: self, number, request }
+    pub(crate) fn get(&self, key: &ListKey) -> Option<CachedListing> {
+        self.pages.get(key).filter(|listed| listed.is_current)
     }
 
     pub(crate) fn insert(&self, key: ListKey, listed: CachedListing) {
@@ -288,70 +241,55 @@ impl ListingCache {
         self.pages.remove(key);
     }
 
-    /// Invalidates the listing pages that conflict with `fact`, the newly observed state of `path`.
-    pub(crate) fn invalidate_conflicting(&self, path: &Path, fact: &PathState) {
-        let name = path.key.as_str();
-        let full = index_key(&path.mount, name);
-        let observed = match fact {
-            PathState::Present(status) => Some(FileStatus { attributes: None, ..status.clone() }),
-            PathState::Absent => None,
-        };
-        let mut by_prefix = self.lock();
-        for observations in by_prefix.pending.values_mut() {
-            if full.starts_with(&observations.prefix) && observations.names.len() < OBSERVATIONS_MAX
-            {
-                observations.names.push((name.into(), observed.clone()));
-            }
-        }
-        let conflicts =
-            |key: &ListKey, listed: &CachedListing| listed.conflicts_with(&key.1, name, &observed);
-        self.invalidate_pages(&mut by_prefix, &full, conflicts);
-    }
-
-    /// Handles a write to or removal of `path`. Pages that cover it are updated in place if its new
-    /// state `now` is known, and invalidated otherwise.
-    pub(crate) fn apply_change(&self, path: &Path, now: Option<&ObservedStatus>) {
-        let name = path.key.as_str();
-        let full = index_key(&path.mount, name);
-        let mut by_prefix = self.lock();
-        let pending = by_prefix
-            .pending
-            .values_mut()
-            .filter(|observations| full.starts_with(&observations.prefix));
-        pending.for_each(|observations| observations.is_outdated = true);
-        let ends = |key: &ListKey, listed: &CachedListing| {
-            if listed.lookup(&key.1, name) == ListingLookup::NotCovered {
-                return false;
-            }
-            let changed = now.and_then(|now| listed.with_update(&key.1, name, now));
-            changed.map(|listed| self.pages.insert(key.clone(), listed)).is_none()
-        };
-        self.invalidate_pages(&mut by_prefix, &full, ends);
-    }
-
-    /// Removes each listing page that may cover the index key `full` (its prefix matches) and for
-    /// which `is_stale` returns true.
-    fn invalidate_pages(
+    /// Expires the pages that contradict the `state` of `path`, which was requested at `sent`.
+    /// Returns whether one of them may be newer.
+    pub(crate) fn expire_contradicted(
         &self,
-        by_prefix: &mut PagesByPrefix,
-        full: &[u8],
-        is_stale: impl Fn(&ListKey, &CachedListing) -> bool,
-    ) {
-        for prefix in by_prefix.prefixes_of(full) {
-            let Some(cached) = by_prefix.cached.get_mut(&prefix) else { continue };
-            let before = cached.len();
-            cached.retain(|key| match self.pages.peek(key) {
-                Some(listed) if is_stale(key, &listed) => {
-                    self.pages.remove(key);
-                    false
-                }
-                Some(_) => true,
-                None => false,
+        path: &Path,
+        state: &PathState,
+        sent: Timestamp,
+    ) -> bool {
+        let (name, mut has_conflict) = (path.key.as_str(), false);
+        self.update_pages(path, |request, listed| {
+            let differs = listed.conflicts_with(request, name, state);
+            has_conflict |= differs && listed.received > sent;
+            (differs && listed.is_current).then_some(CachedListing { is_current: false, ..listed })
+        });
+        has_conflict
+    }
+
+    /// Handles a write to or removal of `path`. Pages that cover it are updated in place if the
+    /// result of a change sent at some time is `known`, and expire otherwise. Returns whether one
+    /// of them may be newer than that result.
+    pub(crate) fn apply_change(&self, path: &Path, known: Option<(&PathState, Timestamp)>) -> bool {
+        let (name, mut has_conflict) = (path.key.as_str(), false);
+        self.update_pages(path, |request, listed| {
+            let conflicts = known.is_some_and(|(state, sent)| {
+                listed.received > sent && listed.conflicts_with(request, name, state)
             });
-            let (left, is_empty) = (cached.len(), cached.is_empty());
-            by_prefix.count -= before - left;
-            if is_empty {
-                by_prefix.cached.remove(&prefix);
+            has_conflict |= conflicts;
+            if !listed.is_current || listed.lookup(request, name) == ListingLookup::NotCovered {
+                return None;
+            }
+            let known = known.filter(|_| !conflicts);
+            let updated = known.and_then(|(state, _)| listed.with_update(request, name, state));
+            updated.or(Some(CachedListing { is_current: false, ..listed }))
+        });
+        has_conflict
+    }
+
+    /// Replaces each page whose prefix `path` starts with by the result of `update`, if any.
+    fn update_pages(
+        &self,
+        path: &Path,
+        mut update: impl FnMut(&ListRequest, CachedListing) -> Option<CachedListing>,
+    ) {
+        let by_prefix = self.lock();
+        for prefix in by_prefix.prefixes_of(&index_key(&path.mount, path.key.as_str())) {
+            for key in &by_prefix.cached[&prefix] {
+                if let Some(listed) = self.pages.peek(key).and_then(|it| update(&key.1, it)) {
+                    self.pages.insert(key.clone(), listed);
+                }
             }
         }
     }
@@ -397,7 +335,7 @@ fn index_key(mount: &MountName, prefix: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use larder_core::Version;
+    use larder_core::{UnixMillis, Version};
 
     use super::*;
 
@@ -433,25 +371,30 @@ mod tests {
             prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(),
             next: next.map(str::to_owned),
         };
-        let (checked, requested_at) = (UnixMillis(0), Duration::ZERO);
+        let (sent, received) = (Timestamp(1), Timestamp(3));
         let end = next.and(page.last()).map(Arc::from);
         let coverage = ListingCoverage { after: after.into(), end, is_start_unknown: false };
         CachedListing {
             page: page.into(),
-            checked,
-            requested_at,
-            complete_at: requested_at,
+            sent,
+            received,
+            complete_at: sent,
+            is_current: true,
             coverage,
         }
+    }
+
+    fn change(listings: &ListingCache, name: &str, now: Option<FileStatus>) {
+        let path = format!("/lake/{name}").parse().expect("a path");
+        let state = now.map_or(PathState::Absent, PathState::Present);
+        assert!(!listings.apply_change(&path, Some((&state, Timestamp(4)))));
     }
 
     #[test]
     fn page_coverage_survives_removals() {
         let (listings, flat) = (ListingCache::new(), ListRequest { max: 3, ..request("", None) });
         let key = (0, flat.clone());
-        let change = |name: &str, now: ObservedStatus| {
-            listings.apply_change(&format!("/lake/{name}").parse().expect("a path"), Some(&now));
-        };
+        let change = |name: &str, now| change(&listings, name, now);
         let keep =
             || listings.insert(key.clone(), listed(&["b", "c", "d"], &[], ("", Some("next"))));
         keep();
@@ -510,22 +453,20 @@ mod tests {
         let (listings, tree) = (ListingCache::new(), request("t/", Some("/")));
         let key = (0, tree.clone());
         listings.insert(key.clone(), listed(&["t/b"], &["t/d/"], ("", None)));
-        let change = |name: &str, now: Option<&ObservedStatus>| {
-            listings.apply_change(&format!("/lake/{name}").parse().expect("a path"), now);
-        };
-        change("t/a", Some(&Some(status("1"))));
-        change("t/b", Some(&Some(status("2"))));
-        change("t/d/any", Some(&Some(status("1"))));
+        let change = |name: &str, now| change(&listings, name, now);
+        change("t/a", Some(status("1")));
+        change("t/b", Some(status("2")));
+        change("t/d/any", Some(status("1")));
         let cached = listings.get(&key).expect("the page is still cached");
         let shown: Vec<_> = cached.page.entries.iter().map(|entry| entry.key.as_str()).collect();
         assert_eq!(shown, ["t/a", "t/b"]);
         assert_eq!(cached.lookup(&tree, "t/b"), ListingLookup::File(&status("2")));
-        change("t/a", Some(&None));
+        change("t/a", None);
         assert_eq!(
             listings.get(&key).expect("the page is still cached").lookup(&tree, "t/a"),
             ListingLookup::Absent
         );
-        change("t/d/any", Some(&None));
+        change("t/d/any", None);
         assert!(listings.get(&key).is_none(), "the common prefix may now be empty");
     }
 
@@ -543,7 +484,7 @@ mod tests {
         };
         let left = || cached.map(|(prefix, by)| listings.get(&(0, request(prefix, by))).is_some());
         let observe = |path: &str, fact| {
-            listings.invalidate_conflicting(&path.parse().expect("a path"), &fact)
+            listings.expire_contradicted(&path.parse().expect("a path"), &fact, Timestamp(4));
         };
         keep();
         observe("/lake/t/a", PathState::Present(status("1")));
@@ -560,24 +501,17 @@ mod tests {
     }
 
     #[test]
-    fn pending_page_detects_concurrent_changes() {
-        let (listings, request) = (ListingCache::new(), request("t/", None));
-        let observe = |path: &str, version| {
-            listings.invalidate_conflicting(
-                &path.parse().expect("a path"),
+    fn expired_page_still_conflicts_with_an_overlapping_request() {
+        let (listings, path) = (ListingCache::new(), "/lake/t/a".parse().expect("a path"));
+        listings.insert((0, request("t/", None)), listed(&["t/a"], &[], ("", None)));
+        let conflicts = |version, sent| {
+            listings.expire_contradicted(
+                &path,
                 &PathState::Present(status(version)),
-            );
+                Timestamp(sent),
+            )
         };
-        let page = listed(&["t/a"], &[], ("", None));
-        observe("/lake/t/a", "2");
-        let pending = listings.register_pending(&request);
-        observe("/lake/u/a", "2");
-        observe("/lake/t/a", "1");
-        assert!(!pending.is_outdated(&page));
-        observe("/lake/t/a", "2");
-        assert!(pending.is_outdated(&page));
-        drop(pending);
-        assert!(listings.lock().pending.is_empty());
+        assert_eq!([conflicts("1", 2), conflicts("2", 4), conflicts("2", 2)], [false, false, true]);
     }
 
     #[test]

@@ -16,6 +16,9 @@
 //! The block on a file's reads also expires after a while, so that a client that never lists is not
 //! locked out.
 //!
+//! A client may also have computed ranges from a cached HEAD. So if a read finds a version replaced
+//! that was still fresh, the next range read fails once.
+//!
 //! Locking: one lock guards the table, and is held while the entries of one listing page are
 //! processed. Reads skip the lock if the table is empty.
 
@@ -29,7 +32,9 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{FileStatus, Key, MountName, Path, UnixMillis, freshness::DEFAULT_MAX_AGE};
+use larder_core::{
+    FileStatus, Key, MountName, Path, Timestamp, UnixMillis, freshness::DEFAULT_MAX_AGE,
+};
 use larder_protocol::wire::message::ListEntry;
 
 /// Maximum number of tracked files. If a listing page's files do not fit, the page is fetched from
@@ -58,9 +63,8 @@ struct ServedTable {
     /// Keyed by the hash of mount and key.
     files: HashMap<u64, ServedVersion>,
     swept: UnixMillis,
-    /// For each mount, the monotonic time at which a served listing page was last found to be
-    /// stale.
-    invalidated_at: HashMap<MountName, Duration>,
+    /// For each mount, when a served listing page was last found to be stale.
+    invalidated_at: HashMap<MountName, Timestamp>,
 }
 
 #[derive(Debug)]
@@ -72,6 +76,8 @@ struct ServedVersion {
     /// How long the file's mount caches listings.
     max_age: Duration,
     first_refused: Option<UnixMillis>,
+    /// Whether a listing has shown this version.
+    is_listed: bool,
 }
 
 impl ServedVersions {
@@ -98,27 +104,54 @@ impl ServedVersions {
         let fits = fits(&table);
         if fits {
             for (id, ListEntry { status, .. }) in ids.into_iter().zip(entries) {
-                let (length, version) = (status.length, self.version(status));
-                let file =
-                    ServedVersion { length, version, served: now, max_age, first_refused: None };
-                table.files.insert(id, file);
+                table.files.insert(id, self.served_version(status, max_age, now));
             }
         }
         self.count.store(table.files.len(), Ordering::Relaxed);
         fits
     }
 
-    /// Records that a change to a file was detected at the monotonic time `elapsed`. If the file
-    /// was served in a cached listing, this invalidates all earlier listing pages of its mount.
-    pub(crate) fn record_change(&self, path: &Path, elapsed: Duration) {
+    /// Records a replaced version that a client may rely on for another `lifetime`.
+    pub(crate) fn record_replaced(
+        &self,
+        path: &Path,
+        status: &FileStatus,
+        lifetime: Duration,
+        now: UnixMillis,
+    ) {
+        let mut table = self.write();
+        if table.files.len() < FILES_MAX {
+            let file =
+                ServedVersion { is_listed: false, ..self.served_version(status, lifetime, now) };
+            table.files.entry(self.id(&path.mount, &path.key)).or_insert(file);
+        }
+        self.count.store(table.files.len(), Ordering::Relaxed);
+    }
+
+    /// Forgets what [`Self::record_replaced`] has recorded, because the client now knows better.
+    pub(crate) fn remove_replaced(&self, path: &Path) {
+        if self.count.load(Ordering::Relaxed) > 0
+            && self
+                .read()
+                .files
+                .get(&self.id(&path.mount, &path.key))
+                .is_some_and(|it| !it.is_listed)
+        {
+            self.remove(&path.mount, [&path.key]);
+        }
+    }
+
+    /// Records that a request at the time `sent` has shown a file to be changed. If the file was
+    /// served in a cached listing, this invalidates all earlier listing pages of its mount.
+    pub(crate) fn record_change(&self, path: &Path, sent: Timestamp) {
         let id = self.id(&path.mount, &path.key);
-        if self.read().files.contains_key(&id) {
-            self.write().invalidated_at.insert(path.mount.clone(), elapsed);
+        if self.read().files.get(&id).is_some_and(|file| file.is_listed) {
+            self.write().invalidated_at.insert(path.mount.clone(), sent);
         }
     }
 
     /// Returns whether a page requested from the store at the given time must no longer be served.
-    pub(crate) fn is_invalidated(&self, mount: &MountName, requested_at: Duration) -> bool {
+    pub(crate) fn is_invalidated(&self, mount: &MountName, requested_at: Timestamp) -> bool {
         self.read().invalidated_at.get(mount).is_some_and(|since| requested_at < *since)
     }
 
@@ -162,6 +195,23 @@ impl ServedVersions {
         file.is_some_and(|file| file.rejects(status.modified, now))
     }
 
+    fn served_version(
+        &self,
+        status: &FileStatus,
+        max_age: Duration,
+        now: UnixMillis,
+    ) -> ServedVersion {
+        let (length, version) = (status.length, self.version(status));
+        ServedVersion {
+            length,
+            version,
+            served: now,
+            max_age,
+            first_refused: None,
+            is_listed: true,
+        }
+    }
+
     fn id(&self, mount: &MountName, key: &Key) -> u64 {
         self.hasher.hash_one((mount, key))
     }
@@ -183,6 +233,9 @@ impl ServedVersion {
     /// Returns whether to reject a read of a version, written at `modified`, that differs from this
     /// listed version.
     fn rejects(&mut self, modified: UnixMillis, now: UnixMillis) -> bool {
+        if !self.is_listed {
+            return now.since(self.served) <= self.max_age;
+        }
         // Allow the read if the file was overwritten after the listing was served: an uncached
         // listing would have shown the same version.
         if modified.since(self.served) > CLOCK_SKEW_MAX {

@@ -46,7 +46,7 @@ impl MetadataCache {
         let (mount, known) = (self.mounts.get(&path.mount).ok()?, self.cached_metadata(path)?);
         match known.state {
             PathState::Present(status)
-                if mount.allows_stale(self.clock.now().since(known.checked_at)) =>
+                if mount.allows_stale(self.clock.steady().since(known.checked_at)) =>
             {
                 Some(status)
             }
@@ -107,7 +107,7 @@ impl MetadataCache {
     /// Returns when the cached metadata of a file was validated, or the current time if there is
     /// none.
     pub(crate) fn validated_at(&self, path: &Path) -> UnixMillis {
-        let now = self.clock.now();
+        let now = self.clock.steady();
         self.cached_metadata(path).map_or(now, |known| known.checked_at)
     }
 }

@@ -4,10 +4,11 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{Clock, FileContent, Path, Result};
-use larder_meta::{FreshnessVerdict, MetaStore, MetadataEntry, PathState, check_freshness};
+use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::PageStore;
 
 use super::sweep::MetadataSweep;
+use crate::mount::Subject;
 use crate::{mount::WorkerMounts, resources::Resources};
 
 /// Metadata entries younger than this are retained, since the file's pages may still be being
@@ -64,7 +65,7 @@ impl MetadataSweeper {
     /// or a download. If the metadata store is `crowded` (at least half full), entries without
     /// cached pages are dropped sooner, even on immutable mounts.
     fn should_retain(&self, path: &Path, known: &MetadataEntry, crowded: bool) -> bool {
-        let now = self.clock.now();
+        let now = self.clock.steady();
         let age = now.since(known.checked_at);
         let Ok(mount) = self.mounts.get(&path.mount) else {
             // The mount was removed. If it was a snapshot, keep the entry while its pages are
@@ -76,8 +77,9 @@ impl MetadataSweeper {
             };
             return age < RETENTION_MIN || self.may_be_cached(origin.content(&path.key, status));
         };
-        let (verdict, _) = check_freshness(known, mount.record.freshness, now);
-        let usable = verdict == FreshnessVerdict::Fresh && !crowded;
+        let subject =
+            if known.state == PathState::Absent { Subject::Absence } else { Subject::File };
+        let usable = mount.verdict(subject, known.trusted_at(), now).is_fresh() && !crowded;
         match &known.state {
             PathState::Absent => usable,
             PathState::Present(status) => {

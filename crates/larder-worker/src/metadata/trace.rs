@@ -81,7 +81,7 @@ impl MetadataCache {
 
     /// Returns whether a file may have been purged recently and has not been requested since.
     pub(crate) fn is_recently_purged(&self, mount: &Mount, path: &Path) -> bool {
-        self.clock.now().since(mount.freed_at()) < PREFETCH_COOLDOWN
+        self.clock.steady().since(mount.freed_at().millis()) < PREFETCH_COOLDOWN
             && self.cached_metadata(path).is_none()
     }
 

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Path, RangeSpec, Result, RetryPolicy,
-    UnixMillis,
+    Timestamp,
     request::{self, Wait},
 };
 use larder_meta::{MetadataEntry, PathState};
@@ -253,7 +253,7 @@ impl Fetcher {
         let range = ByteRange::new(range.start, end);
         let (span, position) = (RangeSpec::Range(range), range.start);
         let condition = Condition::Match(file.version.clone());
-        let (started, requested_at) = (self.clock.elapsed(), self.clock.now());
+        let (started, requested_at) = (self.clock.elapsed(), self.clock.timestamp());
         let storage = file.mount.storage.with_priority(&fetch.priority);
         let read = storage.read(&file.path.key, span, &condition).await;
         if read.is_ok() {
@@ -290,7 +290,7 @@ impl Fetcher {
     /// Caches the file attributes from a read response if the cached metadata lacks them (metadata
     /// from a listing has none). This saves a later request. Empty attributes, such as those of
     /// local files, are skipped because querying them is cheaper than caching them.
-    fn cache_attributes(&self, file: &FileVersion, reported: FileStatus, requested_at: UnixMillis) {
+    fn cache_attributes(&self, file: &FileVersion, reported: FileStatus, requested_at: Timestamp) {
         let FileVersion { mount, path, .. } = file;
         let lacks = |known: MetadataEntry| match known.state {
             PathState::Present(status) => {

@@ -2,16 +2,18 @@
 //! Mounts: the table of all mounts (`table`) and the state of each (`state`).
 //!
 //! A mount tracks the cost of a request to its store (`cost`), how many parallel requests saturate
-//! the store (`streams`), when its files were changed (`change_times`) or purged (`purge_times`),
+//! the store (`streams`), when its files were changed (`timeline`) or purged (`purge_times`),
 //! how new the files seen on it are (`watermark`) and which peers timed out on it (`unresponsive`).
+//! `verdict` decides whether cached metadata may be used.
 
-mod change_times;
 mod cost;
 mod purge_times;
 mod state;
 mod streams;
 mod table;
+mod timeline;
 mod unresponsive;
+mod verdict;
 mod version;
 mod watermark;
 
@@ -20,5 +22,6 @@ pub(crate) use state::Mount;
 pub use state::OpenedMount;
 pub(crate) use streams::StreamTracker;
 pub(crate) use table::WorkerMounts;
+pub(crate) use verdict::{LOG_LISTING_AGE_MAX, Reason, Subject, Verdict};
 pub(crate) use version::FileVersion;
 pub(crate) use watermark::WatermarkRise;

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 
 use larder_core::{
     ContentId, ErrorKind, FileContent, FileId, FileStatus, Freshness, Key, Metrics, Result,
-    StoreKind, UnixMillis, Version,
+    StoreKind, Timestamp, UnixMillis, Version,
     metric::{ReadLabels, SourceLabels},
 };
 use larder_protocol::{
@@ -27,8 +27,13 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
 use super::{
-    change_times::FileChangeTimes, cost::StoreCost, purge_times::PurgeTimes,
-    streams::ParallelismEstimator, unresponsive::UnresponsivePeers, watermark::Watermark,
+    cost::StoreCost,
+    purge_times::PurgeTimes,
+    streams::ParallelismEstimator,
+    timeline::Timeline,
+    unresponsive::UnresponsivePeers,
+    verdict::{Evidence, Subject, Verdict, verdict},
+    watermark::Watermark,
 };
 
 /// A file up to this size is uploaded instead of copied if its name must be unused. That takes as
@@ -74,12 +79,13 @@ pub(crate) struct MountHistory {
     /// Incremented by each free or purge, so that listings cached earlier are no longer used. The
     /// upper half is the incarnation.
     pub(crate) generation: AtomicU64,
-    /// Time of the last free or purge, in [`UnixMillis`].
+    /// The [`Timestamp`] of the last free or purge.
     freed_at: AtomicI64,
-    /// Time of the last change to a bucket setting, in [`UnixMillis`].
-    bucket_changed_at: AtomicI64,
-    /// When files were last changed through Larder.
-    pub(crate) changes: FileChangeTimes,
+    /// The [`Timestamp`] until which any file may have changed unnoticed.
+    distrusted_at: AtomicI64,
+    pub(crate) timeline: Timeline,
+    /// Held while an answer or a change is applied to the cached metadata and listings.
+    learning: Mutex<()>,
     /// When files were last purged.
     pub(crate) purges: PurgeTimes,
     /// Absences that the store reported before this time are not used.
@@ -93,12 +99,17 @@ impl MountHistory {
             incarnation,
             generation: AtomicU64::new(u64::from(incarnation) << 32),
             freed_at: AtomicI64::new(0),
-            bucket_changed_at: AtomicI64::new(i64::MIN),
-            changes: FileChangeTimes::default(),
+            distrusted_at: AtomicI64::new(0),
+            timeline: Timeline::default(),
+            learning: Mutex::default(),
             purges: PurgeTimes::default(),
             watermark: Watermark::default(),
             is_retired: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.learning.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -259,28 +270,47 @@ impl Mount {
 
     /// Records that a free or purge ran at `now`, so that responses to earlier store requests are
     /// not cached.
-    pub(crate) fn mark_freed(&self, now: UnixMillis) {
+    pub(crate) fn mark_freed(&self, now: Timestamp) {
+        let _learning = self.history.lock();
         self.history.freed_at.store(now.0, Ordering::SeqCst);
         self.history.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(crate) fn freed_at(&self) -> UnixMillis {
-        UnixMillis(self.history.freed_at.load(Ordering::SeqCst))
+    pub(crate) fn freed_at(&self) -> Timestamp {
+        Timestamp(self.history.freed_at.load(Ordering::SeqCst))
     }
 
-    /// Records that a bucket setting changed, which may affect the attributes of every file.
-    pub(crate) fn mark_bucket_changed(&self, now: UnixMillis) {
-        self.history.bucket_changed_at.store(now.0, Ordering::Relaxed);
+    /// Expires everything that was requested before `now`, because any file may have changed.
+    pub(crate) fn distrust(&self, now: Timestamp) {
+        self.history.distrusted_at.fetch_max(now.0, Ordering::SeqCst);
     }
 
-    /// Returns whether a bucket setting changed at or after the given request time.
-    pub(crate) fn bucket_changed_since(&self, requested_at: UnixMillis) -> bool {
-        self.history.bucket_changed_at.load(Ordering::Relaxed) >= requested_at.0
+    pub(crate) fn distrusted_at(&self) -> Timestamp {
+        Timestamp(self.history.distrusted_at.load(Ordering::SeqCst))
+    }
+
+    /// Decides whether metadata that was requested at the time `checked` may be used.
+    pub(crate) fn verdict(
+        &self,
+        subject: Subject,
+        checked: Option<UnixMillis>,
+        now: UnixMillis,
+    ) -> Verdict {
+        verdict(Evidence {
+            subject,
+            checked,
+            now,
+            freshness: self.record.freshness,
+            is_freshness_chosen: self.record.is_freshness_chosen,
+            distrusted: self.distrusted_at().millis(),
+            watermark: self.history.watermark.get().millis(),
+        })
     }
 
     /// Records that the name stops referring to this store. Requests that still hold the mount
     /// finish, but cache no metadata under its name.
     pub(crate) fn retire(&self) {
+        let _learning = self.history.lock();
         self.history.is_retired.store(true, Ordering::SeqCst);
     }
 
@@ -288,11 +318,9 @@ impl Mount {
         self.history.is_retired.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the store's response to a request sent at the given time may be outdated.
-    pub(crate) fn is_outdated(&self, key: &Key, requested_at: UnixMillis) -> bool {
-        self.is_retired()
-            || self.history.freed_at.load(Ordering::SeqCst) > requested_at.0
-            || self.history.changes.changed_since(key, requested_at)
+    /// Returns whether the answer to a request that was `sent` at that time must leave no trace.
+    pub(crate) fn forgets_answers_from(&self, sent: Timestamp) -> bool {
+        self.is_retired() || self.freed_at() > sent
     }
 
     /// Returns whether metadata of this age may be served while the store is unavailable.

@@ -12,12 +12,12 @@
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicI64, Ordering},
     },
     time::Duration,
 };
 
-use larder_core::{Clock, UnixMillis};
+use larder_core::{Clock, Timestamp, UnixMillis};
 
 use super::unresponsive::UnresponsivePeers;
 
@@ -31,11 +31,11 @@ const READING_LIFETIME: Duration = Duration::from_secs(300);
 /// The watermark of one mount.
 #[derive(Debug, Default)]
 pub(crate) struct Watermark {
-    wall_ms: AtomicI64,
-    elapsed_ns: AtomicU64,
+    /// A [`Timestamp`].
+    value: AtomicI64,
     store_clock: Mutex<Option<ClockReading>>,
     /// The watermark that was last sent to the peers.
-    pub(crate) shared: tokio::sync::Mutex<Duration>,
+    pub(crate) shared: tokio::sync::Mutex<Timestamp>,
     /// The peers that did not acknowledge it in time.
     pub(crate) late_peers: Arc<UnresponsivePeers>,
 }
@@ -47,22 +47,16 @@ struct ClockReading {
     at: Duration,
 }
 
-/// A rise of the watermark, on the monotonic clock.
+/// A rise of the watermark.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WatermarkRise {
-    pub(crate) from: Duration,
-    pub(crate) to: Duration,
+    pub(crate) from: Timestamp,
+    pub(crate) to: Timestamp,
 }
 
 impl Watermark {
-    /// Returns the watermark on the wall clock.
-    pub(crate) fn wall(&self) -> UnixMillis {
-        UnixMillis(self.wall_ms.load(Ordering::SeqCst))
-    }
-
-    /// Returns the watermark on the monotonic clock.
-    pub(crate) fn elapsed(&self) -> Duration {
-        Duration::from_nanos(self.elapsed_ns.load(Ordering::SeqCst))
+    pub(crate) fn get(&self) -> Timestamp {
+        Timestamp(self.value.load(Ordering::SeqCst))
     }
 
     /// Records the timestamp of a file that the store has reported, and returns its minimum age.
@@ -88,10 +82,8 @@ impl Watermark {
 
     /// Raises the watermark to `age` ago. Returns `None` if it is that high already.
     pub(crate) fn raise(&self, age: Duration, clock: &Clock) -> Option<WatermarkRise> {
-        let to = clock.elapsed().checked_sub(age)?;
-        self.wall_ms.fetch_max(clock.now().0.saturating_sub(millis(age)), Ordering::SeqCst);
-        let to_ns = u64::try_from(to.as_nanos()).unwrap_or(u64::MAX);
-        let from = Duration::from_nanos(self.elapsed_ns.fetch_max(to_ns, Ordering::SeqCst));
+        let to = clock.timestamp().before(age);
+        let from = Timestamp(self.value.fetch_max(to.0, Ordering::SeqCst));
         (from < to).then_some(WatermarkRise { from, to })
     }
 }

@@ -64,7 +64,7 @@ pub(crate) struct OpenIntent {
     /// to modify the file, or if a peer sent the request to this node as the owner of the data.
     pub(crate) from_store: bool,
     /// Whether the read covers only a range of the file. The client may have computed that range
-    /// from stale metadata; see [`crate::listing_cache::StalePlans`].
+    /// from stale metadata; see [`crate::listing_cache::ServedVersions`].
     pub(crate) is_range_read: bool,
 }
 

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Maximum attempts to open a file. An open is retried if it joined another caller's request and
-/// the result lacks the attributes it needs, or is an outdated "not found".
+/// the result is outdated or lacks the attributes it needs.
 const OPEN_ATTEMPTS_MAX: u32 = 3;
 
 /// Resolves a path to its current version, according to the mount's freshness setting.
@@ -81,23 +81,23 @@ impl Opener {
         if mount.record.freshness == Freshness::Always || is_commit || is_for_write {
             return Arc::clone(self).open_in_store(file(), Priority::new(intent.urgency)).await;
         }
-        let watermark = mount.history.watermark.wall();
         for attempt in 0..OPEN_ATTEMPTS_MAX {
             let (this, file) = (Arc::clone(self), file());
             let key = (path.clone(), owner, mount.history.incarnation);
-            let work = |priority| async move {
-                // Another open may have completed since this caller checked the cache.
-                match this.open_from_cache(&file.mount, &file.path, intent) {
-                    Some(known) => known,
-                    None => this.open_in_store(file, priority).await,
+            let mut is_own = false;
+            let work = |priority| {
+                is_own = true;
+                async move {
+                    // Another open may have completed since this caller checked the cache.
+                    match this.open_from_cache(&file.mount, &file.path, intent) {
+                        Some(known) => known,
+                        None => this.open_in_store(file, priority).await,
+                    }
                 }
             };
             let opened = self.open_flights.run(key, intent.urgency, work).await;
-            // The request that this open joined may predate a file that the caller has read.
-            if attempt == 0
-                && opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
-                && self.metadata.validated_at(path) < watermark
-            {
+            // Only the first request that this open joins can be older than the open.
+            if attempt == 0 && !is_own && !self.is_still_cached(mount, path, &opened) {
                 continue;
             }
             let opened = opened?;
@@ -124,9 +124,7 @@ impl Opener {
         let known = self
             .metadata
             .cached_metadata(path)
-            .filter(|known| !mount.bucket_changed_since(known.checked_at))
-            .filter(|known| !self.invalidator.is_outdated_absence(mount, known))
-            .filter(|known| self.rules.is_fresh(mount, path, known))?;
+            .filter(|known| self.rules.verdict(mount, path, known).is_fresh())?;
         match known.state {
             PathState::Absent => Some(Err(no_such_file(path))),
             PathState::Present(status) => intent
@@ -135,20 +133,21 @@ impl Opener {
         }
     }
 
+    /// Returns whether the cache would give the answer `opened`, if that came from the store.
+    fn is_still_cached(&self, mount: &Mount, path: &Path, opened: &Result<ResolvedFile>) -> bool {
+        let cached = self.open_from_cache(mount, path, OpenIntent::STAT);
+        match opened {
+            Ok(opened) if opened.outcome == CacheOutcome::StaleIfError => true,
+            Ok(opened) => {
+                matches!(cached, Some(Ok(it)) if it.status.version == opened.status.version)
+            }
+            Err(error) => error.kind() != ErrorKind::NotFound || matches!(cached, Some(Err(_))),
+        }
+    }
+
     /// Returns the version pinned by a file handle, with the validation time of the path's cached
     /// metadata, if any.
     pub(crate) fn open_pinned(&self, path: &Path, status: &FileStatus) -> ResolvedFile {
         ResolvedFile::new(status.clone(), self.metadata.validated_at(path), CacheOutcome::Hit)
-    }
-
-    /// Detaches the in-flight opens of a changed file, so that later callers do not join them.
-    pub(crate) fn detach_opens(&self, path: &Path) {
-        self.open_flights
-            .invalidate(|(it, ..)| it.mount == path.mount && it.key.name() == path.key.as_str());
-    }
-
-    /// Detaches the in-flight opens of all files that a purge covers.
-    pub(crate) fn detach_opens_below(&self, path: &Path) {
-        self.open_flights.invalidate(|(it, ..)| path.covers(it));
     }
 }

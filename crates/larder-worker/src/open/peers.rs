@@ -82,7 +82,7 @@ impl Opener {
         path: &Path,
         intent: OpenIntent,
     ) -> bool {
-        self.rules.write_once_freshness(mount, path).is_some()
+        self.rules.is_write_once(mount, path)
             && (self.open_from_cache(mount, path, intent).is_some_and(|it| it.is_ok())
                 || self.write_once_status_at_owner(mount, path, intent).await.is_some())
     }
@@ -95,9 +95,11 @@ impl Opener {
         path: &Path,
         intent: OpenIntent,
     ) -> Option<(FileStatus, Duration)> {
-        let rule = self.rules.write_once_freshness(mount, path).filter(|_| !intent.from_store)?;
+        if intent.from_store || !self.rules.is_write_once(mount, path) {
+            return None;
+        }
         let (status, age) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
-        let is_fresh = age != Duration::MAX && rule.allows(age);
+        let is_fresh = self.rules.lifetime(mount, path, age).is_some();
         (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
@@ -113,7 +115,7 @@ impl Opener {
         self.rules.commit_file(mount, path).filter(|it| *it == CommitFile::LogEntry)?;
         let listed =
             self.open_from_cache(mount, path, OpenIntent { attributes: None, ..intent })?.ok()?;
-        let age = self.clock.now().since(listed.checked);
+        let age = self.clock.steady().since(listed.checked);
         let (status, _) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
         let is_same_write =
             (&status.version, status.modified) == (&listed.status.version, listed.status.modified);
@@ -126,7 +128,8 @@ impl Opener {
         key: Key,
         intent: OpenIntent,
     ) -> Result<PeerResponse> {
-        let path = Path::new(mount.record.name.clone(), key);
+        // The requester subtracts the age from the time of its request.
+        let (path, began) = (Path::new(mount.record.name.clone(), key), self.clock.steady());
         match self.open_file(mount, &path, intent).await {
             Ok(opened) if opened.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable("the store is unavailable"))
@@ -139,8 +142,7 @@ impl Opener {
                         drop(fetch);
                     });
                 }
-                let age = self.clock.now().since(opened.checked);
-                Ok(PeerResponse::Status(Some(opened.status), age))
+                Ok(PeerResponse::Status(Some(opened.status), began.since(opened.checked)))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let known = self
@@ -148,7 +150,7 @@ impl Opener {
                     .cached_metadata(&path)
                     .filter(|known| known.state == PathState::Absent);
                 let checked = known.ok_or(error)?.checked_at;
-                Ok(PeerResponse::Status(None, self.clock.now().since(checked)))
+                Ok(PeerResponse::Status(None, began.since(checked)))
             }
             Err(error) => Err(error),
         }
@@ -158,9 +160,9 @@ impl Opener {
     /// the maximum age.
     pub(crate) fn cached_version(&self, mount: &Mount, path: &Path) -> Option<PeerResponse> {
         let known = self.metadata.cached_metadata(path)?;
-        let is_fresh = self.rules.is_fresh(mount, path, &known)
-            && !mount.bucket_changed_since(known.checked_at);
-        let age = if is_fresh { self.clock.now().since(known.checked_at) } else { Duration::MAX };
+        let is_fresh = self.rules.verdict(mount, path, &known).is_fresh();
+        let age =
+            if is_fresh { self.clock.steady().since(known.checked_at) } else { Duration::MAX };
         let PathState::Present(status) = known.state else { return None };
         let content = mount.content(&path.key, &status);
         let first = ByteRange::new(0, status.length.min(PAGE_SIZE));

@@ -9,7 +9,8 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, Error, ErrorKind, FileStatus, Path, Predictor, RangeSpec, Result, UnixMillis,
+    ByteRange, Error, ErrorKind, FileStatus, Path, Predictor, RangeSpec, Result, Timestamp,
+    UnixMillis,
     page::{self, SMALL_FILE_MAX},
     prefetch::TAIL,
 };
@@ -26,7 +27,7 @@ use super::{
     opener::Opener,
     span::{extend_to_include, first_part, widen},
 };
-use crate::{mount::Mount, replaced::VERIFY_BYTES_MAX};
+use crate::{listing_cache::is_same_content, mount::Mount, replaced::VERIFY_BYTES_MAX};
 
 /// How long a reader waits for the store if stale metadata may be served instead.
 pub(crate) const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +66,7 @@ struct FailedOpen {
     error: Error,
     before: Option<FileStatus>,
     known: Option<MetadataEntry>,
-    requested_at: UnixMillis,
+    requested_at: Timestamp,
 }
 
 impl Opener {
@@ -78,7 +79,7 @@ impl Opener {
         let FileToOpen { mount, path, .. } = &file;
         let known = self.metadata.cached_metadata(path);
         let before = known.as_ref().and_then(present_status);
-        let requested_at = self.clock.now();
+        let requested_at = self.clock.timestamp();
         let request = self.send_open_request(&file, before.as_ref(), &priority);
         let present = known.as_ref().filter(|_| before.is_some());
         let allows_stale =
@@ -106,9 +107,8 @@ impl Opener {
             }
             _ => false,
         };
-        if let Some(known) = known.as_ref().filter(|_| file.intent.is_range_read && !inherits) {
-            let reported = result.as_ref().ok().and_then(OpenResponse::new_status);
-            self.invalidator.check_unchanged(mount, path, known, reported)?;
+        if let Some(response) = result.as_ref().ok().filter(|_| !inherits) {
+            self.compare_versions(&file, before.as_ref(), response);
         }
         match (result, before) {
             (Ok(OpenResponse::Status(status)), before) => {
@@ -120,7 +120,7 @@ impl Opener {
             (Ok(OpenResponse::Content(content)), _) => {
                 // Register the fetch first, so that a reader that finds the metadata also finds the
                 // fetch.
-                let (status, body) = (content.status.clone(), (content, requested_at));
+                let (status, body) = (content.status.clone(), (content, requested_at.millis()));
                 let cause = (priority, prediction(file.intent, status.length));
                 let fetch = self.fetcher.adopt_body(mount, path, body, cause).map(Arc::new);
                 Ok(ResolvedFile { fetch, ..self.cache_opened(mount, path, status, requested_at) })
@@ -140,6 +140,16 @@ impl Opener {
         }
     }
 
+    /// Records that a range read has got another version than the one it may have been planned for.
+    fn compare_versions(&self, file: &FileToOpen, before: Option<&FileStatus>, now: &OpenResponse) {
+        if let Some((old, new)) = before.zip(now.new_status())
+            && file.intent.is_range_read
+            && !is_same_content(old, new)
+        {
+            self.invalidator.record_replaced(&file.mount, &file.path, old);
+        }
+    }
+
     /// Requests the file's metadata, and its data if a read follows.
     async fn send_open_request(
         &self,
@@ -148,9 +158,20 @@ impl Opener {
         priority: &Priority,
     ) -> Result<OpenResponse> {
         let FileToOpen { mount, path, intent, .. } = file;
+        let began = self.clock.timestamp();
         match self.choose_open_strategy(file).await {
-            OpenStrategy::FromPeer(reported, age) => Ok(OpenResponse::FromPeer(reported, age)),
-            OpenStrategy::Status => mount
+            OpenStrategy::FromPeer(reported, age)
+                if age.is_zero()
+                    || self.invalidator.may_be_newest(
+                        mount,
+                        path,
+                        reported.as_ref(),
+                        began.before(age),
+                    ) =>
+            {
+                Ok(OpenResponse::FromPeer(reported, age))
+            }
+            OpenStrategy::FromPeer(..) | OpenStrategy::Status => mount
                 .storage
                 .with_priority(priority)
                 .stat(&path.key)
@@ -218,7 +239,7 @@ impl Opener {
         mount: &Mount,
         path: &Path,
         status: FileStatus,
-        requested_at: UnixMillis,
+        requested_at: Timestamp,
     ) -> ResolvedFile {
         self.invalidator.cache_metadata(
             mount,
@@ -226,7 +247,7 @@ impl Opener {
             PathState::Present(status.clone()),
             requested_at,
         );
-        ResolvedFile::new(status, requested_at, CacheOutcome::Miss)
+        ResolvedFile::new(status, requested_at.millis(), CacheOutcome::Miss)
     }
 
     /// Sends a read request that returns both metadata and data.
@@ -240,10 +261,9 @@ impl Opener {
         let storage = mount.storage.with_priority(priority);
         let condition = match cached {
             Some(status) => {
-                let is_old = self
-                    .metadata
-                    .cached_metadata(path)
-                    .is_some_and(|it| mount.bucket_changed_since(it.checked_at));
+                let is_old = self.metadata.cached_metadata(path).is_some_and(|it| {
+                    mount.distrusted_at().millis() >= it.checked_at.max(UnixMillis(1))
+                });
                 // Send a stat if the cached metadata is outdated or incomplete, because a "not
                 // modified" response would not refresh it.
                 if is_old || !intent.is_satisfied_by(status) || status.modified == UnixMillis(0) {
@@ -321,7 +341,7 @@ impl Opener {
     /// Returns whether metadata from the time `checked` is served while the store is unavailable.
     /// For a table's commit files, the mount's freshness still allows that.
     fn bridges_outage(&self, mount: &Mount, path: &Path, checked: UnixMillis) -> bool {
-        let age = self.clock.now().since(checked);
+        let age = self.clock.steady().since(checked);
         let is_commit = checked != UnixMillis(0) && self.rules.commit_file(mount, path).is_some();
         mount.allows_stale(age) || (is_commit && mount.record.freshness.allows(age))
     }
@@ -372,13 +392,12 @@ fn present_status(known: &MetadataEntry) -> Option<FileStatus> {
 fn resolve_peer_response(
     path: &Path,
     result: Result<OpenResponse>,
-    requested_at: UnixMillis,
-) -> (Result<OpenResponse>, UnixMillis) {
+    requested_at: Timestamp,
+) -> (Result<OpenResponse>, Timestamp) {
     match result {
         Ok(OpenResponse::FromPeer(reported, age)) => {
-            let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             let reported = reported.map(OpenResponse::Status).ok_or_else(|| no_such_file(path));
-            (reported, UnixMillis(requested_at.0.saturating_sub_unsigned(age)))
+            (reported, requested_at.before(age))
         }
         result => (result, requested_at),
     }

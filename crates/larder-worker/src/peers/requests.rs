@@ -41,7 +41,7 @@ impl PeerRouter {
         // Metadata that needs revalidation is sent with the maximum age.
         let age = match file.checked {
             UnixMillis(0) => Duration::MAX,
-            checked => self.clock.now().since(checked),
+            checked => self.clock.steady().since(checked),
         };
         let request = PeerOperation::Load {
             path: file.path.clone(),

@@ -18,8 +18,6 @@ use super::{
 };
 use crate::{
     advisor::CacheSizeAdvisor,
-    foundation::Foundation,
-    invalidation::Invalidator,
     miss::Fetcher,
     mount::{Mount, WorkerMounts},
     open::{OpenIntent, Opener},
@@ -33,7 +31,6 @@ pub(crate) struct Reader {
     pages: Arc<PageStore>,
     advisor: Arc<CacheSizeAdvisor>,
     clock: Clock,
-    invalidator: Arc<Invalidator>,
     fetcher: Arc<Fetcher>,
     opener: Arc<Opener>,
     contents: Arc<ContentReader>,
@@ -42,7 +39,6 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(
         resources: &Resources,
-        foundation: &Foundation,
         fetcher: &Arc<Fetcher>,
         opener: &Arc<Opener>,
         contents: &Arc<ContentReader>,
@@ -52,7 +48,6 @@ impl Reader {
             pages: Arc::clone(&resources.pages),
             advisor: Arc::clone(&resources.advisor),
             clock: resources.clock.clone(),
-            invalidator: Arc::clone(&foundation.invalidator),
             fetcher: Arc::clone(fetcher),
             opener: Arc::clone(opener),
             contents: Arc::clone(contents),
@@ -65,9 +60,6 @@ impl Reader {
             Some(status) => self.opener.open_pinned(&request.path, status),
             None => {
                 let is_range_read = request.span != RangeSpec::All;
-                if is_range_read {
-                    self.invalidator.check_plan(&mount, &request.path)?;
-                }
                 self.fetcher.scheduler.stats.record_read(&request.path, request.span);
                 let intent = OpenIntent {
                     attributes: request.attributes.then_some(MissingAttributes::Checksums),
@@ -81,7 +73,7 @@ impl Reader {
         if !request.suspects.is_empty() {
             self.drop_corrupt_pages(&mount, &request, &opened.status).await?;
         }
-        let age = self.clock.now().since(opened.checked);
+        let age = self.clock.steady().since(opened.checked);
         let range = request.span.resolve(opened.status.length);
         let rest = range.unwrap_or(ByteRange::new(0, 0));
         let mut cursor =

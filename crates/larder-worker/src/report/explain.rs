@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use larder_core::{Clock, Freshness, Path, Result, page};
-use larder_meta::{FreshnessVerdict, MetaStore, MetadataEntry, PathState, check_freshness};
+use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::PageStore;
 use larder_protocol::wire::message::Explanation;
 
 use crate::{
     foundation::Foundation,
     miss::Fetcher,
-    mount::{Mount, WorkerMounts},
+    mount::{Mount, Reason, WorkerMounts},
     peers::PeerRouter,
     resources::Resources,
     rules::RuleEngine,
@@ -50,7 +50,7 @@ impl Explainer {
         let mount = self.mounts.get(&path.mount)?;
         let known = self.meta.status(path)?;
         let freshness = self.explain_freshness(&mount, path, known.as_ref());
-        let age = known.as_ref().map(|known| self.clock.now().since(known.checked_at));
+        let age = known.as_ref().map(|known| self.clock.steady().since(known.checked_at));
         let status = match known {
             Some(MetadataEntry { state: PathState::Present(status), .. }) => Some(status),
             _ => None,
@@ -92,42 +92,29 @@ impl Explainer {
         let Some(known) = known else {
             return "no metadata is cached; the next open queries the store".into();
         };
-        if known.state == PathState::Absent && known.checked_at < mount.history.watermark.wall() {
-            return "expired: a file was seen that may be newer than the cached 'not found' \
-                    result; the next open queries the store"
-                .into();
-        }
-        let of_table = self.rules.table_freshness(mount, path, &known.state);
-        let freshness = of_table.unwrap_or(mount.record.freshness);
-        let (verdict, age) = check_freshness(known, freshness, self.clock.now());
-        let age = age.as_secs();
+        let verdict = self.rules.verdict(mount, path, known);
         let what = match known.state {
             PathState::Present(_) => "the metadata",
             PathState::Absent => "the cached 'not found' result",
         };
-        let rule = match freshness {
-            Freshness::MaxAge(limit) if of_table.is_some() => {
-                format!("this file of a table allows {} s", limit.as_secs())
+        let age = self.clock.steady().since(known.checked_at).as_secs();
+        let by_rule = |rule: &str| format!("{what} is {age} s old and {rule}");
+        let reason = match verdict.reason {
+            Reason::MayHaveChanged => format!("the file may have changed since {what} was cached"),
+            Reason::NewerFile => format!("a file was seen that may be newer than {what}"),
+            Reason::Table(Freshness::MaxAge(limit)) => {
+                by_rule(&format!("this file of a table allows {} s", limit.as_secs()))
             }
-            Freshness::Always if of_table.is_some() => {
-                "a table's commit files are revalidated on every open".to_owned()
+            Reason::Table(_) => by_rule("a table's commit files are revalidated on every open"),
+            Reason::Mount(Freshness::MaxAge(limit)) => {
+                by_rule(&format!("the mount allows {} s", limit.as_secs()))
             }
-            Freshness::Immutable => "the mount is immutable".to_owned(),
-            Freshness::MaxAge(limit) => format!("the mount allows {} s", limit.as_secs()),
-            Freshness::Always => "the mount revalidates on every open".to_owned(),
+            Reason::Mount(Freshness::Immutable) => by_rule("the mount is immutable"),
+            Reason::Mount(Freshness::Always) => by_rule("the mount revalidates on every open"),
         };
-        match verdict {
-            FreshnessVerdict::Fresh => {
-                format!(
-                    "fresh: {what} is {age} s old and {rule}; the next open needs no store \
-                     request"
-                )
-            }
-            FreshnessVerdict::Expired => {
-                format!(
-                    "expired: {what} is {age} s old and {rule}; the next open queries the store"
-                )
-            }
+        match verdict.is_fresh() {
+            true => format!("fresh: {reason}; the next open needs no store request"),
+            false => format!("expired: {reason}; the next open queries the store"),
         }
     }
 }

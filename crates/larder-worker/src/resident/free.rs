@@ -81,7 +81,7 @@ impl Evictor {
         is_wanted: impl Fn() -> bool,
     ) -> Result<FreeReply> {
         let mut reply = FreeReply::default();
-        mount.mark_freed(self.clock.now());
+        mount.mark_freed(self.clock.timestamp());
         if !request.recursive {
             if let Some(known) = self.meta.status(&request.path)? {
                 self.free_one(mount, &request.path, &known, &mut reply)?;

@@ -216,7 +216,7 @@ impl Loader {
         peers: &Arc<dyn Peers>,
         request: LoadRequest,
     ) -> Result<LoadReply> {
-        let (path, requested_at) = (request.path.clone(), self.clock.now());
+        let (path, requested_at) = (request.path.clone(), self.clock.timestamp());
         let (status, first) = match peers.owner(Piece::at(0, 0).slot(mount.file_id(&path.key))) {
             None => self.load_first_locally(mount, path.clone()).await?,
             Some(owner) => match self.router.load_first_on_peer(mount, owner, &path).await {

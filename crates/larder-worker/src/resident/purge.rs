@@ -20,7 +20,6 @@ use super::free::Evictor;
 use crate::{
     foundation::Foundation,
     mount::{Mount, WorkerMounts},
-    open::Opener,
     replaced::ReplacedVersions,
     resources::Resources,
     reuse::{Copies, PageSinks},
@@ -36,7 +35,6 @@ pub(crate) struct Purger {
     meta: Arc<MetaStore>,
     clock: Clock,
     replaced: Arc<ReplacedVersions>,
-    opener: Arc<Opener>,
     sinks: Arc<PageSinks>,
     copies: Arc<Copies>,
     evictor: Arc<Evictor>,
@@ -46,7 +44,6 @@ impl Purger {
     pub(crate) fn new(
         resources: &Resources,
         foundation: &Foundation,
-        opener: &Arc<Opener>,
         evictor: &Arc<Evictor>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -54,7 +51,6 @@ impl Purger {
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
             replaced: Arc::clone(&foundation.replaced),
-            opener: Arc::clone(opener),
             sinks: Arc::clone(&foundation.sinks),
             copies: Arc::clone(&foundation.copies),
             evictor: Arc::clone(evictor),
@@ -77,10 +73,9 @@ impl Purger {
 
     fn purge_blocking(&self, path: &Path, freed: &mut FreeReply) -> Result<()> {
         let Ok(mount) = self.mounts.get(&path.mount) else { return Ok(()) };
-        let now = self.clock.now();
-        mount.history.purges.record(&path.key, now);
+        let now = self.clock.timestamp();
+        mount.history.purges.record(&path.key, now.millis());
         mount.mark_freed(now);
-        self.opener.detach_opens_below(path);
         self.copies.unlink_below(path);
         self.sinks.fences().close(path)?;
         self.purge_entries(&mount, path, freed)?;

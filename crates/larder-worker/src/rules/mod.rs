@@ -12,7 +12,6 @@ mod rule;
 mod share;
 
 pub(crate) use apply::RuleEngine;
-pub(crate) use freshness::LOG_LISTING_AGE_MAX;
 pub(crate) use pins::PinnedFiles;
 pub(crate) use rule::{CacheDecision, RuleSet};
 pub use rule::{RULES_MAX, Rule, RulePath, TableFormat, check_rules};

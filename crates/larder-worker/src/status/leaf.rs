@@ -57,7 +57,7 @@ impl LeafResolver {
         if !known.is_leaf && !self.has_no_children(&mount, &path, &known) {
             return Ok(None);
         }
-        let is_fresh = self.rules.is_fresh(&mount, &path, &known);
+        let is_fresh = self.rules.verdict(&mount, &path, &known).is_fresh();
         let expired = if is_fresh { OnExpired::Revalidate } else { expired };
         if expired == OnExpired::Skip || self.is_listed(&mount, &path) {
             return Ok(None);
@@ -86,12 +86,7 @@ impl LeafResolver {
             && !known.needs_revalidation
             && let PathState::Present(_) = &known.state
         {
-            self.invalidator.cache_metadata_with_leaf(
-                (mount, path),
-                known.state.clone(),
-                Some(true),
-                known.checked_at,
-            );
+            self.invalidator.mark_leaf(mount, path, known);
         }
         nothing
     }

@@ -24,7 +24,7 @@ impl StatResolver {
                 return Ok(found.map(|(range, count)| PartReply { status, range, count }));
             }
         }
-        let requested_at = self.clock.now();
+        let requested_at = self.clock.timestamp();
         let found = mount.record_result(mount.storage.foreground().part(&path.key, number).await);
         if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             self.invalidator.cache_metadata(&mount, &path, PathState::Absent, requested_at);

@@ -64,6 +64,7 @@ impl StatResolver {
         if let Some(known) = self.opener.open_from_cache(&mount, &request.path, intent) {
             return Ok(self.stat_reply(&mount, &known?));
         }
+        self.invalidator.served.remove_replaced(&request.path);
         // A predictor that has backed off fetches no data, so nothing else may move its time on.
         self.scheduler.advance(self.clock.elapsed());
         if request.expects_read {
@@ -113,7 +114,7 @@ impl StatResolver {
     /// Counts a stat request and builds its reply.
     pub(super) fn stat_reply(&self, mount: &Mount, opened: &ResolvedFile) -> StatReply {
         mount.counters.record_stat(opened.outcome);
-        let age = self.clock.now().since(opened.checked);
+        let age = self.clock.steady().since(opened.checked);
         StatReply { status: opened.status.clone(), age, outcome: opened.outcome }
     }
 

@@ -6,7 +6,7 @@ mod cache;
 mod peer_service;
 mod service;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use larder_core::{Clock, Error, Freshness, MemoryBudget, Metrics, MountName, Path, Result};
 use larder_meta::MetaStore;
@@ -129,6 +129,7 @@ impl Worker {
         let (advisor, mounts) = (Arc::new(advisor), Arc::new(WorkerMounts::new(stores, &metrics)));
         let resources = Resources { id, mounts, meta, pages, advisor, budget, clock, metrics };
         let worker = Arc::new(Self::assemble(resources, &rules));
+        worker.mounts.all().for_each(|mount| worker.distrust_earlier_runs(&mount));
         worker.rules.spawn_reclassification(&[&rules])?;
         Ok(worker)
     }
@@ -149,7 +150,7 @@ impl Worker {
             let name = store.record.name.clone();
             self.mounts.add(store, self.advisor.accounts(), &self.metrics);
             if let Ok(mount) = self.mounts.get(&name) {
-                self.require_revalidation_after_downtime(&mount);
+                self.distrust_earlier_runs(&mount);
             }
         }
     }
@@ -186,12 +187,14 @@ impl Worker {
     /// once.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         self.router.connect(peers);
-        self.mounts.all().for_each(|mount| self.require_revalidation_after_downtime(&mount));
+        self.mounts.all().for_each(|mount| self.distrust_earlier_runs(&mount));
     }
 
-    /// Marks a shared mount's cached metadata for revalidation, since this node missed change
-    /// notifications while it was down. Immutable mounts are exempt, to avoid a request per file.
-    fn require_revalidation_after_downtime(&self, mount: &Mount) {
+    /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
+    /// their metadata expires, since this node missed change notifications while it was down.
+    /// Immutable mounts are exempt from that, to avoid a request per file.
+    fn distrust_earlier_runs(&self, mount: &Mount) {
+        mount.history.watermark.raise(Duration::ZERO, &self.clock);
         if self.router.peers(mount).is_some() && mount.record.freshness != Freshness::Immutable {
             self.meta.distrust_earlier_runs(&mount.record.name);
         }
@@ -271,7 +274,7 @@ impl Worker {
 
     /// Creates the components, each from the resources and from components created before it.
     fn assemble(resources: Resources, initial_rules: &Arc<RuleSet>) -> Self {
-        let listing = ListingState::new(resources.clock.now());
+        let listing = ListingState::new();
         let foundation = Foundation::new(&resources, &listing, initial_rules);
         let fetcher = Fetcher::new(&resources, &foundation);
         let opener = Opener::new(&resources, &foundation, &fetcher);
@@ -279,7 +282,7 @@ impl Worker {
         let plans = PlanGuard::new(&resources, &listing, &foundation);
         let lister = Lister::new(&resources, &listing, &foundation, &plans);
         let stats = StatResolver::new(&resources, &foundation, &opener, &contents);
-        let publisher = ChangePublisher::new(&resources, &foundation, &opener, &lister);
+        let publisher = ChangePublisher::new(&resources, &foundation);
         let preconditions = PreconditionChecker::new(&resources, &foundation);
         let write_cache = WriteCache::new(&resources, &foundation);
         let sources = CopySources::new(&resources, &foundation);
@@ -287,14 +290,14 @@ impl Worker {
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
         Self {
-            reader: Reader::new(&resources, &foundation, &fetcher, &opener, &contents),
+            reader: Reader::new(&resources, &fetcher, &opener, &contents),
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, &sources),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources),
             prefetcher: Arc::clone(&loader),
             loader,
-            purger: Purger::new(&resources, &foundation, &opener, &evictor),
+            purger: Purger::new(&resources, &foundation, &evictor),
             orphans: OrphanRemover::new(&resources),
             handover: Handover::new(&resources, &foundation),
             reporter: Reporter::new(&resources, &foundation, &directories),

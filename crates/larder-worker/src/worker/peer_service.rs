@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use larder_async_trait::async_trait;
-use larder_core::{
-    ByteRange, Error, FileContent, MissingAttributes, Path, Random, Result, UnixMillis,
-};
+use larder_core::{ByteRange, Error, FileContent, MissingAttributes, Path, Random, Result};
 use larder_meta::PathState;
 use larder_protocol::wire::{
     message::{LoadPart, LoadReply, LoadRequest},
@@ -110,8 +108,7 @@ impl PeerService for Worker {
 
 impl Worker {
     async fn load_for_peer(&self, path: Path, part: LoadPart, age: Duration) -> Result<LoadReply> {
-        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let checked = UnixMillis(self.clock.now().0.saturating_sub_unsigned(age).max(0));
+        let checked = self.clock.timestamp().before(age);
         let mount = self.mounts.get(&path.mount)?;
         self.invalidator.cache_metadata(
             &mount,

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Dispatches client requests to the worker's components.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, Result, UnixMillis,
+    Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
+    UnixMillis,
     attribute::{Lookups, StoreDefaults},
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
@@ -83,8 +84,13 @@ impl FreshnessService for Worker {
         self.metadata.bridging_status(path)
     }
 
-    async fn check_listed(&self, path: &Path, status: &FileStatus) -> Result<()> {
-        self.plans.check_against_listings(path, status).await
+    async fn check_listed(&self, path: &Path, status: &FileStatus, span: RangeSpec) -> Result<()> {
+        self.plans.check_against_listings(path, status, span).await
+    }
+
+    fn lifetime(&self, path: &Path, age: Duration) -> Duration {
+        let mount = self.mounts.get(&path.mount).ok();
+        mount.and_then(|mount| self.rules.lifetime(&mount, path, age)).unwrap_or_default()
     }
 
     fn on_replaced(&self, listener: &Arc<dyn ChangeListener>) {

@@ -8,6 +8,7 @@ use larder_core::{
     FileStatus, Key, Path, Result,
     link::{EntryOperation, SymlinkEntry},
 };
+use larder_meta::PathState;
 use larder_ufs::{ListRequest, ListStart};
 
 use super::{
@@ -34,7 +35,7 @@ impl Writer {
         }
         let (mount, this) = (self.mounts.writable_mount(&path.mount)?, Arc::clone(self));
         run_to_completion(async move {
-            let started = this.clock.now();
+            let started = this.clock.timestamp();
             let cached = this.cached_origin(&mount, &call).await;
             let done = mount.storage.namespace_call(path.key.clone(), call.clone()).await;
             if let EntryOperation::Rename { from, replaces: false } = &call
@@ -46,7 +47,10 @@ impl Writer {
                 }
                 // A regular file was renamed, so cached listings can be updated in place.
                 this.publisher
-                    .publish_changes(&mount, &[(from.clone(), NewFileState::Removed)])
+                    .publish_changes(
+                        &mount,
+                        &[(from.clone(), NewFileState::Known(PathState::Absent, started))],
+                    )
                     .await;
                 this.finish_write(&mount, &path, Ok(status), started).await?;
             } else if may_have_changed(&done) {

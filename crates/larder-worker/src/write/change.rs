@@ -25,10 +25,7 @@ use super::redelivery::Redeliverer;
 use crate::{
     foundation::Foundation,
     invalidation::{Invalidator, NewFileState},
-    listing::Lister,
-    metadata::MetadataCache,
     mount::Mount,
-    open::Opener,
     peers::{PeerRouter, peer_request},
     resources::Resources,
 };
@@ -46,31 +43,20 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct ChangePublisher {
     meta: Arc<MetaStore>,
     clock: Clock,
-    metadata: Arc<MetadataCache>,
     router: Arc<PeerRouter>,
     invalidator: Arc<Invalidator>,
-    opener: Arc<Opener>,
-    lister: Arc<Lister>,
     redeliverer: Arc<Redeliverer>,
     /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
     expired_by_peer_at: AtomicI64,
 }
 
 impl ChangePublisher {
-    pub(crate) fn new(
-        resources: &Resources,
-        foundation: &Foundation,
-        opener: &Arc<Opener>,
-        lister: &Arc<Lister>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
-            metadata: Arc::clone(&foundation.metadata),
             router: Arc::clone(&foundation.router),
             invalidator: Arc::clone(&foundation.invalidator),
-            opener: Arc::clone(opener),
-            lister: Arc::clone(lister),
             redeliverer: Redeliverer::new(resources, &foundation.router),
             expired_by_peer_at: AtomicI64::new(0),
         })
@@ -153,18 +139,11 @@ impl ChangePublisher {
 
     /// Applies a file change to the cached state of this node only.
     pub(crate) fn apply_change_locally(&self, mount: &Mount, key: &Key, now: NewFileState) {
-        let path = Path::new(mount.record.name.clone(), key.clone());
-        let time = self.clock.now();
         if key.is_root() {
-            return mount.mark_bucket_changed(time);
+            return mount.distrust(self.clock.timestamp());
         }
-        // The name may refer to another store by now, or to this one again.
-        let now = if mount.is_retired() { NewFileState::Unknown } else { now };
-        mount.history.changes.record(key, time);
-        self.metadata.expire_versions(&path);
-        self.opener.detach_opens(&path);
-        self.lister.detach_listings(&path);
-        self.invalidator.apply_change(&path, now, time);
+        let path = Path::new(mount.record.name.clone(), key.clone());
+        self.invalidator.apply_change(mount, &path, now);
     }
 
     /// Persists a marker that this mount was modified in this run, so that its cached metadata is

@@ -14,8 +14,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use larder_core::{Clock, Error, ErrorKind, FileStatus, Freshness, Path, Result};
-use larder_meta::{FreshnessVerdict, PathState, check_freshness};
+use larder_core::{Clock, Error, ErrorKind, FileStatus, Path, Result};
+use larder_meta::PathState;
 use larder_protocol::wire::write::{ByteStream, Precondition};
 use larder_ufs::{
     Fingerprint, KeyLock, WritePrecondition,
@@ -222,9 +222,8 @@ impl PreconditionChecker {
 
     fn was_recently_absent(&self, path: &Path) -> bool {
         self.metadata.cached_metadata(path).is_some_and(|known| {
-            let rule = Freshness::MaxAge(RECENT_NOT_FOUND_AGE);
             known.state == PathState::Absent
-                && check_freshness(&known, rule, self.clock.now()).0 == FreshnessVerdict::Fresh
+                && self.clock.steady().since(known.checked_at) <= RECENT_NOT_FOUND_AGE
         })
     }
 }

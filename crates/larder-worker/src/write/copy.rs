@@ -61,7 +61,7 @@ impl Writer {
         let check =
             self.preconditions.local_precondition(mount, &to, only_if.as_ref(), guard).await;
         let _permit = mount.storage.acquire_write_permit().await;
-        let started = self.clock.now();
+        let started = self.clock.timestamp();
         let _lock = self.preconditions.lock_and_check(mount, &to, check.as_ref(), urgency).await?;
         if let Some(status) = source
             && let Err(error) = self.preconditions.check_copy_source(mount, from, status).await

@@ -102,7 +102,7 @@ impl Forwarder {
             effect,
             signer,
         } = request;
-        let started = self.clock.now();
+        let started = self.clock.steady();
         self.announce_part(&mount, &effect);
         let cacheable = is_cacheable(&headers, &query);
         let (caching, body) = match cacheable {

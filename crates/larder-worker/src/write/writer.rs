@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use larder_core::{Clock, ErrorKind, FileStatus, Path, Result, UnixMillis};
-use larder_meta::MetaStore;
+use larder_core::{Clock, ErrorKind, FileStatus, Path, Result, Timestamp};
+use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::write::{Precondition, Removal, WriteRequest};
 use larder_ufs::{
     NewFile,
@@ -88,7 +88,7 @@ impl Writer {
             let _permit = mount.storage.acquire_write_permit().await;
             let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
             let (store, started) =
-                (mount.storage.with_priority(&Priority::new(urgency)), this.clock.now());
+                (mount.storage.with_priority(&Priority::new(urgency)), this.clock.timestamp());
             let over = store_precondition(only_if.as_ref(), urgency);
             let (first, at_end) = if is_first { (check, None) } else { (None, check) };
             let written = async {
@@ -124,14 +124,18 @@ impl Writer {
         let this = Arc::clone(self);
         run_to_completion(async move {
             let _permit = mount.storage.acquire_write_permit().await;
+            let started = this.clock.timestamp();
             let removed = match removal {
                 Removal::Foreground => mount.storage.foreground().delete(&path.key).await,
                 Removal::Bulk(only) => mount.storage.delete_version(&path.key, only.as_ref()).await,
             };
             let removed = mount.record_result(removed);
             if may_have_changed(&removed) {
-                let now =
-                    if removed.is_ok() { NewFileState::Removed } else { NewFileState::Unknown };
+                let now = if removed.is_ok() {
+                    NewFileState::Known(PathState::Absent, started)
+                } else {
+                    NewFileState::Unknown
+                };
                 this.publisher.publish_changes(&mount, &[(path.key, now)]).await;
             }
             removed
@@ -148,27 +152,22 @@ impl Writer {
         write: BoxFuture<'_, Result<FileStatus>>,
     ) -> Result<FileStatus> {
         let _lock = self.preconditions.lock_and_check(mount, path, check, urgency).await?;
-        let started = self.clock.now();
+        let started = self.clock.timestamp();
         self.finish_write(mount, path, mount.record_result(write.await), started).await
     }
 
-    /// Updates cached state after a write that was sent to the store at `started`. If another write
-    /// changed the file concurrently, its state is marked unknown, because the order of the
-    /// responses does not show which write won. The same applies after a concurrent purge.
+    /// Updates cached state after a write that was sent to the store at `started`.
     pub(super) async fn finish_write(
         &self,
         mount: &Mount,
         path: &Path,
         result: Result<FileStatus>,
-        started: UnixMillis,
+        started: Timestamp,
     ) -> Result<FileStatus> {
         if may_have_changed(&result) {
-            let after = UnixMillis(started.0 + 1);
-            let is_outdated = mount.history.changes.changed_since(&path.key, after)
-                || mount.history.purges.purged_since(&path.key, started);
             let now = match &result {
-                Ok(status) if !is_outdated => NewFileState::Complete(status.clone()),
-                _ => NewFileState::Unknown,
+                Ok(status) => NewFileState::Known(PathState::Present(status.clone()), started),
+                Err(_) => NewFileState::Unknown,
             };
             self.publisher.publish_changes(mount, &[(path.key.clone(), now)]).await;
         }

@@ -3,11 +3,12 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use futures::FutureExt;
 use futures::StreamExt;
-use larder_core::{Attributes, ByteRange, ErrorKind, Freshness, Key, RangeSpec};
+use larder_core::{Attributes, ByteRange, Clock, ErrorKind, Freshness, Key, RangeSpec};
 use larder_protocol::wire::{
     message::{ListRequest, ListStart, ReadRequest, StatRequest},
-    service::{MetadataService, WriteService},
+    service::{FreshnessService, MetadataService, WriteService},
     write::Removal,
     write::WriteRequest,
 };
@@ -181,30 +182,38 @@ async fn range_read_matches_the_listed_version_or_fails() {
     put(b"NEW AND LONGER");
     assert_eq!(list_entries(&fixture, PLANNER).await[0].1, 3);
     let part = RangeSpec::Range(ByteRange::new(0, 3));
-    let is_refused = async |name: &str| {
-        for attributes in [true, false, true, false, true] {
-            // Listings have no attributes, so requesting them forces an open in the store.
-            let request = ReadRequest { attributes, ..fixture::request(name, part) };
-            let error = fixture.read_with(request).await.unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::Stale, "{name}");
+    // As the S3 front end does. The clock runs, because a refusal first waits for a notification.
+    let get = async |name: &str, span| {
+        let request = ReadRequest { attributes: true, ..fixture::request(name, span) };
+        let (head, bytes) = fixture.read_with(request).await.unwrap();
+        let (file, mut checked) = (path(name), None);
+        let mut check = fixture.worker.check_listed(&file, &head.status, span);
+        while checked.is_none() {
+            fixture.clock.advance(Duration::from_millis(100));
+            checked = (&mut check).now_or_never();
         }
+        checked.unwrap().map(|()| bytes).map_err(|error| error.kind())
     };
-    is_refused("t/a").await;
-    is_refused("t/b").await;
-    assert_eq!(
-        list_entries(&fixture, PLANNER).await[0].1,
-        14,
-        "a new listing shows the current version"
-    );
-    put(b"newest");
-    is_refused("t/a").await;
-    is_refused("t/b").await;
-    assert_eq!(fixture.read("t/a", RangeSpec::All).await.unwrap().1, b"newest");
-    assert_eq!(
-        fixture.read("t/a", part).await.unwrap().1,
-        b"new",
-        "a client has now seen the new version"
-    );
-    fixture.clock.advance(Duration::from_secs(61));
-    assert_eq!(fixture.read("t/b", part).await.unwrap().1, b"new");
+    for name in ["t/a", "t/b", "t/a", "t/b"] {
+        assert_eq!(get(name, part).await, Err(ErrorKind::Stale), "{name}");
+    }
+    let listed = list_entries(&fixture, PLANNER).await;
+    assert_eq!(listed[0].1, 14, "a new listing shows the current version");
+    assert_eq!(get("t/a", part).await.unwrap(), b"NEW");
+}
+
+#[tokio::test]
+async fn range_read_that_finds_its_version_replaced_fails_once() {
+    let freshness = Freshness::MaxAge(Duration::from_secs(600));
+    let options = FixtureOptions { freshness, is_freshness_chosen: true, ..Default::default() };
+    let fixture = WorkerFixture::new(FixtureOptions { clock: Clock::system(), ..options });
+    fixture.put("a", &vec![1; 8 << 20]);
+    let range = |start| RangeSpec::Range(ByteRange::new(start, start + 3));
+    fixture.read("a", range(0)).await.unwrap();
+    let new = fixture.put("a", &vec![2; 9 << 20]);
+    let (file, uncached) = (path("a"), range(4 << 20));
+    assert_eq!(fixture.read("a", uncached).await.unwrap_err().kind(), ErrorKind::Stale);
+    assert_eq!(fixture.read("a", uncached).await.unwrap().1, [2; 3]);
+    assert!(fixture.worker.check_listed(&file, &new, uncached).await.is_err());
+    assert!(fixture.worker.check_listed(&file, &new, uncached).await.is_ok());
 }

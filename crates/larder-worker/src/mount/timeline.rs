@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! When this node last learned something about each name, so that answers can be ordered.
+//!
+//! Names are hashed into a fixed number of buckets. A collision makes a time later, never earlier,
+//! and costs a request.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::{
+        OnceLock,
+        atomic::{AtomicI64, Ordering},
+    },
+};
+
+use larder_core::{Key, Timestamp};
+
+const BUCKETS: usize = 16_384;
+
+/// The latest times of the events of one mount.
+#[derive(Debug, Default)]
+pub(crate) struct Timeline {
+    /// Changes, by file and by each directory above it. A directory's name ends with a slash.
+    changes: TimeTable,
+    /// Answers of the store, by file.
+    answers: TimeTable,
+}
+
+#[derive(Debug, Default)]
+struct TimeTable(OnceLock<(RandomState, Box<[AtomicI64]>)>);
+
+impl Timeline {
+    /// Records that answers about a file which were requested before `now` are outdated.
+    pub(crate) fn record_change(&self, key: &Key, now: Timestamp) {
+        self.changes.record(key.name(), now);
+        self.record_change_in_listings(key, now);
+    }
+
+    /// Like [`Self::record_change`], but only for the listings that cover the file.
+    pub(crate) fn record_change_in_listings(&self, key: &Key, now: Timestamp) {
+        let name = key.name();
+        for end in name.match_indices('/').map(|(slash, _)| slash + 1).chain([0]) {
+            self.changes.record(&name[..end], now);
+        }
+    }
+
+    pub(crate) fn record_answer(&self, key: &Key, now: Timestamp) {
+        self.answers.record(key.as_str(), now);
+    }
+
+    pub(crate) fn last_change(&self, key: &Key) -> Timestamp {
+        self.changes.last(key.name())
+    }
+
+    /// Returns when a file whose key starts with `prefix` may have changed last.
+    pub(crate) fn last_change_below(&self, prefix: &str) -> Timestamp {
+        self.changes.last(&prefix[..prefix.rfind('/').map_or(0, |slash| slash + 1)])
+    }
+
+    pub(crate) fn last_answer(&self, key: &Key) -> Timestamp {
+        self.answers.last(key.as_str())
+    }
+}
+
+impl TimeTable {
+    fn record(&self, name: &str, now: Timestamp) {
+        let table = self.0.get_or_init(|| {
+            (RandomState::new(), std::iter::repeat_with(AtomicI64::default).take(BUCKETS).collect())
+        });
+        bucket(table, name).fetch_max(now.0, Ordering::SeqCst);
+    }
+
+    fn last(&self, name: &str) -> Timestamp {
+        Timestamp(self.0.get().map_or(0, |table| bucket(table, name).load(Ordering::SeqCst)))
+    }
+}
+
+fn bucket<'a>((state, times): &'a (RandomState, Box<[AtomicI64]>), name: &str) -> &'a AtomicI64 {
+    // The result is below the bucket count, so the cast is lossless.
+    &times[(state.hash_one(name) % BUCKETS as u64) as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_counts_for_the_file_and_every_prefix_of_it() {
+        let (timeline, key) = (Timeline::default(), Key::new("a/b/c").expect("legal"));
+        assert_eq!(timeline.last_change(&key), Timestamp(0));
+        timeline.record_change(&key, Timestamp(10));
+        timeline.record_change(&key, Timestamp(9));
+        assert_eq!((timeline.last_change(&key).0, timeline.last_answer(&key).0), (10, 0));
+        for end in 0..=key.as_str().len() {
+            assert_eq!(timeline.last_change_below(&key.as_str()[..end]), Timestamp(10));
+        }
+    }
+}
