@@ -356,6 +356,14 @@ impl Peers for Cluster {
         self.members().present(since)
     }
 
+    fn record_contact(&self, node: WorkerId) {
+        let now = self.settings.clock.elapsed();
+        if let Some(peer) = self.members_mut().peers.get_mut(&node) {
+            peer.contacted_at = Some(now);
+            peer.detector.record_activity(now);
+        }
+    }
+
     async fn leave(&self) {
         self.members_mut().leave();
         self.round(1).await;

@@ -62,7 +62,9 @@ fn classify(operation: &PeerOperation) -> (RequestClass, &'static str) {
         PeerOperation::Open { .. } => (RequestClass::Lookup, "open"),
         PeerOperation::CachedVersion { .. } => (RequestClass::Lookup, "cached_version"),
         PeerOperation::List(..) => (RequestClass::List, "list"),
-        PeerOperation::Changed(_) | PeerOperation::Expire(_) => (RequestClass::Write, "invalidate"),
+        PeerOperation::Changed(_) | PeerOperation::Expire(_) | PeerOperation::CatchUp { .. } => {
+            (RequestClass::Write, "invalidate")
+        }
         PeerOperation::Load { .. } | PeerOperation::LoadFirst { .. } => {
             (RequestClass::Other, "load")
         }

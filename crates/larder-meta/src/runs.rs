@@ -43,6 +43,8 @@ const ALL_MOUNTS: &[u8] = b"";
 pub(crate) struct RunHistory {
     /// The number of this run.
     pub(crate) run: u32,
+    /// The mounts that the previous run changed, if it did not close the store.
+    pub(crate) interrupted: Vec<Vec<u8>>,
     /// For each mount, the last run whose records are untrusted.
     untrusted: RwLock<BTreeMap<Vec<u8>, u32>>,
     /// The highest run number in `untrusted`. Records from later runs are trusted without taking
@@ -66,10 +68,12 @@ impl RunHistory {
         for (name, _) in &changed {
             about.delete(txn, &[CHANGED_PREFIX, name].concat())?;
         }
+        let mut interrupted = Vec::new();
         match (last_run, last) {
             (LastRun::Closed, _) => {}
             (LastRun::Crashed, Some(last)) => {
-                untrusted.extend(changed.into_iter().map(|(name, _)| (name, last)));
+                interrupted.extend(changed.into_iter().map(|(name, _)| name));
+                untrusted.extend(interrupted.iter().map(|name| (name.clone(), last)));
             }
             // The previous run was an older release that did not record which mounts it changed, so
             // distrust the records of all mounts.
@@ -78,7 +82,7 @@ impl RunHistory {
         let run = last.unwrap_or(FIRST_RUN).saturating_add(1);
         about.put(txn, RUN_KEY, &run.to_le_bytes())?;
         let latest = AtomicU32::new(untrusted.values().copied().max().unwrap_or(UNTRUSTED_RUN));
-        let runs = Self { run, untrusted: RwLock::new(untrusted), latest };
+        let runs = Self { run, interrupted, untrusted: RwLock::new(untrusted), latest };
         runs.write(about, txn)?;
         Ok(runs)
     }

@@ -329,6 +329,12 @@ impl MetaStore {
         self.last_run == LastRun::Closed
     }
 
+    /// Returns whether the previous run changed `mount` and did not close the store.
+    #[must_use]
+    pub fn was_interrupted(&self, mount: &MountName) -> bool {
+        self.shared.database.runs.interrupted.iter().any(|it| it == mount.as_str().as_bytes())
+    }
+
     /// Records that `mount` is modified in this run, so that its entries are revalidated after a
     /// crash. Call this before acknowledging the mount's first change. Blocks on the disk.
     ///

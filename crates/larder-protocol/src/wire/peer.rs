@@ -177,7 +177,7 @@ pub enum PeerOperation {
     },
     /// Return a listing page that is no older than the given duration.
     List(ListRequest, Duration),
-    /// Drop cached data for older versions of the announced files.
+    /// Expire other versions of the announced files.
     Announce(Announcement),
     /// Stop using absences older than this, because a file of that age was seen on the mount.
     Watermark(Duration),
@@ -188,6 +188,14 @@ pub enum PeerOperation {
     /// Revalidate these files before their next use, because the store has reported a change.
     /// Earlier releases reject this.
     Expire(Vec<Key>),
+    /// Return the files of all mounts that were changed through the peer within this time, and
+    /// notify `node` of later changes, because it was frozen. Earlier releases reject this.
+    CatchUp {
+        /// The requester.
+        node: WorkerId,
+        /// How far back to look.
+        age: Duration,
+    },
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
     CachedBytes {
@@ -230,6 +238,8 @@ pub enum PeerResponse {
     /// The number of bytes cached.
     #[serde(rename = "held")]
     CachedBytes(u64),
+    /// Files that were changed. The root of a mount stands for all of its files.
+    Changed(Vec<Path>),
     /// A cached listing has returned a different version from the one that is about to be read.
     Conflict,
     /// An acknowledgement without data.
@@ -319,6 +329,9 @@ pub trait Peers: Debug + Send + Sync {
 
     /// Returns the peers that are believed to be reachable, or were very recently.
     fn reachable(&self) -> Vec<WorkerId>;
+
+    /// Records that a peer is alive, although it may have missed its heartbeats.
+    fn record_contact(&self, _node: WorkerId) {}
 
     /// Gives up ownership of all slots. Returns once the peers have been notified.
     async fn leave(&self);

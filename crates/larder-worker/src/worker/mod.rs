@@ -34,7 +34,9 @@ use crate::{
     resources::Resources,
     rules::{PinnedFiles, Rule, RuleEngine, RuleSet},
     status::{LeafResolver, StatResolver},
-    write::{ChangePublisher, CopySources, Forwarder, PreconditionChecker, WriteCache, Writer},
+    write::{
+        CatchUp, ChangePublisher, CopySources, Forwarder, PreconditionChecker, WriteCache, Writer,
+    },
 };
 
 /// Metadata waiting to be written to disk may use at most the memory budget divided by this value.
@@ -86,6 +88,7 @@ pub struct Worker {
     stats: Arc<StatResolver>,
     leaves: Arc<LeafResolver>,
     publisher: Arc<ChangePublisher>,
+    catch_up: Arc<CatchUp>,
     writer: Arc<Writer>,
     forwarder: Arc<Forwarder>,
     loader: Arc<Loader>,
@@ -175,7 +178,8 @@ impl Worker {
     /// Disk errors. Only cached data is lost.
     pub fn close(&self) -> Result<()> {
         self.pages.close()?;
-        self.meta.close()
+        // If the shutdown is not marked as clean, the next process notifies the peers.
+        if self.publisher.notifier.has_backlog() { self.meta.flush() } else { self.meta.close() }
     }
 
     /// Writes the queued pages if the page store has no threads. Returns whether there was work.
@@ -190,6 +194,12 @@ impl Worker {
         self.mounts.all().for_each(|mount| self.distrust_earlier_runs(&mount));
     }
 
+    /// Returns the task that catches up after a freeze, and repeats the notifications that peers
+    /// have missed. It must run for as long as the worker has peers.
+    pub fn keep_peers_consistent(&self) -> impl Future<Output = ()> + use<> {
+        Arc::clone(&self.catch_up).run()
+    }
+
     /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
     /// their metadata expires, since this node missed change notifications while it was down.
     /// Immutable mounts are exempt from that, to avoid a request per file.
@@ -197,6 +207,11 @@ impl Worker {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
         if self.router.peers(mount).is_some() && mount.record.freshness != Freshness::Immutable {
             self.meta.distrust_earlier_runs(&mount.record.name);
+            if self.meta.was_interrupted(&mount.record.name) {
+                // This process may end too before the peers have heard of it.
+                _ = self.meta.record_mount_change(&mount.record.name);
+                self.publisher.notifier.notify_of_lost_changes(mount);
+            }
         }
     }
 
@@ -293,6 +308,7 @@ impl Worker {
             reader: Reader::new(&resources, &fetcher, &opener, &contents),
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
+            catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, &sources),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources),
             prefetcher: Arc::clone(&loader),

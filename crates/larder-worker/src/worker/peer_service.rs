@@ -12,11 +12,15 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
-use crate::{invalidation::NewFileState, open::OpenIntent};
+use crate::open::OpenIntent;
 
 #[async_trait]
 impl PeerService for Worker {
     async fn handle_request(&self, envelope: PeerRequest) -> Result<PeerResponse> {
+        if let PeerOperation::CatchUp { node, age } = envelope.operation {
+            self.router.cluster().inspect(|peers| peers.record_contact(node));
+            return Ok(PeerResponse::Changed(self.publisher.notifier.recent_changes(age)));
+        }
         let mount = self.mounts.get(&envelope.mount)?;
         if !mount.record.is_shared || mount.record.location_id() != envelope.location_id {
             let name = &envelope.mount;
@@ -65,17 +69,14 @@ impl PeerService for Worker {
                 self.evictor.free_locally(request).await.map(PeerResponse::Freed)
             }
             PeerOperation::Changed(keys) => {
-                for key in &keys {
-                    self.invalidator.record_peer_write(&mount, key);
-                    self.publisher.apply_change_locally(&mount, key, NewFileState::Unknown);
-                }
-                self.publisher.persist_change_marker(&mount).await;
+                self.publisher.apply_changes_of_peer(&mount, &keys).await;
                 Ok(PeerResponse::Ack)
             }
             PeerOperation::Expire(keys) => {
                 self.publisher.expire_for_peer(&mount, &keys).await;
                 Ok(PeerResponse::Ack)
             }
+            PeerOperation::CatchUp { .. } => unreachable!("it was answered above"),
             PeerOperation::CachedBytes { key, version, length } => {
                 let content = FileContent { id: mount.content_id(&key, &version), length };
                 Ok(PeerResponse::CachedBytes(self.pages.presence(content).bytes))

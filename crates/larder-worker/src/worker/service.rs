@@ -36,6 +36,7 @@ use crate::rules::PinnedFiles;
 #[async_trait]
 impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
+        self.catch_up.wait().await;
         self.reader.handle_read(request).await
     }
 
@@ -55,18 +56,22 @@ impl ReadService for Worker {
 #[async_trait]
 impl MetadataService for Worker {
     async fn stat(&self, request: StatRequest) -> Result<StatReply> {
+        self.catch_up.wait().await;
         self.stats.handle_stat(request).await
     }
 
     async fn stat_leaf(&self, request: LeafRequest) -> Result<Option<StatReply>> {
+        self.catch_up.wait().await;
         self.leaves.handle_leaf(request).await
     }
 
     async fn part(&self, request: PartRequest) -> Result<Option<PartReply>> {
+        self.catch_up.wait().await;
         self.stats.handle_part(request).await
     }
 
     async fn list(&self, request: ListRequest, lookup_key: Option<&str>) -> Result<ListReply> {
+        self.catch_up.wait().await;
         match lookup_key {
             Some(key) => self.lister.handle_lookup(request, key).await,
             None => self.lister.handle_list(request).await,

@@ -3,7 +3,7 @@
 //! and earlier store requests that are still in flight.
 //!
 //! Peers are notified before the writer gets its response. A peer that does not acknowledge within
-//! a second is notified later (`redelivery`).
+//! a second is notified later (`notifier`).
 //!
 //! A store's change notification takes the same path, but only *expires* a file. Its pages stay
 //! until the store shows another version, so a late or repeated notification costs one request.
@@ -16,22 +16,18 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
 use larder_core::{Clock, Key, Path, UnixMillis};
 use larder_meta::MetaStore;
 use larder_protocol::wire::peer::PeerOperation;
 
-use super::redelivery::Redeliverer;
+use super::notifier::Notifier;
 use crate::{
     foundation::Foundation,
     invalidation::{Invalidator, NewFileState},
     mount::Mount,
-    peers::{PeerRouter, peer_request},
     resources::Resources,
 };
 
-/// Timeout for a peer to acknowledge a change notification.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a change notification waits for peers, so that a slow one does not hold up the next.
 const EXPIRE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How long the first change to a mount waits for the mount's "modified" marker to be written to
@@ -43,9 +39,8 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct ChangePublisher {
     meta: Arc<MetaStore>,
     clock: Clock,
-    router: Arc<PeerRouter>,
     invalidator: Arc<Invalidator>,
-    redeliverer: Arc<Redeliverer>,
+    pub(crate) notifier: Arc<Notifier>,
     /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
     expired_by_peer_at: AtomicI64,
 }
@@ -55,9 +50,8 @@ impl ChangePublisher {
         Arc::new(Self {
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
-            router: Arc::clone(&foundation.router),
             invalidator: Arc::clone(&foundation.invalidator),
-            redeliverer: Redeliverer::new(resources, &foundation.router),
+            notifier: Notifier::new(resources, &foundation.router),
             expired_by_peer_at: AtomicI64::new(0),
         })
     }
@@ -72,21 +66,28 @@ impl ChangePublisher {
             self.apply_change_locally(mount, key, now.clone());
         }
         self.persist_change_marker(mount).await;
-        if self.router.peers(mount).is_some() {
-            let keys: Vec<Key> = files.iter().map(|(key, _)| key.clone()).collect();
-            self.notify_peers(mount, &keys, PeerOperation::Changed).await;
-        }
+        let keys = files.iter().map(|(key, _)| key.clone()).collect();
+        self.notifier.notify(mount, keys, PeerOperation::Changed).await;
     }
 
     /// Has all nodes revalidate files before their next use.
     pub(crate) async fn expire(self: &Arc<Self>, mount: Arc<Mount>, keys: Vec<Key>) {
         self.expire_locally(&mount, &keys).await;
         let this = Arc::clone(self);
-        let notified = async move { this.notify_peers(&mount, &keys, PeerOperation::Expire).await };
+        let notified =
+            async move { this.notifier.notify(&mount, keys, PeerOperation::Expire).await };
         tokio::select! {
             _ = tokio::spawn(notified) => {}
             () = self.clock.sleep(EXPIRE_WAIT_MAX) => {}
         }
+    }
+
+    pub(crate) async fn apply_changes_of_peer(&self, mount: &Mount, keys: &[Key]) {
+        for key in keys {
+            self.invalidator.record_peer_write(mount, key);
+            self.apply_change_locally(mount, key, NewFileState::Unknown);
+        }
+        self.persist_change_marker(mount).await;
     }
 
     pub(crate) async fn expire_for_peer(&self, mount: &Mount, keys: &[Key]) {
@@ -105,38 +106,6 @@ impl ChangePublisher {
         self.persist_change_marker(mount).await;
     }
 
-    /// Sends an operation on `keys` to all peers. Those that miss it are notified later.
-    async fn notify_peers(
-        &self,
-        mount: &Mount,
-        keys: &[Key],
-        operation: fn(Vec<Key>) -> PeerOperation,
-    ) {
-        let Some(peers) = self.router.peers(mount) else { return };
-        let request = peer_request(mount, operation(keys.to_vec()));
-        let notified = peers.reachable().into_iter().map(|node| {
-            let request = request.clone();
-            async move {
-                let notified = tokio::select! {
-                    notified = peers.send_request(node, request) => notified.map(drop),
-                    () = self.clock.sleep(NOTIFY_TIMEOUT) => return None,
-                };
-                if let Err(error) = &notified {
-                    tracing::debug!(%node, %error, "failed to notify a peer of a change");
-                }
-                notified.is_ok().then_some(node)
-            }
-        });
-        let notified = join_all(notified).await;
-        let mut missed = peers.others();
-        missed.retain(|node| !notified.contains(&Some(*node)));
-        if !missed.is_empty() {
-            let path = |key: &Key| Path::new(mount.record.name.clone(), key.clone());
-            self.redeliverer
-                .queue_notifications(&missed, &keys.iter().map(path).collect::<Vec<_>>());
-        }
-    }
-
     /// Applies a file change to the cached state of this node only.
     pub(crate) fn apply_change_locally(&self, mount: &Mount, key: &Key, now: NewFileState) {
         if key.is_root() {
@@ -148,7 +117,7 @@ impl ChangePublisher {
 
     /// Persists a marker that this mount was modified in this run, so that its cached metadata is
     /// revalidated after a crash. Only the first change waits for the write.
-    pub(crate) async fn persist_change_marker(&self, mount: &Mount) {
+    async fn persist_change_marker(&self, mount: &Mount) {
         let persist = || async {
             let (meta, name) = (Arc::clone(&self.meta), mount.record.name.clone());
             let task = tokio::task::spawn_blocking(move || meta.record_mount_change(&name));

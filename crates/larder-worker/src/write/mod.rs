@@ -4,7 +4,8 @@
 //! - `writer` writes and removes files, and `copy` copies them.
 //! - `write_through` and `provisional_pages` cache the bytes as they are uploaded.
 //! - `copy_proof` decides whether a copy may use the cached pages of its source.
-//! - `change` invalidates a file's cached state on this node and its peers.
+//! - `change` invalidates a file's cached state, and `notifier` has the peers do the same.
+//! - `change_log` and `catch_up` serve the peers that have missed a notification.
 //! - `condition` checks write preconditions.
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `multipart` uploads a file in parts.
@@ -15,20 +16,22 @@
 
 mod bulk;
 mod by_name;
+mod catch_up;
 mod change;
+mod change_log;
 mod condition;
 mod copy;
 mod copy_proof;
 mod digest;
 mod forward;
-mod missed;
 mod multipart;
+mod notifier;
 mod provisional_pages;
-mod redelivery;
 mod task;
 mod write_through;
 mod writer;
 
+pub(crate) use catch_up::CatchUp;
 pub(crate) use change::ChangePublisher;
 pub(crate) use condition::PreconditionChecker;
 pub(crate) use copy_proof::CopySources;

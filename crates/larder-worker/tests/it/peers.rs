@@ -170,6 +170,7 @@ async fn returning_peer_receives_missed_changes() {
     });
     let other = Arc::new(ReturningPeer::default());
     fixture.worker.set_peers(Arc::clone(&other) as _);
+    tokio::spawn(fixture.worker.keep_peers_consistent());
     for key in ["a", "b"] {
         fixture.put(key, b"x");
         fixture.worker.remove(path(key), Removal::Foreground).await.unwrap();

@@ -213,6 +213,7 @@ impl PendingJoin {
         };
         running.spawn(Arc::clone(&nodes).run(key_store.saved_peer_addresses(), about));
         worker.set_peers(Arc::clone(&nodes) as _);
+        running.spawn(worker.keep_peers_consistent());
         jobs.set_peers(Arc::clone(&nodes) as _, &components.replicator);
         running.spawn(Arc::clone(mounts).follow_twin(nodes.watch_twin()));
         running.spawn(Arc::clone(mounts).follow_peers());

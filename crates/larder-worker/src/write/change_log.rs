@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The recent changes made through this node, and since when each peer has missed them.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use larder_core::{Key, MountName, Path, Timestamp};
+use larder_protocol::member::WorkerId;
+
+/// How many changes are remembered.
+const CHANGES_MAX: usize = 100_000;
+
+/// What the peers must be told. The root of a mount stands for all of its files.
+#[derive(Debug, Default)]
+pub(super) struct ChangeLog {
+    changes: VecDeque<(Timestamp, Path)>,
+    /// The time of the last change that has been dropped.
+    dropped: Timestamp,
+    changed_mounts: BTreeSet<MountName>,
+    /// For each peer that has been seen, the time of the first change that it has missed, if any.
+    missed: HashMap<WorkerId, Option<Timestamp>>,
+}
+
+impl ChangeLog {
+    pub(super) fn append(&mut self, mount: &MountName, keys: &[Key], now: Timestamp) {
+        self.changed_mounts.insert(mount.clone());
+        self.changes.extend(keys.iter().map(|key| (now, Path::new(mount.clone(), key.clone()))));
+        let excess = self.changes.len().saturating_sub(CHANGES_MAX);
+        self.dropped = self.changes.drain(..excess).next_back().map_or(self.dropped, |it| it.0);
+    }
+
+    /// Returns the files that were changed at or after `time`, or their mounts if those are more
+    /// than `max` or not all remembered.
+    pub(super) fn since(&self, time: Timestamp, max: usize) -> BTreeSet<Path> {
+        let recent = self.changes.range(self.changes.partition_point(|it| it.0 < time)..);
+        if time > self.dropped && recent.len() <= max {
+            return recent.map(|(_, path)| path.clone()).collect();
+        }
+        self.changed_mounts.iter().map(root).collect()
+    }
+
+    /// Records the peers that are new. Each has missed all changes so far.
+    pub(super) fn add_peers(&mut self, peers: &[WorkerId]) {
+        let missed = (!self.changed_mounts.is_empty()).then(Timestamp::default);
+        peers.iter().for_each(|peer| _ = self.missed.entry(*peer).or_insert(missed));
+    }
+
+    /// Records that all peers but those `notified` have missed the changes of that `time`.
+    pub(super) fn record_missed(&mut self, notified: &[WorkerId], time: Timestamp) {
+        let peers: Vec<_> =
+            self.missed.keys().filter(|it| !notified.contains(it)).copied().collect();
+        peers.into_iter().for_each(|peer| self.requeue(peer, time));
+    }
+
+    pub(super) fn requeue(&mut self, peer: WorkerId, time: Timestamp) {
+        let missed = self.missed.entry(peer).or_default();
+        *missed = Some(missed.map_or(time, |earlier| earlier.min(time)));
+    }
+
+    /// Returns since when a peer has missed changes, and forgets that.
+    pub(super) fn take_missed(&mut self, peer: WorkerId) -> Option<Timestamp> {
+        self.missed.get_mut(&peer)?.take()
+    }
+
+    pub(super) fn has_missed(&self, peer: WorkerId) -> bool {
+        self.missed.get(&peer).map_or(!self.changed_mounts.is_empty(), Option::is_some)
+    }
+}
+
+pub(super) fn root(mount: &MountName) -> Path {
+    Path::new(mount.clone(), Key::new("").expect("the empty key is legal"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_beyond_a_limit_become_their_mount() {
+        let (mut log, mount) = (ChangeLog::default(), MountName::new("lake").expect("legal"));
+        let keys: Vec<_> =
+            (0..CHANGES_MAX).map(|n| Key::new(&n.to_string()).expect("legal")).collect();
+        log.append(&mount, &keys[..1], Timestamp(1));
+        log.append(&mount, &keys, Timestamp(2));
+        log.append(&mount, &keys[..2], Timestamp(3));
+        let everything = BTreeSet::from([root(&mount)]);
+        assert_eq!(log.since(Timestamp(3), 2).len(), 2);
+        assert_eq!(log.since(Timestamp(3), 1), everything);
+        assert_eq!(log.since(Timestamp(2), usize::MAX), everything);
+        assert!(log.since(Timestamp(4), 0).is_empty());
+    }
+}

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells the peers which files have changed: at once, and again if they have missed it.
+//!
+//! Locking: one mutex guards the log, and is held only while it is read or updated.
+
+use std::{
+    collections::{HashSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use larder_core::{Clock, Key, Path, Timestamp};
+use larder_protocol::{
+    member::WorkerId,
+    wire::peer::{PeerOperation, Peers},
+};
+
+use super::change_log::{ChangeLog, root};
+use crate::{
+    mount::{Mount, WorkerMounts},
+    peers::{PeerRouter, peer_request},
+    resources::Resources,
+};
+
+/// Timeout for a peer to acknowledge a notification.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of files in one message.
+const BATCH_SIZE: usize = 1_000;
+/// The pause after an attempt to deliver missed changes has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// If delivery to a reachable peer fails this often, it is assumed not to share the mount.
+const ATTEMPTS_MAX: u32 = 60;
+
+/// Sends change notifications to the peers.
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    log: Mutex<ChangeLog>,
+    /// The peers to which missed changes are being delivered.
+    redelivering: Mutex<HashSet<WorkerId>>,
+    mounts: Arc<WorkerMounts>,
+    clock: Clock,
+    router: Arc<PeerRouter>,
+}
+
+impl Notifier {
+    pub(crate) fn new(resources: &Resources, router: &Arc<PeerRouter>) -> Arc<Self> {
+        Arc::new(Self {
+            log: Mutex::default(),
+            redelivering: Mutex::default(),
+            mounts: Arc::clone(&resources.mounts),
+            clock: resources.clock.clone(),
+            router: Arc::clone(router),
+        })
+    }
+
+    /// Sends an operation on `keys` to all peers, and waits for those that are reachable.
+    pub(super) async fn notify(
+        &self,
+        mount: &Mount,
+        keys: Vec<Key>,
+        operation: fn(Vec<Key>) -> PeerOperation,
+    ) {
+        let Some(peers) = self.router.peers(mount) else { return };
+        let time = self.append(peers, mount, &keys);
+        let sent = peers.reachable().into_iter().map(|node| {
+            let sent = self.send((peers, node), mount, operation(keys.clone()));
+            async move { sent.await.then_some(node) }
+        });
+        let notified: Vec<_> = join_all(sent).await.into_iter().flatten().collect();
+        lock(&self.log).record_missed(&notified, time);
+    }
+
+    /// Has every peer revalidate a mount whose notifications an earlier process may have lost.
+    pub(crate) fn notify_of_lost_changes(&self, mount: &Mount) {
+        if let Some(peers) = self.router.peers(mount) {
+            let time = self.append(peers, mount, &[root(&mount.record.name).key]);
+            lock(&self.log).record_missed(&[], time);
+        }
+    }
+
+    /// Returns what has changed within the last `age`, for a peer that was frozen.
+    pub(crate) fn recent_changes(&self, age: Duration) -> Vec<Path> {
+        let since = self.clock.timestamp().before(age);
+        lock(&self.log).since(since, BATCH_SIZE).into_iter().collect()
+    }
+
+    /// Returns whether a peer still has to be told of a change.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let peers = self.router.cluster().map(|peers| peers.others()).unwrap_or_default();
+        let (log, redelivering) = (lock(&self.log), lock(&self.redelivering));
+        peers.into_iter().any(|peer| log.has_missed(peer) || redelivering.contains(&peer))
+    }
+
+    /// Starts to deliver the changes that reachable peers have missed.
+    pub(super) fn start_redelivery(self: &Arc<Self>, peers: &Arc<dyn Peers>) {
+        let reachable = peers.reachable();
+        let mut log = lock(&self.log);
+        log.add_peers(&reachable);
+        for node in reachable {
+            let mut redelivering = lock(&self.redelivering);
+            if !redelivering.contains(&node)
+                && let Some(since) = log.take_missed(node)
+            {
+                redelivering.insert(node);
+                let (this, peers) = (Arc::clone(self), Arc::clone(peers));
+                tokio::spawn(async move { this.redeliver(&peers, node, since).await });
+            }
+        }
+    }
+
+    async fn redeliver(&self, peers: &Arc<dyn Peers>, node: WorkerId, since: Timestamp) {
+        let files = Vec::from_iter(lock(&self.log).since(since, usize::MAX));
+        let by_mount = files.chunk_by(|one, other| one.mount == other.mount);
+        let mut batches: VecDeque<_> = by_mount.flat_map(|it| it.chunks(BATCH_SIZE)).collect();
+        let mut failures = 0;
+        while let Some(batch) = batches.pop_front().filter(|_| failures < ATTEMPTS_MAX) {
+            let Ok(mount) = self.mounts.get(&batch[0].mount) else { continue };
+            let changed = PeerOperation::Changed(batch.iter().map(|it| it.key.clone()).collect());
+            if self.send((peers, node), &mount, changed).await {
+                continue;
+            }
+            self.clock.sleep(RETRY_INTERVAL).await;
+            if !peers.reachable().contains(&node) {
+                lock(&self.log).requeue(node, since);
+                break;
+            }
+            failures += 1;
+            batches.push_back(batch);
+        }
+        lock(&self.redelivering).remove(&node);
+    }
+
+    fn append(&self, peers: &Arc<dyn Peers>, mount: &Mount, keys: &[Key]) -> Timestamp {
+        let others = peers.others();
+        let mut log = lock(&self.log);
+        let now = self.clock.timestamp();
+        log.add_peers(&others);
+        log.append(&mount.record.name, keys, now);
+        now
+    }
+
+    /// Returns whether the peer has acknowledged the operation.
+    async fn send(
+        &self,
+        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        mount: &Mount,
+        operation: PeerOperation,
+    ) -> bool {
+        let response = tokio::select! {
+            biased;
+            response = peers.send_request(node, peer_request(mount, operation)) => response,
+            () = self.clock.sleep(NOTIFY_TIMEOUT) => return false,
+        };
+        response
+            .inspect_err(|error| tracing::debug!(%node, %error, "failed to notify a peer"))
+            .is_ok()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
