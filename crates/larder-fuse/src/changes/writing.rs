@@ -87,7 +87,11 @@ impl Tree {
                 return Err(Error::is_a_directory("cannot open a directory for writing"));
             }
         };
-        let draft = self.begin_writing(path, Some((number, inode))).await?;
+        let draft = match self.begin_writing(path, Some((number, inode))).await {
+            // The kernel must notice that the name is gone, because the program may create it.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(stale_inode()),
+            draft => draft?,
+        };
         match draft.number == number {
             true => self.open_draft(&draft, access, program, current_grant()),
             false => Err(stale_inode()),
