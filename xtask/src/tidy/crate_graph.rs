@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 35] = [
+const ALLOWED: [(&str, &[&str]); 36] = [
     ("larder-core", &[]),
     ("larder-async-trait", &[]),
     ("larder-atomic-file", &[]),
@@ -26,6 +26,17 @@ const ALLOWED: [(&str, &[&str]); 35] = [
     (
         "larder-worker",
         &["larder-core", "larder-ufs", "larder-pages", "larder-meta", "larder-protocol"],
+    ),
+    (
+        "larder-simulation",
+        &[
+            "larder-core",
+            "larder-ufs",
+            "larder-pages",
+            "larder-protocol",
+            "larder-worker",
+            "larder-client",
+        ],
     ),
     ("larder-fuse", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),

@@ -1,0 +1,116 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What has happened in one run: the store's states, the clients' requests, and the faults.
+
+use std::{collections::BTreeMap, fmt::Write};
+
+use larder_core::ErrorKind;
+
+/// The index of a node.
+pub(crate) type NodeIndex = usize;
+/// The content of a file, identified by its length; `None` if there is no file.
+pub(crate) type Value = Option<u64>;
+
+/// A point in simulated time. No two are equal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Moment {
+    pub(crate) ms: u64,
+    pub(crate) sequence: u64,
+}
+
+/// A state that a file had in the store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FileState {
+    pub(crate) value: Value,
+    pub(crate) since: Moment,
+    /// `None` for a writer outside Larder.
+    pub(crate) writer: Option<NodeIndex>,
+}
+
+/// What a successful request tells its client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// These files have these values, as far as the cache knows.
+    Cached(Vec<(&'static str, Value)>),
+    /// These files had these values during the request.
+    Current(Vec<(&'static str, Value)>),
+    /// The file has been changed.
+    Changed(&'static str, Value),
+    /// The file had the first value, and has been changed to the second.
+    Replaced(&'static str, Value, Value),
+    /// The file did not have this value.
+    Refused(&'static str, Value),
+    /// The bytes or the version are not those of any value.
+    Corrupt(&'static str),
+}
+
+/// A client's request.
+#[derive(Debug, Clone)]
+pub(crate) struct Request {
+    pub(crate) node: NodeIndex,
+    /// How often the node had started.
+    pub(crate) run: u32,
+    pub(crate) name: String,
+    pub(crate) key: &'static str,
+    pub(crate) begin: Moment,
+    pub(crate) end: Option<(Moment, Result<Answer, ErrorKind>)>,
+    /// Whether the node stopped before it responded.
+    pub(crate) is_lost: bool,
+}
+
+/// A time in which messages from one node may not have reached another.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Disruption {
+    pub(crate) from: NodeIndex,
+    pub(crate) to: NodeIndex,
+    pub(crate) start_ms: u64,
+    pub(crate) end_ms: u64,
+}
+
+/// The record of one run.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// The states of each file in order, beginning with its absence.
+    pub(crate) states: BTreeMap<&'static str, Vec<FileState>>,
+    pub(crate) requests: Vec<Request>,
+    pub(crate) disruptions: Vec<Disruption>,
+    /// Each file that the store's notification has expired, on which node, from and until when.
+    pub(crate) notifications: Vec<(&'static str, NodeIndex, Moment, Moment)>,
+    /// The file that each value of the commit file names.
+    pub(crate) commits: BTreeMap<u64, &'static str>,
+    /// Faults and messages, with the key that they concern or an empty one.
+    pub(crate) notes: Vec<(Moment, String, String)>,
+}
+
+impl History {
+    /// Returns one line for each event whose moment and key are wanted.
+    pub(crate) fn describe(&self, is_wanted: impl Fn(Moment, &str) -> bool) -> String {
+        let mut lines = self.notes.clone();
+        for (key, states) in &self.states {
+            lines.extend(states[1..].iter().map(|FileState { value, since, writer }| {
+                let writer = writer.map_or("outside".to_owned(), |node| format!("n{node}"));
+                (*since, (*key).to_owned(), format!("STORE {key} = {value:?} by {writer}"))
+            }));
+        }
+        for (number, Request { node, name, key, begin, end, .. }) in
+            self.requests.iter().enumerate()
+        {
+            let request = format!("n{node} #{number} {name} {key}");
+            lines.push((*begin, (*key).to_owned(), request.clone()));
+            lines.extend(
+                end.iter().map(|(at, it)| (*at, (*key).to_owned(), format!("{request} -> {it:?}"))),
+            );
+        }
+        lines.retain(|(at, key, _)| is_wanted(*at, key));
+        lines.sort();
+        lines.iter().fold(String::new(), |mut text, (at, _, line)| {
+            _ = writeln!(text, "{:6} {line}", at.ms);
+            text
+        })
+    }
+}
+
+impl Request {
+    pub(crate) fn is_pending(&self) -> bool {
+        self.end.is_none() && !self.is_lost
+    }
+}

@@ -1,0 +1,141 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A real worker and its client, which run only when the simulation tells them to.
+//!
+//! Each node has a runtime of its own, so a freeze is a runtime that is not driven, and a crash is
+//! one that is dropped. Its one blocking thread is held at a gate, and runs only while the
+//! simulation waits for it.
+
+use std::{
+    path::Path,
+    sync::{Arc, mpsc},
+    time::Duration,
+};
+
+use larder_client::{Filesystem, FilesystemParts};
+use larder_core::{ByteSize, Clock, MemoryBudget, Metrics, StoreKind, UnixMillis};
+use larder_pages::{DirectoryOptions, PageStoreOptions};
+use larder_protocol::{mounts::MountRecord, wire::service::Services};
+use larder_ufs::mount::MountedStore;
+use larder_worker::{OpenedMount, Worker, WorkerParts};
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::Notify,
+};
+
+use crate::{
+    history::NodeIndex,
+    network::{Endpoint, Network, id},
+    store::{ModelStore, StoreClient},
+    workload::mount_name,
+    world::{START, World},
+};
+
+/// A running node. Dropping it is a crash.
+pub(crate) struct Node {
+    /// Dropped first, because the runtime waits for its blocking thread.
+    gate: mpsc::Sender<()>,
+    runtime: Runtime,
+    is_idle: Arc<Notify>,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) clock: Clock,
+    ran_at_ms: u64,
+}
+
+impl Node {
+    /// Starts a node on the state in `directory`, with its wall clock `skew_ms` ahead.
+    pub(crate) fn start(
+        (world, store): (&Arc<World>, &Arc<ModelStore>),
+        node: NodeIndex,
+        directory: &Path,
+        skew_ms: i64,
+    ) -> Self {
+        let is_idle = Arc::new(Notify::new());
+        let on_park = Arc::clone(&is_idle);
+        let runtime = Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .on_thread_park(move || on_park.notify_one())
+            .build()
+            .expect("a runtime without I/O can be built");
+        let gate = close_gate(&runtime, None);
+        let ran_at_ms = world.lock().now.ms;
+        let clock = Clock::manual(UnixMillis(START.0 + ran_at_ms.cast_signed()));
+        clock.step_wall(skew_ms);
+        let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
+        let record = mount_record(world);
+        let storage = MountedStore::bare(Arc::new(StoreClient { store: Arc::clone(store), node }));
+        let cache =
+            DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(64 << 20) };
+        let entered = runtime.enter();
+        let worker = Worker::open(WorkerParts {
+            id: id(node),
+            metadata: directory.join("meta"),
+            pages: PageStoreOptions { directories: vec![cache], fill_threads: 0, ..<_>::default() },
+            stores: vec![OpenedMount { record: record.clone(), storage }],
+            rules: Vec::new(),
+            budget: budget.clone(),
+            clock: clock.clone(),
+            metrics: Arc::clone(&metrics),
+        })
+        .expect("the node's directories are usable");
+        worker.set_peers(Arc::new(Network { world: Arc::clone(world), node }));
+        runtime.spawn(worker.keep_peers_consistent());
+        let files = Filesystem::new(FilesystemParts {
+            mounts: vec![record],
+            worker: Services::of(&worker),
+            rights: Arc::default(),
+            budget,
+            clock: clock.clone(),
+            metrics,
+        });
+        drop(entered);
+        let endpoint = Endpoint { runtime: runtime.handle().clone(), worker, files };
+        Self { gate, runtime, is_idle, endpoint, clock, ran_at_ms }
+    }
+
+    /// Runs the node's tasks until all of them wait.
+    pub(crate) fn run(&mut self, now_ms: u64) {
+        if now_ms > self.ran_at_ms {
+            self.clock.advance(Duration::from_millis(now_ms - self.ran_at_ms));
+            self.ran_at_ms = now_ms;
+        }
+        self.runtime.block_on(self.is_idle.notified());
+    }
+
+    /// Does the disk work that the node has queued, and runs the tasks that waited for it.
+    pub(crate) fn run_disk(&mut self, now_ms: u64) {
+        self.run(now_ms);
+        self.runtime.block_on(async { self.endpoint.worker.run_fills() });
+        self.gate = close_gate(&self.runtime, Some(&self.gate));
+        self.run(now_ms);
+    }
+}
+
+/// Queues a task that occupies the blocking thread, opens the `previous` gate, and waits until the
+/// thread has done everything between the two.
+fn close_gate(runtime: &Runtime, previous: Option<&mpsc::Sender<()>>) -> mpsc::Sender<()> {
+    let ((gate, opened), (arrive, arrived)) = (mpsc::channel(), mpsc::channel());
+    runtime.spawn_blocking(move || {
+        _ = arrive.send(());
+        _ = opened.recv();
+    });
+    previous.inspect(|gate| _ = gate.send(()));
+    arrived.recv_timeout(Duration::from_secs(60)).expect("blocking work needs no other thread");
+    gate
+}
+
+fn mount_record(world: &World) -> MountRecord {
+    MountRecord {
+        bucket: None,
+        name: mount_name(),
+        uri: "memory://lake".into(),
+        endpoint: None,
+        freshness: world.settings.freshness.unwrap_or_default(),
+        is_freshness_chosen: world.settings.freshness.is_some(),
+        kind: StoreKind::default(),
+        store_decides: None,
+        is_shared: true,
+        is_writable: true,
+        stale_if_error: None,
+        prices: None,
+    }
+}

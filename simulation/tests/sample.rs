@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs a sample of the simulated histories.
+
+use std::process::{Command, Output};
+
+fn simulate(arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().expect("it starts")
+}
+
+#[test]
+fn simulated_histories_follow_the_model() {
+    let output = simulate(&["--count", "60"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    for seed in 0..4 {
+        let trace = || simulate(&["--seed", &seed.to_string(), "--trace"]).stdout;
+        let first = trace();
+        assert!(first.len() > 10_000 && first == trace(), "seed {seed}");
+    }
+}
