@@ -74,10 +74,8 @@ pub(crate) struct Mount {
 /// Requests that started before and after a change of the mount's settings share it.
 #[derive(Debug)]
 pub(crate) struct MountHistory {
-    /// Distinguishes this use of the name from earlier and later ones in this process.
-    pub(crate) incarnation: u32,
     /// Incremented by each free or purge, so that listings cached earlier are no longer used. The
-    /// upper half is the incarnation.
+    /// upper half tells this use of the name from earlier and later ones in this process.
     pub(crate) generation: AtomicU64,
     /// The [`Timestamp`] of the last free or purge.
     freed_at: AtomicI64,
@@ -96,7 +94,6 @@ pub(crate) struct MountHistory {
 impl MountHistory {
     pub(super) fn new(incarnation: u32) -> Self {
         Self {
-            incarnation,
             generation: AtomicU64::new(u64::from(incarnation) << 32),
             freed_at: AtomicI64::new(0),
             distrusted_at: AtomicI64::new(0),

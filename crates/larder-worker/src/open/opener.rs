@@ -4,7 +4,7 @@
 //! Fresh metadata is served from the metadata cache. Otherwise, concurrent callers share one
 //! request to the backing store ([`super::store`]).
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use larder_core::{
     Clock, Error, ErrorKind, FileStatus, Freshness, Path, Result,
@@ -31,8 +31,9 @@ const OPEN_ATTEMPTS_MAX: u32 = 3;
 pub(crate) struct Opener {
     /// In-flight opens, keyed by file and by the peer they are delegated to, if any. The peer is
     /// part of the key to avoid a deadlock: an open received from a peer must never join an open
-    /// that is itself waiting for a peer. The last part is the mount's incarnation.
-    open_flights: SingleFlight<(Path, Option<WorkerId>, u32), ResolvedFile>,
+    /// that is itself waiting for a peer. The last part is the mount's generation, so that no open
+    /// joins one from before a purge.
+    open_flights: SingleFlight<(Path, Option<WorkerId>, u64), ResolvedFile>,
     pub(super) pages: Arc<PageStore>,
     pub(super) clock: Clock,
     pub(super) metadata: Arc<MetadataCache>,
@@ -83,7 +84,7 @@ impl Opener {
         }
         for attempt in 0..OPEN_ATTEMPTS_MAX {
             let (this, file) = (Arc::clone(self), file());
-            let key = (path.clone(), owner, mount.history.incarnation);
+            let key = (path.clone(), owner, mount.history.generation.load(Ordering::SeqCst));
             let mut is_own = false;
             let work = |priority| {
                 is_own = true;
