@@ -8,7 +8,7 @@ import time
 
 import deltalake
 import pytest
-from conftest import FULL, until
+from conftest import FULL, rounds, until
 from lakehouse import Delta, Iceberg, fetched, rows
 from nodes import Cluster
 from stores import mount
@@ -213,9 +213,10 @@ def test_a_query_on_any_node_needs_few_requests_and_sees_each_commit(site, kind)
     table, name = kind(site), "lake" if kind is Delta else site.bucket
     for first in range(0, 800, 100):
         table.append(rows(first))
-    nodes = start_cluster(site, name, more='freshness = "1s"')
+    nodes = start_cluster(site, name)
     nodes[0].cli("load", "--table", f"/{name}/t")
-    time.sleep(1.1)
+    # In the full check, the default freshness expires first.
+    time.sleep(rounds(0, 61))
     for node in nodes:
         site.proxy.reset()
         before = len(site.proxy.log.read_text().splitlines())
@@ -261,13 +262,14 @@ def test_commits_and_a_new_table_of_the_same_name_are_seen_at_once(site, tmp_pat
     assert ids() == [[50]] * 2
 
 
-def test_pointers_are_revalidated_and_generated_names_are_not(site, tmp_path):
+@pytest.mark.parametrize("settings", [{}, {"freshness": "1s"}])
+def test_pointers_are_revalidated_and_generated_names_last_a_day_unless_a_freshness_is_set(site, tmp_path, settings):
     unique = "part-00000-d2c639aa-8816-431a-aaf6-d3fe2512ff61-c000.parquet"
     other = "d2c639aa-8816-431a-aaf6-d3fe2512ff61.parquet"
     rules = '[[rules]]\npath = "/lake/plain"\ntable = "none"\n[[rules]]\npath = "/lake/own"\ntable = "iceberg"\n'
-    larder = start(site, rules, freshness="1s", fuse=tmp_path / "mnt")
-    expected = {"t/metadata/version-hint.text": b"2", f"t/{unique}": b"1", f"t/{other}": b"2",
-                f"plain/{unique}": b"2", f"own/{other}": b"1"}
+    larder = start(site, rules, fuse=tmp_path / "mnt", **settings)
+    expected = {"t/metadata/version-hint.text": False, f"t/{unique}": True, f"t/{other}": False,
+                f"plain/{unique}": False, f"own/{other}": True}
 
     def read(key):
         return larder.s3.get_object(Bucket="lake", Key=key)["Body"].read()
@@ -280,8 +282,12 @@ def test_pointers_are_revalidated_and_generated_names_are_not(site, tmp_path):
     for key in [*expected, "t/metadata/v2.metadata.json"]:
         site.put(key, b"2")
     assert (following.exists(), hint.read_bytes()) == (True, b"2")
-    time.sleep(1.1)
-    assert {key: read(key) for key in expected} == expected
+    for key, is_generated in expected.items():
+        lasts_a_day = "allows 86400 s" in larder.cli("explain", f"/lake/{key}").stdout
+        assert lasts_a_day == (is_generated and not settings), key
+    if settings:
+        time.sleep(1.1)
+        assert {read(key) for key in expected} == {b"2"}
 
 
 @FULL
