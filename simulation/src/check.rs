@@ -83,7 +83,10 @@ impl Checker<'_> {
         };
         match result {
             Ok(Answer::Cached(values) | Answer::Current(values)) => {
-                let is_current = matches!(result, Ok(Answer::Current(_)));
+                // If the store fails, a listing falls back to a page that is still fresh.
+                let may_fall_back =
+                    self.settings.store_errors > 0 && request.name.starts_with("List");
+                let is_current = matches!(result, Ok(Answer::Current(_))) && !may_fall_back;
                 values.iter().try_for_each(|it| self.check_value(request, *end, *it, is_current))
             }
             Ok(Answer::Replaced(key, old, _)) if !during(key).iter().any(|it| it.value == *old) => {
