@@ -47,7 +47,7 @@ pub(crate) enum Answer {
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub(crate) node: NodeIndex,
-    /// How often the node had started.
+    /// The node's incarnation, which each restart increments.
     pub(crate) run: u32,
     pub(crate) name: String,
     pub(crate) key: &'static str,

@@ -126,7 +126,8 @@ impl Lister {
         Ok(reply)
     }
 
-    /// Records a cached page for a planner. Returns `false` if it must not be served.
+    /// Records the versions that a cached page shows to a query engine. Returns `false` if the
+    /// page must be fetched again instead.
     fn record_served(&self, mount: &Mount, request: &ListRequest, listed: &CachedListing) -> bool {
         // A change that comes between the lookup and the record would not lift the record.
         let _learning = mount.history.lock();

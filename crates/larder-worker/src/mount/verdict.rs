@@ -46,7 +46,7 @@ pub(crate) struct Evidence {
     pub(crate) is_freshness_chosen: bool,
     /// Until when any file of the mount may have changed unnoticed.
     pub(crate) distrusted: UnixMillis,
-    /// When the newest file that was seen on the mount may have been written.
+    /// Negative entries from before this time are stale: a newer file was seen on the mount.
     pub(crate) watermark: UnixMillis,
 }
 

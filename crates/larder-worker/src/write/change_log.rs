@@ -13,7 +13,7 @@ const CHANGES_MAX: usize = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
     changes: VecDeque<(Timestamp, Path)>,
-    /// The time of the last change that has been dropped.
+    /// The time of the newest entry that was evicted. The log is complete after it.
     dropped: Timestamp,
     changed_mounts: BTreeSet<MountName>,
     /// For each peer that has been seen, the time of the first change that it has missed, if any.
