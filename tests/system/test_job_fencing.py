@@ -4,12 +4,12 @@
 import json
 import shutil
 import signal
-import subprocess
 
 import pytest
-from conftest import Proxy, stop_all
-from nodes import Cluster, others, until
-from test_cluster_cut import Far, Machines, run
+from conftest import Proxy
+from machines import Machines
+from nodes import Cluster, until
+from stores import mount
 from two_stores import jobs
 
 FILES = 300
@@ -139,26 +139,9 @@ def test_one_node_of_two_goes_on_once_the_other_is_forgotten(make_nodes, store):
 @pytest.fixture
 def far_nodes(store, tmp_path):
     """Three nodes in network namespaces of their own, and those namespaces."""
-    if subprocess.run(["unshare", "--net", "true"], check=False).returncode:
-        pytest.skip("no network namespaces here")
-    nodes = []
-    with Machines(3) as machines:
-        try:
-            for number in range(3):
-                config = (
-                    f'[cluster]\nlisten = "{machines.address(number)}:9712"\nkey_file = "{tmp_path}/key"\n'
-                    f'join = ["{machines.address(0)}:9712"]\n'
-                    f'[[mount]]\nname = "slow"\nuri = "file://{store}"\nshared = true\n{SLOW}\n'
-                )
-                (directory := tmp_path / str(number)).mkdir()
-                prefix = ["ip", "netns", "exec", machines.of(number)]
-                nodes.append(Far(directory, {}, {}, config=config, prefix=prefix, writable=["slow"]))
-                nodes[-1].host = machines.address(number)
-                nodes[-1].start()
-            until(lambda: all(others(node) == ["ok", "ok"] for node in nodes))
-            yield nodes, machines
-        finally:
-            stop_all(nodes)
+    mounts = mount(f"file://{store}", "slow", shared=True, writable=True) + SLOW
+    with Machines(3) as machines, machines.cluster(tmp_path, mounts) as nodes:
+        yield nodes, machines
 
 
 def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
@@ -172,7 +155,6 @@ def test_a_node_that_is_cut_off_is_named_and_stops_by_itself(far_nodes, store):
     until(lambda: report(nodes[1], job)["state"] == "stopped")
     count = left(store)
     until(lambda: "majority" in report(nodes[0], job).get("waiting", ""))
-    for number in range(3):
-        run(f"ip -n {machines.of(number)} route flush type blackhole")
+    machines.heal()
     until(lambda: nodes[1].cli("jobs", "stop", job, check=False).returncode == 0)
     assert left(store) == count > 0 and report(nodes[0], job)["state"] == "stopped"

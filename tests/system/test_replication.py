@@ -8,9 +8,10 @@ import subprocess
 
 import pytest
 from conftest import BINARIES, FULL, ROOT, stop_all
+from machines import Machines
 from named_keys import allow, client, code, give, pair_of
 from nodes import others, until
-from test_cluster_cut import Far, Machines, run
+from stores import mount
 from test_purge import MARK, holds
 
 EVERYTHING = [allow("s3:*")]
@@ -61,28 +62,10 @@ def loads(node):
 @pytest.fixture
 def far_nodes(tmp_path):
     """Two nodes in network namespaces of their own, and those namespaces."""
-    if subprocess.run(["unshare", "--net", "true"], check=False).returncode:
-        pytest.skip("no network namespaces here")
     (tmp_path / "store").mkdir()
-    (tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
-    nodes = []
-    with Machines(2) as machines:
-        try:
-            for number in range(2):
-                config = (
-                    f'[cluster]\nlisten = "{machines.address(number)}:9712"\nkey_file = "{tmp_path}/key"\n'
-                    f'join = ["{machines.address(0)}:9712"]\n'
-                    f'[[mount]]\nname = "lake"\nuri = "file://{tmp_path}/store"\nshared = true\n'
-                )
-                (tmp_path / str(number)).mkdir()
-                prefix = ["ip", "netns", "exec", machines.of(number)]
-                nodes.append(Far(tmp_path / str(number), {}, {}, config=config, prefix=prefix))
-                nodes[-1].host = machines.address(number)
-                nodes[-1].start()
-            until(lambda: all(others(node) == ["ok"] for node in nodes))
-            yield nodes, machines
-        finally:
-            stop_all(nodes)
+    mounts = mount(f"file://{tmp_path}/store", shared=True)
+    with Machines(2) as machines, machines.cluster(tmp_path, mounts) as nodes:
+        yield nodes, machines
 
 
 def test_key_changes_on_both_sides_of_a_partition_are_merged(far_nodes):
@@ -102,8 +85,7 @@ def test_key_changes_on_both_sides_of_a_partition_are_merged(far_nodes):
     unconfirmed(right, "set", "renewed", "--requests-per-second", "500")
     unconfirmed(right, "add", "right")
     assert is_valid(right, rotated)
-    for number in range(2):
-        run(f"ip -n {machines.of(number)} route del blackhole {machines.address(1 - number)}/32")
+    machines.heal()
     until(lambda: keys(left) == keys(right))
     assert sorted(keys(left)) == ["kept", "left", "renewed", "right"]
     for node in nodes:
