@@ -6,6 +6,7 @@ import contextlib
 import os
 import signal
 import socket
+import time
 
 from stores import mount
 
@@ -57,3 +58,16 @@ def test_explain_knows_that_an_absence_of_an_earlier_process_is_checked_again(la
     larder.stop()
     larder.start()
     assert "queries the store" in larder.cli("explain", "/lake/missing").stdout
+
+
+def test_a_change_of_mode_does_not_replace_the_attributes_of_a_newer_version(origin, bucket, lake):
+    """Ceph ignores the condition on the source of a copy."""
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=b"old", Metadata={"of": "old"})
+    with (lake / "file").open("r+b") as file:
+        time.sleep(1.1)
+        origin.s3.put_object(Bucket=bucket, Key="file", Body=b"new", Metadata={"of": "new"})
+        os.fchmod(file.fileno(), 0o600)
+        with contextlib.suppress(OSError):
+            os.fsync(file.fileno())
+    reply = origin.s3.get_object(Bucket=bucket, Key="file")
+    assert reply["Body"].read().decode() == reply["Metadata"]["of"]

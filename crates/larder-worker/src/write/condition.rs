@@ -25,9 +25,9 @@ use larder_ufs::{
 
 use crate::{foundation::Foundation, metadata::MetadataCache, mount::Mount, resources::Resources};
 
-/// Maximum age of a cached "not found" that counts as recent. Programs usually check for a file
-/// just before creating it.
-const RECENT_NOT_FOUND_AGE: Duration = Duration::from_secs(1);
+/// Maximum age of an answer that counts as part of the current operation. Callers usually ask the
+/// store about a file just before they create or copy it.
+const RECENT_ANSWER_AGE: Duration = Duration::from_secs(1);
 
 /// Largest conditional S3 upload whose precondition is always checked before the upload. A larger
 /// one is checked at its end if the store does not enforce the precondition.
@@ -79,7 +79,7 @@ impl PreconditionChecker {
     ) -> Option<Precondition> {
         let is_likely_absent = match only_if? {
             Precondition::Unique => true,
-            Precondition::Absent => is_bulk || self.was_recently_absent(path),
+            Precondition::Absent => is_bulk || self.recent_answer(path) == Some(PathState::Absent),
             Precondition::Matches(_) => return only_if.cloned(),
         };
         if !is_likely_absent {
@@ -191,7 +191,7 @@ impl PreconditionChecker {
 
     /// Checks that the source of a copy still has the expected version, since a store may copy
     /// whichever version it has. Amazon S3 enforces the expected version, but Ceph does not. An
-    /// S3-compatible store is therefore queried too, unless the cached version is the expected one.
+    /// S3-compatible store is therefore queried too, unless it has just reported that version.
     /// For a mounted directory, changed permissions or a new hard link do not count as a new
     /// version.
     ///
@@ -205,8 +205,8 @@ impl PreconditionChecker {
     ) -> Result<()> {
         let is_expected =
             |state| matches!(state, PathState::Present(it) if it.version == expected.version);
-        if mount.storage.is_s3()
-            && self.metadata.cached_metadata(path).is_some_and(|it| is_expected(it.state))
+        if mount.storage.enforces_copy_source()
+            || (mount.storage.is_s3() && self.recent_answer(path).is_some_and(is_expected))
         {
             return Ok(());
         }
@@ -220,10 +220,8 @@ impl PreconditionChecker {
         Err(Error::stale(format!("precondition failed: {path} has changed")))
     }
 
-    fn was_recently_absent(&self, path: &Path) -> bool {
-        self.metadata.cached_metadata(path).is_some_and(|known| {
-            known.state == PathState::Absent
-                && self.clock.steady().since(known.checked_at) <= RECENT_NOT_FOUND_AGE
-        })
+    fn recent_answer(&self, path: &Path) -> Option<PathState> {
+        let known = self.metadata.cached_metadata(path)?;
+        (self.clock.steady().since(known.checked_at) <= RECENT_ANSWER_AGE).then_some(known.state)
     }
 }
