@@ -20,7 +20,7 @@ use larder_client::{FileHandle, Filesystem, Node, directory, message::StatReques
 use larder_core::{Error, FileStatus, MountName, Path, Result};
 
 use crate::{
-    attribute::{MOUNT_TTL, entry_ttl},
+    attribute::{MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
     inode::Inode,
     program::current_grant,
 };
@@ -135,11 +135,17 @@ impl Namespace {
     }
 
     fn ttl(&self, inode: &Inode, age: Duration) -> Duration {
-        match inode {
-            Inode::Directory(path) | Inode::File(path, _) => {
-                entry_ttl(self.filesystem.lifetime(path, age))
+        let (path, ttl_if_writable) = match inode {
+            Inode::Directory(path) => (path, WRITABLE_DIRECTORY_TTL),
+            Inode::File(path, _) => (path, Duration::ZERO),
+            Inode::Root | Inode::Draft(_) => return Duration::ZERO,
+        };
+        // Any node may change a writable mount, and the kernel prunes no name that is in use.
+        match self.filesystem.lifetime(path, age) {
+            lifetime if lifetime < Duration::MAX && self.filesystem.is_writable(&path.mount) => {
+                lifetime.min(ttl_if_writable)
             }
-            Inode::Root | Inode::Draft(_) => Duration::ZERO,
+            lifetime => entry_ttl(lifetime),
         }
     }
 
