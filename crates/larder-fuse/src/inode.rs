@@ -165,6 +165,8 @@ struct InodeEntry {
     slot: Slot,
     inode: Arc<Inode>,
     lookups: u64,
+    /// Whether the kernel has read all of the file into its page cache.
+    has_pages: bool,
     /// Boxed because few inodes have any.
     times: Option<Box<InodeTimes>>,
 }
@@ -230,7 +232,8 @@ impl InodeTable {
                 retired.push((number, inode.clone()));
             }
             let (lookups, inode) = (slot.counter(), Arc::new(inode));
-            self.shard(number).insert(number, InodeEntry { slot, inode, lookups, times });
+            let entry = InodeEntry { slot, inode, lookups, has_pages: false, times };
+            self.shard(number).insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);
         }
         for Record { key: hash, slot } in records.take(RecordKind::Alias) {
@@ -301,6 +304,7 @@ impl InodeTable {
         };
         self.set_alias(hash, number);
         let before = std::mem::replace(&mut entry.inode, Arc::new(inode));
+        entry.has_pages = false;
         entry.write(&self.journal, number);
         if before.number() != hash {
             self.remove_alias(before.number(), number);
@@ -330,6 +334,16 @@ impl InodeTable {
 
     fn aliases_mut(&self) -> RwLockWriteGuard<'_, HashMap<u64, (u64, Slot)>> {
         self.aliases.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn has_pages(&self, number: u64) -> bool {
+        self.shard(number).get(&number).is_some_and(|entry| entry.has_pages)
+    }
+
+    pub(crate) fn set_has_pages(&self, number: u64) {
+        if let Some(entry) = self.shard(number).get_mut(&number) {
+            entry.has_pages = true;
+        }
     }
 
     pub(crate) fn times(&self, number: u64) -> InodeTimes {
@@ -369,7 +383,7 @@ impl InodeTable {
         let mut shard = self.shard(number);
         let Some(entry) = shard.get_mut(&number) else {
             let (slot, inode) = (Slot::default(), Arc::new(inode.clone()));
-            let mut entry = InodeEntry { slot, inode, lookups: 1, times: None };
+            let mut entry = InodeEntry { slot, inode, lookups: 1, has_pages: false, times: None };
             entry.write(&self.journal, number);
             shard.insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);

@@ -32,7 +32,7 @@ use crate::{
 
 const LOOKUP: FuseOperation = FuseOperation("lookup");
 const GETATTR: FuseOperation = FuseOperation("getattr");
-const READ: FuseOperation = FuseOperation("read");
+pub(crate) const READ: FuseOperation = FuseOperation("read");
 const OPENDIR: FuseOperation = FuseOperation("opendir");
 const READDIR: FuseOperation = FuseOperation("readdir");
 const READDIRPLUS: FuseOperation = FuseOperation("readdirplus");
@@ -71,10 +71,10 @@ impl Filesystem for FuseServer {
         let program = CallingProcess::of(req);
         let work = async move {
             let name = EntryName { parent: parent.0, name: &name };
-            if tree.pending_changes.has_retries() {
-                Box::pin(tree.protect_retry(program, name)).await;
-            }
-            let resolved = tree.lookup_visible(name).await?;
+            let resolved = match tree.pending_changes.has_retries() {
+                true => Box::pin(tree.lookup_in_retry(program, name)).await?,
+                false => tree.lookup_visible(name).await?,
+            };
             Ok((tree, resolved))
         };
         self.executor.run(LOOKUP.by(program), METADATA_TIMEOUT, work, move |result| match result {
@@ -137,9 +137,14 @@ impl Filesystem for FuseServer {
                 return reply.error(failed.err().map_or(Errno::EIO, |code| code.errno));
             }
         };
+        let is_buffered = may_be_read_around(flags, lock_owner);
+        let held =
+            open.as_ref().and_then(|it| self.tree.read_held(it, (offset, size), is_buffered));
+        if let Some(bytes) = held {
+            return reply.data(bytes);
+        }
         let permits = Arc::clone(&file.read_permits);
-        let open = open.filter(|_| may_be_read_around(flags, lock_owner));
-        let buffered = open.map(|open| (open, program.task()));
+        let buffered = open.filter(|_| is_buffered).map(|open| (open, program.task()));
         let reads = Arc::clone(&self.tree).read(file, offset, size, buffered);
         self.executor.run_read(READ.by(program), permits, reads, |result| match result {
             Ok(Some(buffer)) => reply.data(buffer.as_slice()),

@@ -7,7 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use fuser::{
-    FileHandle, FopenFlags, Generation, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyOpen,
+    Errno, FileHandle, FopenFlags, Generation, INodeNo, OpenAccMode, OpenFlags, ReplyCreate,
+    ReplyOpen,
 };
 use larder_client::ReadMedium;
 use larder_staging::OpenMode;
@@ -16,14 +17,15 @@ use rustix::fs::OFlags;
 use crate::{
     authorization::EntryAction,
     changes::IfExists,
+    errno::ErrnoCode,
     executor::FuseOperation,
     inode::Inode,
-    kernel::FuseServer,
+    kernel::{FuseServer, READ},
     kernel_writes::{CREATE, permissions},
     open_file::DraftHandle,
     passthrough::BackingFile,
     program::{CallingProcess, with_grant},
-    tree::{DRAFT_HANDLE_BASE, OwnedEntryName, Tree, name},
+    tree::{DRAFT_HANDLE_BASE, OwnedEntryName, PendingOpen, Tree, name},
 };
 
 const OPEN: FuseOperation = FuseOperation("open");
@@ -43,19 +45,52 @@ impl FuseServer {
         };
         let direct = OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT);
         let medium = if direct { ReadMedium::Disk } else { ReadMedium::Memory };
-        let (tree, executor) = (Arc::clone(&self.tree), Arc::clone(&self.executor));
-        let work = async move { Ok((Arc::clone(&tree), tree.open(ino.0, medium, program).await?)) };
-        self.executor.run(OPEN.by(program), Duration::MAX, work, move |result| match result {
-            Ok((tree, opening)) => {
-                let (number, backing) = tree.confirm_open(opening);
-                if backing.is_some() {
-                    executor.count(PASSTHROUGH, "ok");
-                    executor.poll_or_spawn(tree.count_passthrough(number));
-                }
-                reply_stored(&tree, (number, ino), backing.as_deref(), reply);
-            }
-            Err(code) => reply.error(code.errno),
+        let (tree, server) = (Arc::clone(&self.tree), self.clone());
+        let work = async move { tree.open(ino.0, medium, program).await };
+        self.executor.run(OPEN.by(program), Duration::MAX, work, move |opened| match opened {
+            Ok(opening) => server.read_if_small((program, ino), opening, reply),
+            failed => server.reply_open((program, ino), failed, reply),
         });
+    }
+
+    /// Reads a small file before its open is answered.
+    fn read_if_small(
+        self,
+        call: (CallingProcess, INodeNo),
+        opening: PendingOpen,
+        reply: ReplyOpen,
+    ) {
+        let Some(length) = self.tree.length_to_hold(&opening.file) else {
+            return self.reply_open(call, Ok(opening), reply);
+        };
+        let (stored, executor) = (Arc::clone(&opening.file.stored), Arc::clone(&self.executor));
+        let permits = Arc::clone(&stored.read_permits);
+        let reads = Arc::clone(&self.tree).read(stored, 0, length, None);
+        executor.run_read(READ.by(call.0), permits, reads, move |read| {
+            if let Ok(Some(buffer)) = &read {
+                self.tree.hold(&opening.file, buffer.as_slice().to_vec().into());
+            }
+            self.reply_open(call, read.map(|_| opening), reply);
+        });
+    }
+
+    fn reply_open(
+        &self,
+        (program, ino): (CallingProcess, INodeNo),
+        opened: Result<PendingOpen, ErrnoCode>,
+        reply: ReplyOpen,
+    ) {
+        let is_stale = opened.as_ref().is_err_and(|code| code.errno == Errno::ESTALE);
+        self.tree.finish_open((program, ino.0), None, is_stale);
+        let (number, backing) = match opened {
+            Ok(opening) => self.tree.confirm_open(opening),
+            Err(code) => return reply.error(code.errno),
+        };
+        if backing.is_some() {
+            self.executor.count(PASSTHROUGH, "ok");
+            self.executor.poll_or_spawn(self.tree.count_passthrough(number));
+        }
+        reply_stored(&self.tree, (number, ino), backing.as_deref(), reply);
     }
 
     /// Answers a resent open with the handle that a previous process opened for it. If there is

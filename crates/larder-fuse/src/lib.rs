@@ -16,13 +16,13 @@
 //!   in the store.
 //! - **Every open applies the mount's freshness rule** (a local lookup if the cache is warm). If
 //!   the file has changed since its name was looked up, the open returns `ESTALE` and the kernel
-//!   transparently repeats the lookup and opens the new inode. The program sees the error only if
-//!   the file is overwritten twice within one `open(2)`.
+//!   transparently repeats the lookup and opens the new inode.
 //! - **A file that is being written is also one inode**, from the first open for writing to the
 //!   last close. Its data is staged on local disk and uploaded on `fsync` and `close`, which wait
 //!   for the upload. The inode then refers to the new version.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
-//!   mount are cached for an hour, and `always` disables the caching.
+//!   mount are cached for an hour, and `always` disables the caching. The names of other files on a
+//!   writable mount are not cached, because the kernel cannot be made to drop one that is in use.
 //! - Stores have no directory timestamps, so a directory reports the mount time, or the time of the
 //!   last change to its entries made through this mount.
 //! - The `user.larder.*` extended attributes expose a file's cache state.
@@ -45,6 +45,7 @@
 //! - `mount_watch`: whether programs still reach the mount.
 //! - `listing` and `readdir`: open directories and their entries.
 //! - `open_file` and `reopen`: open files, and those of a previous process.
+//! - `open_retry` and `small_files`: opens and reads that race with a replacement.
 //! - `faults`: random page faults in mapped files.
 //! - `passthrough`: files that the kernel reads directly.
 //!
@@ -83,6 +84,7 @@ mod mountpoint;
 mod namespace;
 mod negotiate;
 mod open_file;
+mod open_retry;
 mod open_table;
 mod passthrough;
 mod prefault;
@@ -95,6 +97,7 @@ mod reopen;
 mod server_builder;
 mod session;
 mod settings;
+mod small_files;
 mod timing;
 mod tree;
 mod write_state;

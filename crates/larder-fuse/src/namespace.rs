@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
-use larder_core::{Error, FileStatus, MountName, Path, Result};
+use larder_core::{Error, ErrorKind, FileStatus, MountName, Path, Result};
 
 use crate::{
     attribute::{MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
@@ -107,16 +107,17 @@ impl Namespace {
     /// Opens the version that `inode` refers to.
     ///
     /// # Errors
-    /// `Stale` if the mount's freshness rule selects another version. The kernel then repeats the
-    /// lookup and finds that version.
+    /// `Stale` if the mount's freshness rule selects another version, or none. The kernel then
+    /// repeats the lookup, and may create the file.
     pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {
         let Inode::File(path, status) = inode else {
             return Err(Error::is_a_directory("cannot open a directory as a file"));
         };
         self.filesystem.throttle(&current_grant()).await?;
-        let handle = self.filesystem.open(&current_grant(), path).await?;
-        if handle.status().version == status.version {
-            return Ok(handle);
+        match self.filesystem.open(&current_grant(), path).await {
+            Ok(handle) if handle.status().version == status.version => return Ok(handle),
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
         }
         let mut disputed = self.lock();
         if disputed.len() >= DISPUTED_MAX {

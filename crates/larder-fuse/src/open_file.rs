@@ -18,6 +18,7 @@ use crate::{
     faults::FaultFilter,
     process::ProcessTask,
     program::CallingProcess,
+    small_files::HeldBytes,
     tree::{DRAFT_HANDLE_BASE, Tree},
 };
 
@@ -67,6 +68,7 @@ pub(crate) struct OpenFile {
     user: u32,
     /// A local copy of the data, made before the version is replaced or removed in the store.
     pub(crate) copy: OnceLock<Arc<StagedFile>>,
+    pub(crate) held: OnceLock<HeldBytes>,
     pub(crate) faults: FaultFilter,
 }
 
@@ -95,8 +97,8 @@ impl OpenFile {
         permits: Arc<Semaphore>,
     ) -> Self {
         let stored = Arc::new(StoredFile { handle, read_permits: permits });
-        let (copy, faults) = (OnceLock::new(), FaultFilter::default());
-        Self { record: HandleSlot::default(), stored, number, inode, user, copy, faults }
+        let (record, copy, held, faults) = Default::default();
+        Self { record, stored, number, inode, user, copy, held, faults }
     }
 
     /// Journals the file. Call this before the open is answered.

@@ -22,6 +22,7 @@ use crate::{
     program::Callers,
     prune::KernelNotifier,
     reopen::DormantFiles,
+    small_files::SmallFileMemory,
     tree::Tree,
     write_state::{DirectoryTimes, EmptiedDirectories, OpenLinks},
 };
@@ -81,6 +82,7 @@ impl ServerBuilder<'_> {
             defaults,
             buffers: Default::default(),
             read_permits: Default::default(),
+            small_files: SmallFileMemory::new(filesystem.budget()),
             declined_inodes: Default::default(),
             inodes: InodeTable::new(filesystem.budget(), journal.clone()),
             cached_mounts: Default::default(),

@@ -28,9 +28,10 @@ use crate::{
     prune::KernelNotifier,
     read_permits::ReadPermits,
     reopen::DormantFiles,
+    small_files::SmallFileMemory,
     write_state::{
-        DirectoryTimes, EmptiedDirectories, OpenLinks, PendingChanges, RecentContentTypes,
-        ScanDetector, WritePermissionCache,
+        DirectoryTimes, EmptiedDirectories, OpenLinks, OpenedEarly, PendingChanges,
+        RecentContentTypes, ScanDetector, WritePermissionCache,
     },
     xattr::Xattrs,
 };
@@ -55,6 +56,7 @@ pub(crate) struct Tree {
     pub(crate) defaults: AttributeDefaults,
     pub(crate) buffers: Arc<ReplyBuffers>,
     pub(crate) read_permits: ReadPermits,
+    pub(crate) small_files: SmallFileMemory,
     pub(crate) declined_inodes: DeclinedInodes,
     pub(crate) inodes: InodeTable,
     pub(crate) cached_mounts: CachedMounts,
@@ -100,7 +102,7 @@ pub(crate) fn name((parent, name): &OwnedEntryName) -> EntryName<'_> {
 #[derive(Debug)]
 pub(crate) struct PendingOpen {
     tree: Arc<Tree>,
-    file: Arc<OpenFile>,
+    pub(crate) file: Arc<OpenFile>,
     is_confirmed: bool,
     /// Set once the open has joined the I/O mode of its inode; holds the backing file, if any.
     mode: Option<IoMode>,
@@ -120,7 +122,7 @@ impl Drop for PendingOpen {
 impl ChangeListener for Tree {
     /// Asks the kernel to prune the inode of a replaced file version, so that the next access looks
     /// the name up again. If a program has the file open, the name stays cached until its TTL
-    /// expires.
+    /// expires, which on a writable mount is zero.
     fn on_replaced(&self, path: &Path, previous: &FileStatus) {
         let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
         if self.inodes.get(number).is_some() {
@@ -215,25 +217,18 @@ impl Tree {
         medium: ReadMedium,
         program: CallingProcess,
     ) -> Result<PendingOpen> {
-        let inode = self.inode(number)?;
-        let opened = self.open_version((number, &inode), medium, program).await;
-        self.finish_open(program, opened)
-    }
-
-    async fn open_version(
-        self: &Arc<Self>,
-        (number, inode): (u64, &Inode),
-        medium: ReadMedium,
-        program: CallingProcess,
-    ) -> Result<PendingOpen> {
-        let changes = self.pending_changes.count();
-        let handle = self.namespace.open(inode).await?;
+        let (inode, changes) = (&*self.inode(number)?, self.pending_changes.count());
+        let OpenedEarly { handle, bytes } = match self.pending_changes.take_opened(program, inode) {
+            Some(opened) => opened,
+            None => OpenedEarly { handle: self.namespace.open(inode).await?, bytes: None },
+        };
         let permits = self.read_permits.for_mount(&handle.path().mount);
         // Add the file to the open-file table first, so that a concurrent replacement or removal
         // sees that it is open.
         let numbers = (program.request.number(), number);
         let file = Arc::new(OpenFile::new(handle, numbers, program.user, permits));
         self.files.insert(file.number, Arc::clone(&file));
+        bytes.into_iter().for_each(|bytes| self.hold(&file, bytes));
         let tree = Arc::clone(self);
         let mut opening = PendingOpen { tree, file, is_confirmed: false, mode: None };
         let handle = opening.file.handle();

@@ -12,7 +12,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{Error, ErrorKind, Path, Result};
+use larder_core::{Error, Path, Result};
 use larder_staging::StagedFile;
 use tokio::task::spawn_blocking;
 
@@ -84,6 +84,9 @@ impl Tree {
         start: ChangeCount,
     ) -> Result<()> {
         let path = file.handle().path();
+        if file.held.get().is_some() {
+            return Ok(());
+        }
         if !self.pending_changes.affects(path) || !self.needs_copy(file) {
             // A whole change may have passed before the file was registered as open.
             if self.pending_changes.may_have_changed(path, start) && file.copy.get().is_none() {
@@ -98,17 +101,6 @@ impl Tree {
         // The change may have made a copy in the meantime.
         let stale = || Error::stale(format!("{path} was replaced while it was being opened"));
         file.copy.get().map(drop).ok_or_else(stale)
-    }
-
-    /// Finishes an open. If it was stale, the kernel will retry it.
-    pub(crate) fn finish_open<T>(&self, program: CallingProcess, opened: Result<T>) -> Result<T> {
-        if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
-            self.pending_changes
-                .expect_retry(program, self.namespace.filesystem().clock().elapsed());
-        } else {
-            self.pending_changes.open_finished(program);
-        }
-        opened
     }
 
     /// If a lookup is part of a retried open, waits for the change to its name that is in progress,

@@ -35,8 +35,6 @@ use crate::{
 
 /// How long a new draft stays reserved while the kernel retries the open that created it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum attempts to open a file that keeps being overwritten.
-const OPEN_ATTEMPTS_MAX: usize = 3;
 
 impl Tree {
     /// Returns the current time, for file timestamps.
@@ -71,7 +69,10 @@ impl Tree {
     ) -> Result<u64> {
         let inode = self.inode(number)?;
         let opened = self.open_inode_to_write((number, &inode), access, program).await;
-        self.finish_open(program, opened)
+        let writer = (access == OpenMode::Write).then(current_grant);
+        let is_stale = opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale);
+        self.finish_open((program, number), writer, is_stale);
+        opened
     }
 
     async fn open_inode_to_write(
@@ -144,23 +145,14 @@ impl Tree {
     /// Revalidates `path`, and returns its current metadata and a handle to that same version.
     async fn open_current(&self, path: &Path) -> Result<(FileStatus, FileHandle)> {
         let filesystem = self.namespace.filesystem();
-        for _ in 0..OPEN_ATTEMPTS_MAX {
-            let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-            let StatReply { status, outcome, .. } =
-                filesystem.stat(&current_grant(), request).await?;
-            if outcome == CacheOutcome::StaleIfError {
-                return Err(Error::unavailable(format!(
-                    "cannot modify {path} while its store is unreachable"
-                )));
-            }
-            let handle = filesystem.open(&current_grant(), path).await?;
-            if handle.status().version == status.version {
-                return Ok((status, handle));
-            }
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        let StatReply { status, outcome, .. } = filesystem.stat(&current_grant(), request).await?;
+        if outcome == CacheOutcome::StaleIfError {
+            return Err(Error::unavailable(format!(
+                "cannot modify {path} while its store is unreachable"
+            )));
         }
-        Err(Error::unavailable(format!(
-            "cannot open {path} for writing: it keeps being overwritten"
-        )))
+        Ok((status.clone(), filesystem.reopen(&current_grant(), path, status)?))
     }
 
     /// Adds an object's tags and ACL to `status`, because an upload replaces them too.

@@ -17,10 +17,12 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use larder_client::{FileHandle, Grant};
 use larder_core::{Clock, Path};
 use tokio::sync::Notify;
 
-use crate::program::CallingProcess;
+use crate::{inode::Inode, program::CallingProcess};
 
 /// Maximum total time that a change waits for retried opens.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -54,9 +56,27 @@ struct PendingState {
     retries: HashMap<u32, Retry>,
 }
 
+/// What a stale open was for.
+#[derive(Debug, Clone)]
+pub(crate) struct OpenTarget {
+    pub(crate) path: Path,
+    /// The grant of an open for writing.
+    pub(crate) writer: Option<Grant>,
+}
+
+/// A file that a lookup has opened for reading, with its content if it is small.
+#[derive(Debug)]
+pub(crate) struct OpenedEarly {
+    pub(crate) handle: FileHandle,
+    pub(crate) bytes: Option<Bytes>,
+}
+
 #[derive(Debug)]
 struct Retry {
     expires: Duration,
+    user: u32,
+    target: OpenTarget,
+    opened: Option<OpenedEarly>,
     /// The path that was looked up last, and the time until which changes to it wait.
     hold: Option<(Path, Duration)>,
 }
@@ -131,8 +151,9 @@ impl PendingChanges {
     }
 
     /// Records that an open by `program` has failed as stale.
-    pub(crate) fn expect_retry(&self, program: CallingProcess, now: Duration) {
-        let retry = Retry { expires: now + RETRY_DELAY_MAX, hold: None };
+    pub(crate) fn expect_retry(&self, program: CallingProcess, target: OpenTarget, now: Duration) {
+        let (expires, user) = (now + RETRY_DELAY_MAX, program.user);
+        let retry = Retry { expires, user, target, opened: None, hold: None };
         self.update_retries(|retries| {
             retries.retain(|_, it| it.is_live(now));
             retries.insert(program.thread, retry)
@@ -142,6 +163,42 @@ impl PendingChanges {
     /// Returns whether any open may still be retried.
     pub(crate) fn has_retries(&self) -> bool {
         self.has_retries.load(Ordering::Acquire)
+    }
+
+    /// Returns what `program` is opening again.
+    pub(crate) fn retry_target(
+        &self,
+        program: CallingProcess,
+        now: Duration,
+    ) -> Option<OpenTarget> {
+        self.with_retry(program, |it| (it.expires > now).then(|| it.target.clone()))
+    }
+
+    /// Keeps the file that a lookup has opened for the retry of `program`.
+    pub(crate) fn keep_for_retry(&self, program: CallingProcess, opened: OpenedEarly) {
+        self.with_retry(program, |it| it.opened.replace(opened));
+    }
+
+    /// Returns `inode` as the lookup of a retry has opened it.
+    pub(crate) fn take_opened(
+        &self,
+        program: CallingProcess,
+        inode: &Inode,
+    ) -> Option<OpenedEarly> {
+        let OpenedEarly { handle, bytes } = self.with_retry(program, |it| it.opened.take())?;
+        let is_same = matches!(inode, Inode::File(path, status)
+            if path == handle.path() && status.version == handle.status().version);
+        is_same.then_some(OpenedEarly { handle, bytes })
+    }
+
+    fn with_retry<T>(
+        &self,
+        program: CallingProcess,
+        visit: impl FnOnce(&mut Retry) -> Option<T>,
+    ) -> Option<T> {
+        let mut state = self.has_retries().then(|| self.lock())?;
+        // All programs outside this PID namespace have the same thread id.
+        state.retries.get_mut(&program.thread).filter(|it| it.user == program.user).and_then(visit)
     }
 
     /// If `program` is retrying an open, holds off changes to `path` until that has finished, for
@@ -247,7 +304,9 @@ mod tests {
         let look_up =
             |program, timeout| pending.hold_for_retry(program, &file, clock.elapsed(), timeout);
         assert!(!look_up(first, TIMEOUT), "an ordinary lookup holds nothing");
-        [first, second].into_iter().for_each(|it| pending.expect_retry(it, clock.elapsed()));
+        let target = || OpenTarget { path: file.clone(), writer: None };
+        let expect_retry = |program| pending.expect_retry(program, target(), clock.elapsed());
+        [first, second].into_iter().for_each(expect_retry);
         // A rename must not wait here: the retry's lookup may be waiting for it.
         drop(pending.begin(vec![file.clone()], &clock).await);
         assert!(look_up(first, TIMEOUT) && look_up(second, TIMEOUT));
@@ -262,7 +321,7 @@ mod tests {
         drop(guard);
         assert!(!pending.affects(&file));
 
-        pending.expect_retry(first, clock.elapsed());
+        expect_retry(first);
         assert!(look_up(first, TIMEOUT));
         clock.advance(TIMEOUT);
         drop(pending.begin(vec![file.clone()], &clock).await);

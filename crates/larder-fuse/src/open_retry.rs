@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Makes the retry of a stale open succeed.
+//!
+//! A lookup and an open are two requests, and the file may be replaced between them. The open then
+//! fails with `ESTALE`, and the kernel repeats both, but only once. So the lookup of the retry does
+//! the work of the open too, and returns the version that it has opened.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use larder_client::{Grant, ReadOptions};
+use larder_core::{FileStatus, Path, Result, page::SMALL_FILE_MAX};
+
+use crate::{
+    inode::Inode,
+    namespace::ResolvedEntry,
+    program::{CallingProcess, current_grant, with_grant},
+    tree::{EntryName, Tree},
+    write_state::{OpenTarget, OpenedEarly},
+};
+
+impl Tree {
+    /// Finishes an open of the inode `number`. If it was stale, the kernel will retry it.
+    pub(crate) fn finish_open(
+        &self,
+        (program, number): (CallingProcess, u64),
+        writer: Option<Grant>,
+        is_stale: bool,
+    ) {
+        let inode = is_stale.then(|| self.inodes.get(number)).flatten();
+        let path = match inode.as_deref() {
+            Some(Inode::File(path, _)) => path.clone(),
+            Some(Inode::Draft(draft)) => draft.path(),
+            _ => return self.pending_changes.open_finished(program),
+        };
+        let now = self.namespace.filesystem().clock().elapsed();
+        self.pending_changes.expect_retry(program, OpenTarget { path, writer }, now);
+    }
+
+    /// Looks up a name for a program that may be retrying an open.
+    pub(crate) async fn lookup_in_retry(
+        self: &Arc<Self>,
+        program: CallingProcess,
+        name: EntryName<'_>,
+    ) -> Result<ResolvedEntry> {
+        self.protect_retry(program, name).await;
+        let resolved = self.lookup_visible(name).await?;
+        let Inode::File(path, listed) = &resolved.inode else { return Ok(resolved) };
+        let now = self.namespace.filesystem().clock().elapsed();
+        let target = self.pending_changes.retry_target(program, now);
+        let inode = match target.filter(|it| it.path == *path && !listed.is_link()) {
+            None => return Ok(resolved),
+            Some(OpenTarget { writer: Some(grant), .. }) => {
+                Inode::Draft(with_grant(grant, self.begin_writing(path, None)).await?)
+            }
+            Some(OpenTarget { writer: None, .. }) => {
+                let opened = self.open_early(path, listed).await?;
+                let status = opened.handle.status().clone();
+                self.pending_changes.keep_for_retry(program, opened);
+                if status.version == listed.version {
+                    return Ok(resolved);
+                }
+                Inode::File(path.clone(), status)
+            }
+        };
+        Ok(ResolvedEntry { inode, ttl: Duration::ZERO })
+    }
+
+    /// Opens the current version of a file. One request gets both version and bytes of a small one.
+    async fn open_early(&self, path: &Path, listed: &FileStatus) -> Result<OpenedEarly> {
+        let (filesystem, grant) = (self.namespace.filesystem(), current_grant());
+        if listed.length > SMALL_FILE_MAX {
+            return Ok(OpenedEarly { handle: filesystem.open(&grant, path).await?, bytes: None });
+        }
+        let stream = filesystem.read(&grant, path, ReadOptions::default()).await?;
+        let handle = filesystem.reopen(&grant, path, stream.head.status.clone())?;
+        if handle.status().length > SMALL_FILE_MAX {
+            return Ok(OpenedEarly { handle, bytes: None });
+        }
+        let chunks: Vec<Bytes> = stream.into_stream().try_collect().await?;
+        Ok(OpenedEarly { handle, bytes: Some(chunks.concat().into()) })
+    }
+}
