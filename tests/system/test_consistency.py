@@ -8,6 +8,7 @@ import signal
 import socket
 import time
 
+import pytest
 from stores import mount
 
 LOG_ENTRY = "t/_delta_log/00000000000000000000.json"
@@ -63,11 +64,66 @@ def test_explain_knows_that_an_absence_of_an_earlier_process_is_checked_again(la
 def test_a_change_of_mode_does_not_replace_the_attributes_of_a_newer_version(origin, bucket, lake):
     """Ceph ignores the condition on the source of a copy."""
     origin.s3.put_object(Bucket=bucket, Key="file", Body=b"old", Metadata={"of": "old"})
-    with (lake / "file").open("r+b") as file:
+    with pytest.raises(OSError, match="Stale"), (lake / "file").open("r+b") as file:
         time.sleep(1.1)
         origin.s3.put_object(Bucket=bucket, Key="file", Body=b"new", Metadata={"of": "new"})
         os.fchmod(file.fileno(), 0o600)
-        with contextlib.suppress(OSError):
-            os.fsync(file.fileno())
+        os.fsync(file.fileno())
     reply = origin.s3.get_object(Bucket=bucket, Key="file")
     assert reply["Body"].read().decode() == reply["Metadata"]["of"]
+
+
+@pytest.fixture
+def two_mounts(make_cluster):
+    return [node.fuse / "lake" for node in make_cluster(2, writable=["lake"], mounted=True).nodes]
+
+
+def append(path, line):
+    with path.open("a") as file:
+        file.write(line)
+
+
+def test_a_file_that_is_open_for_writing_and_saved_hides_no_change(two_mounts):
+    here, there = two_mounts
+    for name, change in [("appended", lambda it: append(it, "there\n")), ("removed", os.unlink)]:
+        with (here / name).open("wb", buffering=0) as holder:
+            holder.write(b"first\n")
+            os.fsync(holder.fileno())
+            change(there / name)
+            assert (name in os.listdir(here)) == (name == "appended")
+            append(here / name, "here\n")
+            assert os.fstat(holder.fileno()).st_size == 6
+    assert (there / "appended").read_text() == "first\nthere\nhere\n"
+    assert (there / "removed").read_text() == "here\n"
+
+
+def test_the_last_close_wins_after_another_node_has_replaced_an_open_file(two_mounts):
+    here, there = two_mounts
+    with (here / "file").open("wb", buffering=0) as holder:
+        holder.write(b"first\n")
+        os.fsync(holder.fileno())
+        (there / "file").write_text("there\n")
+        assert (here / "file").read_text() == "there\n"
+        holder.write(b"last\n")
+    assert [(it / "file").read_text() for it in two_mounts] == ["first\nlast\n"] * 2
+
+
+def test_a_mode_that_is_not_saved_yet_hides_no_change(two_mounts):
+    here, there = two_mounts
+    (here / "file").write_text("first")
+    (here / "file").chmod(0o600)
+    (there / "file").write_text("second")
+    assert (here / "file").read_text() == "second"
+
+
+def test_a_directory_that_is_in_use_gives_way_to_a_file_within_a_second(two_mounts):
+    here, there = two_mounts
+    (there / "name").mkdir()
+    descriptor = os.open(here / "name", os.O_DIRECTORY)
+    try:
+        (there / "name").rmdir()
+        (there / "name").write_text("file")
+        time.sleep(1.1)
+        assert (here / "name").read_text() == "file"
+    finally:
+        os.close(descriptor)

@@ -170,6 +170,7 @@ impl OpenDirectory {
                 if let Some(directory) = &self.directory {
                     let grant = tree.authorize_listing(directory).await?;
                     extra.extend(with_grant(grant, tree.links_in(directory)).await);
+                    tree.displace_replaced_in(directory).await;
                     extra.extend(tree.extra_entries(directory));
                     extra.retain(|name, it| {
                         tree.is_name_visible(

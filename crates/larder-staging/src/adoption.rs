@@ -177,7 +177,7 @@ impl Drafts {
         drop(state);
         let draft = Arc::new(draft);
         if it.is_linked && !it.is_retired {
-            self.insert(&draft);
+            self.restore_linked(&draft);
         }
         Ok(draft)
     }

@@ -68,11 +68,13 @@ impl StagingBacklog {
     /// Blocks on the disk.
     #[must_use]
     pub fn pending_file(&self, mount: &MountName) -> Option<String> {
-        let root = larder_client::directory::root(mount.clone());
         let written = self.areas().into_iter().find_map(|area| match &area.drafts {
             Some(drafts) => {
-                let active = drafts.below(&root).into_iter().find(|(_, draft)| draft.is_active());
-                active.map(|(path, _)| path.to_string())
+                let active = drafts.all().into_iter().filter(|draft| draft.is_active());
+                active
+                    .map(|draft| draft.path())
+                    .find(|it| it.mount == *mount)
+                    .map(|it| it.to_string())
             }
             None => {
                 let mut paths = records_in(&area.directory).filter_map(|file| file.path);

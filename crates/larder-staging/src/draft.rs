@@ -292,6 +292,13 @@ impl Draft {
         self.lock().stored.as_ref().map(|status| status.version.clone())
     }
 
+    /// Returns the stored version if it has the draft's bytes, and no open for writing is expected.
+    pub fn saved_version(&self) -> Option<FileStatus> {
+        let state = self.lock();
+        let is_saved = state.bytes.are_saved() && !state.is_stored_uncertain && !state.is_reserved;
+        is_saved.then(|| state.stored.clone()).flatten()
+    }
+
     /// Returns whether the store has, or may have, an object at the draft's path.
     pub fn may_be_stored(&self) -> bool {
         let state = self.lock();
@@ -429,12 +436,10 @@ impl Draft {
         state.remove_staged();
     }
 
-    /// Detaches the draft, unless it is active or its stored version differs from `seen`. Returns
-    /// whether it did.
-    pub fn detach_unless_active(&self, seen: Option<&Version>) -> bool {
+    /// Detaches the draft, unless it is active. Returns whether it did.
+    pub fn detach_unless_active(&self) -> bool {
         let mut state = self.lock();
-        let stored = state.stored.as_ref().map(|status| &status.version);
-        if state.is_active() || stored != seen {
+        if state.is_active() {
             return false;
         }
         state.is_linked = false;

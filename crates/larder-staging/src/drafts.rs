@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The table of drafts, indexed by path.
 //!
-//! Locking: one read-write lock guards the map, and is held only for a single lookup or update.
+//! Locking: each lock is held only for a single lookup or update, that of the map first.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
 use larder_core::Path;
@@ -18,13 +18,15 @@ pub struct Drafts {
     /// The directory that holds their data.
     pub staging: Arc<Staging>,
     by_path: RwLock<BTreeMap<Path, Arc<Draft>>>,
+    /// The drafts whose name resolves to something else, but which are still uploaded to it.
+    displaced: Mutex<Vec<Arc<Draft>>>,
 }
 
 impl Drafts {
     /// Returns whether no file is being written or waits for its upload. Blocks on the disk.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.read().values().all(|draft| !draft.is_active())
+        self.all().iter().all(|draft| !draft.is_active())
             && !self.has_unsaved_metadata()
             && crate::staging::records_in(&self.staging.directory).next().is_none()
     }
@@ -32,7 +34,7 @@ impl Drafts {
     /// Creates an empty table.
     #[must_use]
     pub fn new(staging: Staging) -> Self {
-        Self { staging: Arc::new(staging), by_path: RwLock::default() }
+        Self { staging: Arc::new(staging), by_path: RwLock::default(), displaced: Mutex::default() }
     }
 
     /// Returns the draft at `path`, unless it is retired.
@@ -68,6 +70,27 @@ impl Drafts {
         if by_path.get(&path).is_some_and(|known| Arc::ptr_eq(known, draft)) {
             by_path.remove(&path);
         }
+        self.displaced().retain(|known| !Arc::ptr_eq(known, draft));
+    }
+
+    /// Frees the path of `draft` for another version or draft.
+    pub fn displace(&self, draft: &Arc<Draft>) {
+        let mut by_path = self.write();
+        if let Entry::Occupied(known) = by_path.entry(draft.path())
+            && Arc::ptr_eq(known.get(), draft)
+        {
+            self.displaced().push(known.remove());
+        }
+    }
+
+    /// Inserts a draft of a previous process. Of several with one path, an unsaved one gets it.
+    pub(crate) fn restore_linked(&self, draft: &Arc<Draft>) {
+        match self.get(&draft.path()) {
+            Some(_) if draft.is_saved() => return self.displaced().push(Arc::clone(draft)),
+            Some(known) => self.displace(&known),
+            None => {}
+        }
+        self.insert(draft);
     }
 
     /// Inserts `draft` under its current path, for example after a rename.
@@ -92,7 +115,11 @@ impl Drafts {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Draft>> {
-        self.read().values().cloned().collect()
+        self.read().values().chain(&*self.displaced()).cloned().collect()
+    }
+
+    fn displaced(&self) -> MutexGuard<'_, Vec<Arc<Draft>>> {
+        self.displaced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Path, Arc<Draft>>> {

@@ -9,9 +9,11 @@
 //! permission at the store, and `prefetch` prefetches metadata during directory scans.
 //! `links` creates symbolic and hard links, and `object_links` emulates hard links with copies.
 //! `placeholders` reserves the names of temporary files that machines could share.
+//! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
 
 mod closing;
+mod displace;
 mod links;
 mod move_directory;
 mod names;

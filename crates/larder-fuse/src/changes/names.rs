@@ -107,38 +107,18 @@ impl Tree {
         name: EntryName<'_>,
     ) -> Result<ResolvedEntry> {
         let location = self.locate(name)?;
-        let draft = location.drafts.get(&location.file);
-        if let Some(draft) = draft.as_ref().filter(|draft| draft.is_active()) {
-            return Ok(draft_entry(draft));
+        if let Some(draft) = self.current_draft(location.drafts, &location.file).await {
+            return Ok(draft_entry(&draft));
         }
         // Keep returning a retired draft until its inode is rebound to the stored version.
         // Otherwise the same file would get a second inode number.
-        if draft.is_none()
-            && let Some(retired) = location.drafts.get_retired(&location.file)
+        if let Some(retired) = location.drafts.get_retired(&location.file)
             && self.inodes.get(retired.number).is_some_and(|it| matches!(*it, Inode::Draft(_)))
         {
             return Ok(draft_entry(&retired));
         }
-        let seen = draft.as_ref().and_then(|draft| draft.stored());
-        let resolved = self.resolve_stored(&location).await;
-        let Some(draft) = draft else {
-            return self.fill_metadata(&location.directory, &location.name, resolved?).await;
-        };
-        // The draft is uploaded but still open for reading. Check whether it still matches the
-        // store, which may have a newer version by now.
-        let is_same = match &resolved {
-            Ok(ResolvedEntry { inode: Inode::File(_, status), .. }) => {
-                draft.stored().as_ref() == Some(&status.version)
-            }
-            Ok(_) => false,
-            Err(error) => error.kind() != ErrorKind::NotFound,
-        };
-        // Keep the draft if it matches the store, or if it was written to during the lookup.
-        if is_same || !draft.detach_unless_active(seen.as_ref()) {
-            return Ok(draft_entry(&draft));
-        }
-        location.drafts.remove(&draft);
-        self.fill_metadata(&location.directory, &location.name, resolved?).await
+        let resolved = self.resolve_stored(&location).await?;
+        self.fill_metadata(&location.directory, &location.name, resolved).await
     }
 
     /// Resolves a name in the store, including directories whose last file was just removed through
@@ -212,7 +192,7 @@ impl Tree {
         if let Some(draft) = location.drafts.get(&location.file) {
             // An existing draft that is inactive belongs to a file that was removed from the store
             // while open for reading here. Detach it, so that the name can be reused.
-            if !draft.detach_unless_active(draft.stored().as_ref()) {
+            if !draft.detach_unless_active() {
                 return existing_draft(draft);
             }
             location.drafts.remove(&draft);
