@@ -29,9 +29,9 @@ def program(name):
 class Server(Origin):
     """An S3 server that is one process. Subclasses implement `launch`."""
 
-    def __init__(self, directory):
-        self.directory, self.port = pathlib.Path(directory), free_port()
-        self.url = f"http://127.0.0.1:{self.port}"
+    def __init__(self, directory, host="127.0.0.1"):
+        self.directory, self.host, self.port = pathlib.Path(directory), host, free_port()
+        self.url = f"http://{host}:{self.port}"
         self.log, self.process, self.buckets = self.directory / "log", None, 0
         # Garage reports the checksum of a multipart upload as if it covered the whole object.
         self.s3 = s3_client(
@@ -80,7 +80,7 @@ class Minio(Server):
 
     def launch(self):
         self.spawn(
-            program("minio"), "server", "--quiet", "--address", f"127.0.0.1:{self.port}", "data",
+            program("minio"), "server", "--quiet", "--address", f"{self.host}:{self.port}", "data",
             MINIO_ROOT_USER=self.access, MINIO_ROOT_PASSWORD=self.secret,
             MINIO_BROWSER="off", MINIO_UPDATE="off",
             MINIO_KMS_SECRET_KEY=f"{self.kms_key}:{base64.b64encode(bytes(32)).decode()}",

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What clients have seen of a cluster, and its check against the rules in docs/guarantees.md.
+
+Each write has a value of its own, so an answer names the writes that can explain it: one, or for
+a missing file any removal. The answer is right if one of them had begun, and was not yet known to
+be overwritten. That is weaker than linearizability, as the rules are: while a write is in
+progress, one node may show it and another not yet.
+"""
+
+import bisect
+import collections
+import dataclasses
+import itertools
+import math
+
+ABSENT = "absent"
+# How long after a partition a node may still be catching up.
+CATCH_UP_S = 6
+
+
+@dataclasses.dataclass
+class Event:
+    """A request for one file. `node` is `None` for a client that goes to the store directly."""
+
+    node: int | None
+    name: str
+    key: str
+    begin: float
+    # Infinite for a write whose outcome is unknown: it may still happen.
+    end: float = math.inf
+    wrote: object = None
+    saw: object = None
+    # Whether the store has judged what was seen.
+    is_precondition: bool = False
+    error: str | None = None
+
+    def __str__(self):
+        fields = {"wrote": self.wrote, "saw": self.saw, "error": self.error}
+        outcome = ", ".join(f"{name} {it}" for name, it in fields.items() if it is not None)
+        return f"{self.begin:.4f}..{self.end:.4f} n{self.node} {self.name} {self.key}: {outcome}"
+
+
+@dataclasses.dataclass
+class Fault:
+    kind: str
+    nodes: tuple
+    begin: float
+    end: float = math.inf
+
+
+class History:
+    def __init__(self, freshness):
+        """`freshness` has the seconds of each mount, which is the first part of a key."""
+        self.freshness, self.events, self.faults = freshness, [], []
+
+    def violations(self):
+        """Pairs of a reason and the event that has it."""
+        by_key = collections.defaultdict(list)
+        for event in sorted(self.events, key=lambda it: it.begin):
+            by_key[event.key].append(event)
+        for events in by_key.values():
+            writes = [it for it in events if it.wrote is not None]
+            yield from ((it.error, it) for it in events if it.error and not self.is_excused(it, writes))
+            for node, reads in grouped((it for it in events if it.saw is not None), lambda it: it.node):
+                yield from self.check_reads(node, reads, writes)
+
+    def check_reads(self, node, reads, writes):
+        by_value = dict(grouped(writes, lambda it: it.wrote))
+        # Each pair says: from this time on, writes that had ended before that time are outdated.
+        acknowledged = Floor((it.end, it.begin) for it in writes)
+        delivered = Floor((self.due(it, node), it.begin) for it in writes)
+        sources = [[it for it in by_value.get(read.saw, []) if it.begin < read.end] for read in reads]
+        shown = []
+        for read, candidates in zip(reads, sources, strict=True):
+            floor = (acknowledged if read.is_precondition else delivered).at(read.begin)
+            if current := [it for it in candidates if it.end >= floor]:
+                shown.append((read, current))
+            elif not candidates:
+                yield "rule 1, a value that nobody wrote", read
+            else:
+                yield "rule 6, a cached precondition" if read.is_precondition else "rule 1, 2 or 5, stale", read
+        answered = Floor((read.end, min(it.begin for it in current)) for read, current in shown)
+        for read, current in shown:
+            if all(it.end < answered.at(read.begin) for it in current):
+                yield "rule 3, older than an earlier answer", read
+
+    def due(self, write, node):
+        """The time from which `node` must show a write."""
+        limit = write.end + self.freshness[write.key.partition("/")[0]]
+        if write.node is None:
+            return limit
+        due = write.end
+        for fault in self.faults:
+            if fault.kind == "partition" and set(fault.nodes) == {write.node, node} and fault.begin < due:
+                due = max(due, fault.end + CATCH_UP_S)
+        return min(due, limit)
+
+    def is_excused(self, event, writes):
+        """Whether the manual allows the error of `event`."""
+        if event.error == "disconnected":
+            crashes = (it for it in self.faults if it.kind == "crash" and event.node in it.nodes)
+            return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
+        # A GET is refused if a cached listing has shown a version that is gone unnoticed.
+        is_unnoticed = any(it.begin < event.end and self.due(it, event.node) > it.end for it in writes)
+        return event.error == "412" and is_unnoticed
+
+    def describe(self, reason, event):
+        """The violation, with the faults and the other events of its file around it."""
+        is_near = lambda it, seconds: it.begin < event.begin + 0.1 and it.end > event.begin - seconds
+        related = (it for it in self.events if it.key == event.key and (it.wrote or it.node == event.node))
+        lines = sorted((it for it in related if is_near(it, 1)), key=lambda it: it.begin)[-25:]
+        faults = [it for it in self.faults if is_near(it, 2 * CATCH_UP_S)]
+        return "\n    ".join(map(str, [f"{reason}: {event}", *faults, *lines]))
+
+
+class Floor:
+    """The greatest value among the pairs of a time and a value, up to a time."""
+
+    def __init__(self, pairs):
+        pairs = sorted(pairs)
+        self.times = [time for time, _ in pairs]
+        self.values = list(itertools.accumulate((value for _, value in pairs), max, initial=-math.inf))
+
+    def at(self, time):
+        return self.values[bisect.bisect_left(self.times, time)]
+
+
+def grouped(items, key):
+    groups = collections.defaultdict(list)
+    for item in items:
+        groups[key(item)].append(item)
+    return groups.items()
