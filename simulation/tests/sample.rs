@@ -14,6 +14,11 @@ fn simulated_histories_follow_the_model() {
 }
 
 #[test]
+fn a_node_that_was_frozen_for_long_learns_the_changes_of_a_peer_that_has_returned() {
+    assert!(simulate(&["--seed", "6047"]).status.success());
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     for seed in 0..4 {
         let trace = || simulate(&["--seed", &seed.to_string(), "--trace"]).stdout;

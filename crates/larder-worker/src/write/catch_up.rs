@@ -31,6 +31,8 @@ use crate::{
 const TICK: Duration = Duration::from_millis(50);
 /// A longer time without a tick is a freeze.
 const SILENCE_MAX_MS: u64 = 250;
+/// After a longer freeze, a node may have joined or returned that this one does not ask.
+const MEMBERS_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long requests wait for the peers' answers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -111,7 +113,7 @@ impl CatchUp {
     }
 
     /// Expires the files that peers have changed since `ticked_ms`. If one of them does not say,
-    /// all files expire, except on immutable mounts.
+    /// or may not have been asked, all files expire, except on immutable mounts.
     async fn catch_up(&self, ticked_ms: u64) {
         let shared: Vec<_> = self.mounts.all().filter(|it| it.record.is_shared).collect();
         let (Some(peers), Some(any)) = (self.router.cluster(), shared.first()) else { return };
@@ -120,10 +122,13 @@ impl CatchUp {
         let request = peer_request(any, PeerOperation::CatchUp { node: self.id, age });
         let asked =
             peers.reachable().into_iter().map(|node| peers.send_request(node, request.clone()));
-        let responses = tokio::select! {
+        let mut responses = tokio::select! {
             responses = join_all(asked) => responses.into_iter().map(Result::ok).collect(),
             () = self.clock.sleep(CATCH_UP_TIMEOUT) => vec![None],
         };
+        if age > MEMBERS_AGE_MAX {
+            responses.push(None);
+        }
         for response in responses {
             let Some(PeerResponse::Changed(files)) = response else {
                 let mutable =
