@@ -21,8 +21,8 @@
 //!   last close. Its data is staged on local disk and uploaded on `fsync` and `close`, which wait
 //!   for the upload. The inode then refers to the new version.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
-//!   mount are cached for an hour, and `always` disables the caching. The names of other files on a
-//!   writable mount are not cached, because the kernel cannot be made to drop one that is in use.
+//!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
+//!   caches no files, and directories for a second, because it prunes no name that is in use.
 //! - Stores have no directory timestamps, so a directory reports the mount time, or the time of the
 //!   last change to its entries made through this mount.
 //! - The `user.larder.*` extended attributes expose a file's cache state.
