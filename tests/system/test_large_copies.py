@@ -4,6 +4,8 @@
 import json
 import os
 import re
+import signal
+import time
 
 import pytest
 from conftest import until
@@ -72,6 +74,20 @@ def test_after_a_crash_only_missing_parts_are_sent(origin, bucket, proxy, apart)
     assert body_of(origin, apart.other, "d/large") == body
     assert all(sent(proxy).count(number) == 1 for number in there), (there, sent(proxy))
     assert not uploads(origin, apart.other)
+
+
+def test_a_node_whose_lease_has_expired_goes_on_with_its_upload(origin, bucket, proxy, apart):
+    nodes = [apart.add() for _ in range(2)]
+    apart.agree()
+    job, body = begin(origin, bucket, apart, nodes[0])
+    for node in nodes:
+        node.process.send_signal(signal.SIGSTOP)
+    time.sleep(6)
+    for node in nodes:
+        node.process.send_signal(signal.SIGCONT)
+    nodes[0].cli("jobs", job, "--follow")
+    assert body_of(origin, apart.other, "d/large") == body
+    assert proxy.log.read_text().count("?uploads") == 1, sent(proxy)
 
 
 def test_another_node_goes_on_with_the_same_upload(origin, bucket, proxy, apart):

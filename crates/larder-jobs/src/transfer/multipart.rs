@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use larder_client::write::{ReadPart, RecordUploadId, UploadRequest};
-use larder_core::{Error, FileStatus, Result, RetryPolicy};
+use larder_core::{Error, FileStatus, Result, RetryPolicy, fence};
 use larder_protocol::wire::job::Upload;
 use larder_ufs::mount::needs_multipart;
 
@@ -92,11 +92,12 @@ impl Copier {
                     // files.
                     uploads.put(key, Some(Upload { copy: Some(copy.version.clone()), ..upload }));
                 }
-                (Err(_), Some(upload)) => {
+                // After the end of the lease, the next run resumes the upload or aborts it.
+                (Err(_), Some(upload)) if fence::check().is_ok() => {
                     to.abort_upload(upload).await;
                     uploads.put(key, None);
                 }
-                (_, None) => {}
+                _ => {}
             }
             return sent;
         }
