@@ -149,3 +149,12 @@ def test_a_directory_that_is_in_use_gives_way_to_a_file_within_a_second(two_moun
         assert (here / "name").read_text() == "file"
     finally:
         os.close(descriptor)
+
+
+def test_a_close_uploads_while_the_file_is_open_on_another_mount(two_mounts, origin, bucket, proxy, stored):
+    here, there = two_mounts
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=b"first")
+    proxy.delay(delay_ms=300)
+    with (there / "file").open("r+"):
+        (here / "file").write_text("second")
+        assert stored() == {"file": b"second"}

@@ -16,7 +16,7 @@ use crate::mountpoint::SUBTYPE;
 /// A line of `/proc/self/mountinfo`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountLine {
-    id: u64,
+    pub(crate) id: u64,
     /// The id of the mount on which this one is mounted.
     parent: u64,
     /// The mount point.

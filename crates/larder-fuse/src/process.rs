@@ -23,6 +23,8 @@ use std::{
 
 use rustix::fs::OFlags;
 
+use crate::mountinfo::parse_mount_table;
+
 /// The `SIGKILL` bit in a kernel signal set. The kernel converts every signal that terminates a
 /// process without a core dump into a `SIGKILL` for each of its threads.
 const KILL: u64 = 1 << (9 - 1);
@@ -104,19 +106,25 @@ impl ProcessTask {
             && flags().is_some_and(|flags| flags & PF_SIGNALED != 0)
     }
 
-    /// Returns whether this task has the file with this name and inode open for writing. Always
-    /// `false` before Linux 5.14, which does not expose the inode.
-    pub(crate) fn has_descriptor(self, name: &str, inode: u64) -> bool {
+    /// Returns whether this task has the file with this name, inode and device open for writing.
+    /// Always `false` before Linux 5.14, which does not expose the inode.
+    pub(crate) fn has_descriptor(self, name: &str, inode: u64, device: &str) -> bool {
         let entries = fs::read_dir(format!("/proc/{}/fd", self.0)).into_iter().flatten();
         entries.take(DESCRIPTORS_MAX).flatten().any(|entry| {
             // Read only the link: accessing the file would send a FUSE request to this process.
             let link = fs::read_link(entry.path()).unwrap_or_default();
-            link.file_name() == Some(OsStr::new(name))
-                && is_open_for_writing(
-                    &self.read(&format!("fdinfo/{}", entry.file_name().display())),
-                    inode,
-                )
+            link.file_name() == Some(OsStr::new(name)) && {
+                let info = self.read(&format!("fdinfo/{}", entry.file_name().display()));
+                is_open_for_writing(&info, inode) && !self.is_on_other_device(&info, device)
+            }
         })
+    }
+
+    /// A version has the same inode number on every mount of Larder.
+    fn is_on_other_device(self, info: &str, device: &str) -> bool {
+        let id = field(info, "mnt_id:").and_then(|id| id.parse().ok());
+        let mounts = parse_mount_table(self.read("mountinfo").as_bytes());
+        mounts.iter().any(|it| Some(it.id) == id && it.device != device)
     }
 
     /// Returns whether this task has a shared, writable mapping of the file with this name and

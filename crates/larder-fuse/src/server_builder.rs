@@ -76,6 +76,7 @@ impl ServerBuilder<'_> {
             namespace: Namespace::new(Arc::clone(filesystem)),
             callers: self.callers(),
             journal: journal.clone(),
+            device: line.device.clone(),
             is_adopted: mounted.is_some(),
             requests,
             renames_recovered: Default::default(),

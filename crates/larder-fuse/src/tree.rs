@@ -48,6 +48,8 @@ pub(crate) struct Tree {
     pub(crate) namespace: Namespace,
     pub(crate) callers: Callers,
     pub(crate) journal: MountJournal,
+    /// The file system's device, as `major:minor`.
+    pub(crate) device: String,
     /// Whether a previous process mounted the file system.
     pub(crate) is_adopted: bool,
     pub(crate) requests: Arc<PendingRequests>,

@@ -102,8 +102,8 @@ impl Tree {
         if !handle.may_stay_open(program) {
             return false;
         }
-        let handle = Arc::clone(handle);
-        let inspection = spawn_blocking(move || handle.is_held(program.task()));
+        let (handle, device) = (Arc::clone(handle), self.device.clone());
+        let inspection = spawn_blocking(move || handle.is_held(program.task(), &device));
         tokio::select! {
             is_held = inspection => is_held.unwrap_or(false),
             () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => false,
@@ -130,10 +130,10 @@ impl DraftHandle {
     /// Returns whether a process that may still write has the file open. A close is often not the
     /// last one: a shell closes duplicated descriptors, a child closes inherited ones while its
     /// parent writes, and a parent closes the one it opened for its child. Blocks.
-    fn is_held(&self, closer: ProcessTask) -> bool {
+    fn is_held(&self, closer: ProcessTask, device: &str) -> bool {
         let (path, inode) = (self.draft.path(), self.draft.number);
         let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
-        if self.opener.has_descriptor(name, inode) {
+        if self.opener.has_descriptor(name, inode, device) {
             return true;
         }
         if !self.draft.is_rewrite() {
@@ -149,7 +149,9 @@ impl DraftHandle {
         // The opener's mapping counts only if no pages have been written back yet. A flush writes
         // back dirty mapped pages first, so in that case the writes through the mapping are still
         // to come.
-        others.iter().any(|other| *other != self.opener && other.has_descriptor(name, inode))
+        others
+            .iter()
+            .any(|other| *other != self.opener && other.has_descriptor(name, inode, device))
             || (!self.has_writeback() && self.opener.has_mapping(name, inode))
     }
 }
