@@ -137,6 +137,8 @@ impl ReaddirPage {
         let ttl = match &inode {
             // Listings carry no permissions or times, so force a lookup to get them.
             Inode::File(path, _) if self.tree.shows_posix(path) => Duration::ZERO,
+            // Only a lookup tells a directory from an object that is being removed.
+            Inode::Directory(path) if self.tree.is_writable(path) => Duration::ZERO,
             _ if self.directory.is_none() => Duration::ZERO,
             inode => self.tree.namespace.listed_ttl(inode, self.age),
         };

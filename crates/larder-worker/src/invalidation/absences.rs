@@ -44,6 +44,11 @@ impl Invalidator {
         self.peer_writes.insert(path, self.clock.steady());
     }
 
+    /// Returns whether this node has seen a file at `path`, or has heard of a change to one.
+    pub(crate) fn was_file(&self, path: &Path) -> bool {
+        self.peer_writes.get(path).is_some() || self.metadata.last_status(path).is_some()
+    }
+
     /// Raises the watermark for a file version, unless it is known or old.
     pub(crate) fn observe_file(
         &self,

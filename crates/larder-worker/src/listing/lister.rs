@@ -146,7 +146,19 @@ impl Lister {
         let mount = self.mounts.get(&request.mount)?;
         let lacks_key = |page: &ListPage| lacks(page, key);
         let need = self.need_of_lookup(&mount, &request, key);
-        Ok(self.list_reply(&self.checked_listing(&mount, request, need, lacks_key).await?))
+        let mut reply =
+            self.list_reply(&self.checked_listing(&mount, request, need, lacks_key).await?);
+        // MinIO lists an object as a prefix while it removes it. Only keys below prove a directory.
+        let prefix = reply.page.prefixes.iter().position(|it| it.strip_suffix('/') == Some(key));
+        if let Some(at) = prefix
+            && let path = Path::new(mount.record.name.clone(), Key::new(key)?)
+            && self.invalidator.was_file(&path)
+            && let Ok(below) = Box::pin(self.handle_list(ListRequest::probe_directory(&path))).await
+            && below.page.entries.is_empty()
+        {
+            Arc::make_mut(&mut reply.page).prefixes.remove(at);
+        }
+        Ok(reply)
     }
 
     /// A listing that shows the commits of a table must be current.
