@@ -97,8 +97,11 @@ class History:
 
     def is_excused(self, event, writes):
         """Whether the manual allows the error of `event`."""
+        crashes = [it for it in self.faults if it.kind == "crash" and event.node in it.nodes]
+        if event.error == "ESTALE" and event.name == "read":
+            # The bytes of an open file are in the memory of its node.
+            return any(event.begin < it.end and it.begin < event.end for it in crashes)
         if event.error == "disconnected":
-            crashes = (it for it in self.faults if it.kind == "crash" and event.node in it.nodes)
             return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
         # A GET is refused if a cached listing has shown a version that is gone unnoticed.
         is_unnoticed = any(it.begin < event.end and self.due(it, event.node) > it.end for it in writes)

@@ -11,7 +11,8 @@ use fuser::{
     ReplyOpen,
 };
 use larder_client::ReadMedium;
-use larder_staging::OpenMode;
+use larder_core::ErrorKind;
+use larder_staging::{Draft, OpenMode};
 use rustix::fs::OFlags;
 
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
     open_file::DraftHandle,
     passthrough::BackingFile,
     program::{CallingProcess, with_grant},
+    small_files::small_base,
     tree::{DRAFT_HANDLE_BASE, OwnedEntryName, PendingOpen, Tree, name},
 };
 
@@ -136,11 +138,16 @@ impl FuseServer {
         let opened = self.tree.inode(ino.0).map(|inode| match &*inode {
             Inode::Draft(draft) => {
                 let opened = self.tree.open_draft(draft, access, program, grant.clone());
-                opened.inspect_err(|_| self.tree.release_inode(draft)).ok()
+                let number = opened.inspect_err(|_| self.tree.release_inode(draft)).ok()?;
+                Some((number, Arc::clone(draft)))
             }
             _ => None,
         });
-        if let Ok(Some(number)) = opened {
+        if let Ok(Some((number, draft))) = opened {
+            if access == OpenMode::Read && small_base(&draft).is_some() {
+                self.stage_for_reader(program, (number, draft), reply);
+                return None;
+            }
             self.executor.count(OPEN, "ok");
             self.tree.pending_changes.open_finished(program);
             reply.opened(FileHandle(number), flags(access) | self.tree.cache_flags(ino.0));
@@ -163,6 +170,37 @@ impl FuseServer {
             Err(code) => reply.error(code.errno),
         });
         None
+    }
+
+    /// Answers the open of a draft for reading once it no longer depends on the store.
+    fn stage_for_reader(
+        &self,
+        program: CallingProcess,
+        (number, draft): (u64, Arc<Draft>),
+        reply: ReplyOpen,
+    ) {
+        let (server, ino) = (self.clone(), draft.number);
+        let work = async move {
+            // After any other error, such as a full disk, reads still go to the store.
+            draft
+                .preserve()
+                .await
+                .or_else(|it| if it.kind() == ErrorKind::Stale { Err(it) } else { Ok(()) })
+        };
+        self.executor.run(OPEN.by(program), Duration::MAX, work, move |result| {
+            let is_stale = result.as_ref().is_err_and(|code| code.errno == Errno::ESTALE);
+            server.tree.finish_open((program, ino), None, is_stale);
+            match result {
+                Ok(()) => {
+                    let flags = flags(OpenMode::Read) | server.tree.cache_flags(ino);
+                    reply.opened(FileHandle(number), flags);
+                }
+                Err(code) => {
+                    server.release_draft(FileHandle(number));
+                    reply.error(code.errno);
+                }
+            }
+        });
     }
 
     /// Creates and opens a file.

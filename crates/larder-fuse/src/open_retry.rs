@@ -16,6 +16,7 @@ use crate::{
     inode::Inode,
     namespace::ResolvedEntry,
     program::{CallingProcess, current_grant, with_grant},
+    small_files::small_base,
     tree::{EntryName, Tree},
     write_state::{OpenTarget, OpenedEarly},
 };
@@ -46,22 +47,27 @@ impl Tree {
     ) -> Result<ResolvedEntry> {
         self.protect_retry(program, name).await;
         let resolved = self.lookup_visible(name).await?;
-        let Inode::File(path, listed) = &resolved.inode else { return Ok(resolved) };
         let now = self.namespace.filesystem().clock().elapsed();
-        let target = self.pending_changes.retry_target(program, now);
-        let inode = match target.filter(|it| it.path == *path && !listed.is_link()) {
-            None => return Ok(resolved),
-            Some(OpenTarget { writer: Some(grant), .. }) => {
-                Inode::Draft(with_grant(grant, self.begin_writing(path, None)).await?)
+        let Some(OpenTarget { path, writer }) = self.pending_changes.retry_target(program, now)
+        else {
+            return Ok(resolved);
+        };
+        let found = match &resolved.inode {
+            Inode::File(at, status) if *at == path && !status.is_link() => Some(status.clone()),
+            Inode::Draft(draft) if writer.is_none() && draft.path() == path => small_base(draft),
+            _ => None,
+        };
+        let inode = match (found, writer) {
+            (None, _) => return Ok(resolved),
+            (Some(_), Some(grant)) => {
+                Inode::Draft(with_grant(grant, self.begin_writing(&path, None)).await?)
             }
-            Some(OpenTarget { writer: None, .. }) => {
-                let opened = self.open_early(path, listed).await?;
+            (Some(found), None) => {
+                let opened = self.open_early(&path, &found).await?;
                 let status = opened.handle.status().clone();
                 self.pending_changes.keep_for_retry(program, opened);
-                if status.version == listed.version {
-                    return Ok(resolved);
-                }
-                Inode::File(path.clone(), status)
+                // A lookup has the attributes, which a read may lack.
+                Inode::File(path, if status.version == found.version { found } else { status })
             }
         };
         Ok(ResolvedEntry { inode, ttl: Duration::ZERO })

@@ -3,7 +3,7 @@
 //!
 //! A version that is replaced leaves the store and the caches, so a later read of it would fail as
 //! stale. An open can be retried and a read cannot, so a small file is read when it is opened. That
-//! is skipped if the kernel has its pages already.
+//! is skipped if the kernel has its pages already. A draft is copied to the staging disk instead.
 
 use std::sync::{
     Arc,
@@ -11,7 +11,8 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use larder_core::{MemoryBudget, page::SMALL_FILE_MAX};
+use larder_core::{FileStatus, MemoryBudget, page::SMALL_FILE_MAX};
+use larder_staging::{DataSource, Draft};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{open_file::OpenFile, tree::Tree};
@@ -37,6 +38,12 @@ impl SmallFileMemory {
         let bytes = usize::try_from(budget.total() / BUDGET_DIVISOR).unwrap_or(usize::MAX);
         Self(Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))))
     }
+}
+
+/// Returns the stored version that `draft` still reads from, if that is a small file.
+pub(crate) fn small_base(draft: &Draft) -> Option<FileStatus> {
+    let DataSource::Stored(file) = draft.source() else { return None };
+    Some(file.handle.status().clone()).filter(|it| (1..=SMALL_FILE_MAX).contains(&it.length))
 }
 
 impl Tree {
