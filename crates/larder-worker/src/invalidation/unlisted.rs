@@ -85,6 +85,8 @@ impl Invalidator {
         if known.checked_at != UnixMillis(0) {
             has_conflict |= timeline.last_answer(key) > sent;
             self.expire_entry(&path, known);
+            // The expired entry still shows the file, so it can't contradict an older answer.
+            timeline.record_change(key, sent);
         }
         if has_conflict {
             timeline.record_change(key, self.clock.timestamp());
