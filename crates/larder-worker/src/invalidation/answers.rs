@@ -90,7 +90,8 @@ impl Invalidator {
         let _learning = mount.history.lock();
         let state = status.cloned().map_or(PathState::Absent, PathState::Present);
         let known = self.metadata.cached_metadata(path);
-        mount.history.timeline.last_change(&path.key).max(mount.distrusted_at()) < sent
+        let known_from = mount.distrusted_at().max(self.router.last_clock_step());
+        mount.history.timeline.last_change(&path.key).max(known_from) < sent
             && known.is_none_or(|known| agree(&known.state, &state))
             && !self.listings.expire_contradicted(path, &state, sent)
     }

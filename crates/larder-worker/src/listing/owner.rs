@@ -41,6 +41,7 @@ impl Lister {
             ListingRecency::Fresh => {
                 let changed = mount.history.timeline.last_change_below(&request.prefix);
                 let known_from = mount.freed_at().max(mount.distrusted_at()).max(self.started);
+                let known_from = known_from.max(self.router.last_clock_step());
                 now.since(changed.max(known_from)).saturating_sub(Duration::from_millis(1))
             }
         };

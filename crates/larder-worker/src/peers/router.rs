@@ -2,11 +2,11 @@
 //! Finds the node that owns a piece, skipping peers that recently timed out.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
-use larder_core::{Clock, Error, Key, Result, page::FILE_LENGTH_MAX};
+use larder_core::{Clock, Error, Key, Result, Timestamp, UnixMillis, page::FILE_LENGTH_MAX};
 use larder_protocol::{
     member::WorkerId,
     ring::Slot,
@@ -19,6 +19,8 @@ use crate::{mount::Mount, resources::Resources};
 /// Timeout for a request to a reachable owner node. If the owner takes longer to get the first byte
 /// from its store, it is treated as unresponsive.
 const OWNER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The wall clock is read in milliseconds.
+const CLOCK_JITTER_MAX: Duration = Duration::from_millis(3);
 
 /// This node's view of its peers: finds the owners of pieces and sends requests to them.
 #[derive(Debug)]
@@ -26,13 +28,27 @@ pub(crate) struct PeerRouter {
     peers: OnceLock<Arc<dyn Peers>>,
     id: WorkerId,
     pub(super) clock: Clock,
+    /// The steady time at which the monotonic clock began, and since when that has been so.
+    clock_origin: Mutex<(UnixMillis, Timestamp)>,
     pub(crate) batcher: Arc<CallBatcher>,
 }
 
 impl PeerRouter {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
         let (clock, batcher) = (resources.clock.clone(), CallBatcher::new(resources.clock.clone()));
-        Arc::new(Self { peers: OnceLock::new(), id: resources.id, clock, batcher })
+        let clock_origin = Mutex::new((origin_of(&clock), Timestamp(0)));
+        Arc::new(Self { peers: OnceLock::new(), id: resources.id, clock, clock_origin, batcher })
+    }
+
+    /// Returns a time after the last forward step of the clock. Peers report ages, which can't be
+    /// compared with this node's times from before that.
+    pub(crate) fn last_clock_step(&self) -> Timestamp {
+        let mut known = self.clock_origin.lock().unwrap_or_else(PoisonError::into_inner);
+        let origin = origin_of(&self.clock);
+        if origin.since(known.0) > CLOCK_JITTER_MAX {
+            *known = (origin, self.clock.timestamp());
+        }
+        known.1
     }
 
     /// Returns the peers if this node is in a cluster and the mount is shared.
@@ -112,4 +128,9 @@ pub(crate) fn peer_request(mount: &Mount, request: PeerOperation) -> PeerRequest
         location_id: mount.record.location_id(),
         operation: request,
     }
+}
+
+fn origin_of(clock: &Clock) -> UnixMillis {
+    let steady = clock.steady();
+    UnixMillis(steady.0 - i64::try_from(clock.elapsed().as_millis()).unwrap_or(0))
 }
