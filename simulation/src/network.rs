@@ -63,6 +63,10 @@ type Responder<T> = mpsc::UnboundedSender<Result<T>>;
 /// Exchanges a heartbeat between `from` and each other node.
 pub(crate) fn heartbeat(state: &mut WorldState, from: NodeIndex) {
     for to in 0..NODES_MAX {
+        // The answer is only late.
+        if state.is_frozen(to) && state.nodes[to].frozen_until_ms < state.now.ms + DETECTION_MS {
+            continue;
+        }
         let is_dead = !state.answers(from, to);
         state.nodes[from].views[to].is_dead = is_dead;
         if !is_dead {
