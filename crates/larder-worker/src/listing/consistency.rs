@@ -16,6 +16,7 @@ use larder_core::{
     Clock, Error, FileStatus, Freshness, Key, Path, RangeSpec, Result, StoreKind,
     freshness::DEFAULT_MAX_AGE,
 };
+use larder_meta::PathState;
 use larder_protocol::wire::{
     message::ListReply,
     peer::{Announcement, PeerOperation, PeerResponse},
@@ -110,6 +111,9 @@ impl PlanGuard {
             || (self.needs_announcing(&mount, &path.key, status)
                 && Box::pin(self.announce_read(&mount, path, status)).await)
         {
+            if self.is_older_than_listed(path, status) {
+                break;
+            }
             let Some(pause) = pauses.next() else {
                 self.served.remove_replaced(path);
                 return Err(Error::stale(format!(
@@ -120,6 +124,15 @@ impl PlanGuard {
             Box::pin(self.clock.sleep(Duration::from_millis(pause))).await;
         }
         Ok(())
+    }
+
+    /// Returns whether a listing has shown the version that has replaced `status`. The read then
+    /// began before that listing, and was not planned from it.
+    fn is_older_than_listed(&self, path: &Path, status: &FileStatus) -> bool {
+        let known = self.metadata.cached_metadata(path).filter(|it| !it.is_expired());
+        let Some(PathState::Present(newest)) = known.map(|it| it.state) else { return false };
+        let differs = |it| self.served.differs(&path.mount, &path.key, it);
+        differs(status) && !differs(&newest)
     }
 
     async fn announce_read(&self, mount: &Mount, path: &Path, status: &FileStatus) -> bool {
