@@ -167,8 +167,9 @@ fn unresponsive_store_times_out_without_blocking_others() {
         return;
     }
     let mounted = Arc::new(TestMount::new(Freshness::Always));
+    // A small file would be read when it is opened.
     for at in 0..20 {
-        mounted.store.put(&format!("f{at}"), vec![at; 100]);
+        mounted.store.put(&format!("f{at}"), vec![at; 70_000]);
     }
     let files: Vec<_> =
         (0..20).map(|at| File::open(mounted.path(&format!("f{at}"))).unwrap()).collect();
@@ -190,12 +191,12 @@ fn unresponsive_store_times_out_without_blocking_others() {
     mounted.store.set_behavior(Behavior::Healthy);
     let (names, took) = elapsed(|| mounted.names(""));
     assert_eq!(names.len(), 20);
-    assert_eq!(mounted.read("f3").unwrap_or_default().len() % 100, 0);
+    assert_eq!(mounted.read("f3").unwrap_or_default().len() % 70_000, 0);
     assert!(took < Duration::from_millis(900), "{took:?}: the listing waited for the stuck reads");
     for thread in stuck {
         assert!(thread.join().unwrap() >= Duration::from_millis(900));
     }
-    mounted.store.put("cold", "never read before");
+    mounted.store.put("cold", vec![0; 70_000]);
     let file = File::open(mounted.path("cold")).unwrap();
     mounted.store.set_behavior(Behavior::Unresponsive);
     for operation in [
