@@ -158,3 +158,16 @@ def test_a_close_uploads_while_the_file_is_open_on_another_mount(two_mounts, ori
     with (there / "file").open("r+"):
         (here / "file").write_text("second")
         assert stored() == {"file": b"second"}
+
+
+def test_closing_a_duplicate_of_a_replaced_file_uploads_nothing(two_mounts, stored):
+    here, there = two_mounts
+    (here / "file").write_text("first")
+    with (here / "file").open("r+b", buffering=0) as holder:
+        (there / "file").write_text("second")
+        assert (here / "file").read_text() == "second"
+        holder.truncate(0)
+        os.close(os.dup(holder.fileno()))
+        assert stored() == {"file": b"second"}
+        holder.write(b"third")
+    assert stored() == {"file": b"third"}

@@ -15,7 +15,6 @@
 //! files.
 
 use std::{
-    ffi::OsStr,
     fs,
     io::{BufRead, BufReader, ErrorKind},
     time::Duration,
@@ -113,7 +112,7 @@ impl ProcessTask {
         entries.take(DESCRIPTORS_MAX).flatten().any(|entry| {
             // Read only the link: accessing the file would send a FUSE request to this process.
             let link = fs::read_link(entry.path()).unwrap_or_default();
-            link.file_name() == Some(OsStr::new(name)) && {
+            ends_with_name(&link.to_string_lossy(), name) && {
                 let info = self.read(&format!("fdinfo/{}", entry.file_name().display()));
                 is_open_for_writing(&info, inode) && !self.is_on_other_device(&info, device)
             }
@@ -181,7 +180,14 @@ fn is_writable_mapping(line: &str, name: &str, inode: u64) -> bool {
     let mut fields = line.split_ascii_whitespace();
     fields.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s'))
         && fields.nth(2).and_then(|ino| ino.parse().ok()) == Some(inode)
-        && line.ends_with(name)
+        && ends_with_name(line, name)
+}
+
+/// Returns whether a path in /proc has this file name. The kernel marks the path as deleted once
+/// the name resolves to another inode.
+fn ends_with_name(path: &str, name: &str) -> bool {
+    let names = |path: &str| path.rsplit('/').next() == Some(name);
+    names(path) || path.strip_suffix(" (deleted)").is_some_and(names)
 }
 
 #[cfg(test)]
