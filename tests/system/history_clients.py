@@ -36,7 +36,7 @@ class Clients:
         # Programs on one mount share a file that is being written, and see it unfinished.
         self.last_rewrite = {}
         for key in [*FILES, REWRITTEN, OUTSIDE]:
-            self.store.put_object(**self.named(key) | {"Key": f"{name}/keep"}, Body=b"")
+            nodes[0].s3.put_object(**self.named(key) | {"Key": f"{name}/keep"}, Body=b"")
             history.events.append(Event(None, "start", key, 0, 0, wrote=ABSENT))
 
     def named(self, key):
