@@ -20,8 +20,8 @@ pub(crate) const IMMUTABLE_TTL: Duration = Duration::from_secs(3600);
 /// Attribute TTL of a file that is being written. It is short because an upload can change the
 /// attributes without the kernel noticing. The kernel does see every other kind of change.
 pub(crate) const DRAFT_TTL: Duration = Duration::from_secs(1);
-/// How long the kernel caches the name of a directory on a writable mount. Without that, each
-/// component of each path would cost a request.
+/// Entry TTL of a directory on a writable mount. With zero, each component of each path would cost
+/// a FUSE lookup.
 pub(crate) const WRITABLE_DIRECTORY_TTL: Duration = Duration::from_secs(1);
 /// How long the kernel caches the name of a mount.
 pub(crate) const MOUNT_TTL: Duration = Duration::from_secs(1);

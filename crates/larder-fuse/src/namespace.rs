@@ -108,7 +108,7 @@ impl Namespace {
     ///
     /// # Errors
     /// `Stale` if the mount's freshness rule selects another version, or none. The kernel then
-    /// repeats the lookup, and may create the file.
+    /// repeats the lookup, and with `O_CREAT` creates a file that is gone.
     pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {
         let Inode::File(path, status) = inode else {
             return Err(Error::is_a_directory("cannot open a directory as a file"));

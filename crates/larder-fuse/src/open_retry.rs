@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Makes the retry of a stale open succeed.
+//! Protects the kernel's retry of a stale open from a second replacement.
 //!
 //! A lookup and an open are two requests, and the file may be replaced between them. The open then
 //! fails with `ESTALE`, and the kernel repeats both, but only once. So the lookup of the retry does

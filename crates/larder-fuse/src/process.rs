@@ -119,7 +119,8 @@ impl ProcessTask {
         })
     }
 
-    /// A version has the same inode number on every mount of Larder.
+    /// Returns whether the descriptor with this `fdinfo` belongs to another file system. The inode
+    /// number does not tell, because all FUSE mounts of Larder give a version the same one.
     fn is_on_other_device(self, info: &str, device: &str) -> bool {
         let id = field(info, "mnt_id:").and_then(|id| id.parse().ok());
         let mounts = parse_mount_table(self.read("mountinfo").as_bytes());

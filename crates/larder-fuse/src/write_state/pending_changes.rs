@@ -56,7 +56,7 @@ struct PendingState {
     retries: HashMap<u32, Retry>,
 }
 
-/// What a stale open was for.
+/// The file and access mode of an open that failed with `ESTALE`.
 #[derive(Debug, Clone)]
 pub(crate) struct OpenTarget {
     pub(crate) path: Path,
@@ -179,7 +179,7 @@ impl PendingChanges {
         self.with_retry(program, |it| it.opened.replace(opened));
     }
 
-    /// Returns `inode` as the lookup of a retry has opened it.
+    /// Takes the handle that the retry's lookup has opened, if it has the version of `inode`.
     pub(crate) fn take_opened(
         &self,
         program: CallingProcess,

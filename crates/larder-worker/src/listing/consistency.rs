@@ -126,8 +126,8 @@ impl PlanGuard {
         Ok(())
     }
 
-    /// Returns whether a listing has shown the version that has replaced `status`. The read then
-    /// began before that listing, and was not planned from it.
+    /// Returns whether the listed version is newer than `status`, which a read has got. Such a read
+    /// began before the listing, so its query plan can't come from that listing.
     fn is_older_than_listed(&self, path: &Path, status: &FileStatus) -> bool {
         let known = self.metadata.cached_metadata(path).filter(|it| !it.is_expired());
         let Some(PathState::Present(newest)) = known.map(|it| it.state) else { return false };
