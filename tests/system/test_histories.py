@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Three nodes on MinIO, used over S3 and on the mount while they are killed, frozen and cut off.
 
-`LARDER_TEST_HISTORIES=120` records that many histories of half a minute each.
+`LARDER_TEST_HISTORIES=100` records that many histories of half a minute each.
 """
 
 import collections
@@ -69,7 +69,7 @@ def disturb(history, machines, nodes, choices):
             time.sleep(choices.uniform(0.5, 3))
 
 
-@pytest.mark.skipif(not HISTORIES, reason="it still finds faults; set LARDER_TEST_HISTORIES")
+@pytest.mark.skipif(not HISTORIES, reason="it finds known violations; set LARDER_TEST_HISTORIES")
 @pytest.mark.parametrize("seed", range(HISTORIES or 1))
 def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     machines, store, nodes = site
