@@ -45,14 +45,14 @@ def root(cloud):
 @pytest.fixture
 def requests(fs, monkeypatch):
     """The requests that the file system sends."""
-    sent, transport = [], type(fs._transport)
-    attempt = transport._attempt
+    sent, attempt = [], fs._transport._attempt
 
-    def record(self, endpoint, request, *rest):
+    def record(endpoint, request, *rest):
         sent.append(request)
-        return attempt(self, endpoint, request, *rest)
+        return attempt(endpoint, request, *rest)
 
-    monkeypatch.setattr(transport, "_attempt", record)
+    # Not on the class: the prefetch thread of an earlier test may still be sending.
+    monkeypatch.setattr(fs._transport, "_attempt", record)
     return sent
 
 
