@@ -18,6 +18,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
 
@@ -32,6 +33,7 @@ BINARIES = pathlib.Path(os.environ.get("LARDER_TEST_BINARIES", ROOT / "target" /
 # Tests mostly wait, so up to eight processes run them, each with its own ports.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 IS_WORKER = "PYTEST_XDIST_WORKER" in os.environ
+RUN_PID = os.getppid() if IS_WORKER else os.getpid()
 WAIT_S = 30
 # What takes a minute by its nature runs with `./check --full`.
 FULL = pytest.mark.skipif("LARDER_TEST_FULL" not in os.environ, reason="./check --full runs it")
@@ -92,9 +94,8 @@ def start_testbed(script, directory, port, **environment):
     """Starts a server of `tests/testbed`, which is stopped when the run ends, however it ends."""
     command = ["bash", ROOT / "tests" / "testbed" / script, directory, str(port)]
     watcher = 'tail --pid="$0" -s 0.2 -f /dev/null; "$@" stop; rm -rf "$3"'
-    run = os.getppid() if IS_WORKER else os.getpid()
     quiet = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-    subprocess.run(["setsid", "--fork", "sh", "-c", watcher, str(run), *command], check=True, **quiet)
+    subprocess.run(["setsid", "--fork", "sh", "-c", watcher, str(RUN_PID), *command], check=True, **quiet)
     subprocess.run([*command, "start"], check=True, timeout=900, stdout=subprocess.DEVNULL, env=os.environ | environment)
 
 
@@ -396,16 +397,20 @@ def clean_environment():
     return {**kept, "AWS_EC2_METADATA_DISABLED": "true"}
 
 
-@pytest.fixture(scope="session")
-def origin(tmp_path_factory):
-    own = tmp_path_factory.getbasetemp()
-    return Origin((own.parent if IS_WORKER else own) / "origin")
+def server_directory(name):
+    """Not below pytest's directory, which is removed before the server is stopped by its PID file."""
+    return pathlib.Path(tempfile.gettempdir()) / f"larder-{name}-{RUN_PID}"
 
 
 @pytest.fixture(scope="session")
-def gateway(tmp_path_factory):
+def origin():
+    return Origin(server_directory("origin"))
+
+
+@pytest.fixture(scope="session")
+def gateway():
     """Takes minutes to build, so it is for `./check --full`."""
-    return Gateway(tmp_path_factory.mktemp("gateway"))
+    return Gateway(server_directory(f"gateway-{WORKER}"))
 
 
 def running_server(name, tmp_path_factory):
