@@ -74,6 +74,10 @@ impl Invalidator {
         }
         let now = self.clock.timestamp();
         files.for_each(|entry| timeline.record_answer(&entry.key, now));
+        // The page that is replaced can no longer contradict an older answer.
+        for (directory, received) in self.listings.new_prefixes(&key, &listed.page) {
+            timeline.record_empty(directory, received);
+        }
         self.listings.insert(key, CachedListing { received: now, is_current, ..listed.clone() });
         is_current
     }

@@ -237,6 +237,21 @@ impl ListingCache {
         }
     }
 
+    /// Returns the common prefixes of `page` that the cached page of `key` lacks, each with the
+    /// time at which that one was received.
+    pub(crate) fn new_prefixes<'a>(
+        &self,
+        key: &'a ListKey,
+        page: &'a ListPage,
+    ) -> impl Iterator<Item = (&'a str, Timestamp)> {
+        let cached = self.pages.peek(key);
+        page.prefixes.iter().filter_map(move |prefix| {
+            let cached = cached.as_ref()?;
+            let is_new = cached.lookup(&key.1, prefix) == ListingLookup::Absent;
+            is_new.then_some((prefix.as_str(), cached.received))
+        })
+    }
+
     pub(crate) fn remove(&self, key: &ListKey) {
         self.pages.remove(key);
     }

@@ -23,6 +23,8 @@ pub(crate) struct Timeline {
     changes: TimeTable,
     /// Answers of the store, by file.
     answers: TimeTable,
+    /// Answers that showed no file below a directory, and that are no longer cached.
+    empty_directories: TimeTable,
 }
 
 #[derive(Debug, Default)]
@@ -37,10 +39,12 @@ impl Timeline {
 
     /// Like [`Self::record_change`], but only for the listings that cover the file.
     pub(crate) fn record_change_in_listings(&self, key: &Key, now: Timestamp) {
-        let name = key.name();
-        for end in name.match_indices('/').map(|(slash, _)| slash + 1).chain([0]) {
-            self.changes.record(&name[..end], now);
-        }
+        directories(key).for_each(|directory| self.changes.record(directory, now));
+    }
+
+    /// Like [`Self::record_change`], but for every file below a directory that was empty `then`.
+    pub(crate) fn record_empty(&self, directory: &str, then: Timestamp) {
+        self.empty_directories.record(directory, then);
     }
 
     pub(crate) fn record_answer(&self, key: &Key, now: Timestamp) {
@@ -48,7 +52,8 @@ impl Timeline {
     }
 
     pub(crate) fn last_change(&self, key: &Key) -> Timestamp {
-        self.changes.last(key.name())
+        let empty = directories(key).map(|directory| self.empty_directories.last(directory));
+        empty.fold(self.changes.last(key.name()), Ord::max)
     }
 
     /// Returns when a file whose key starts with `prefix` may have changed last.
@@ -74,6 +79,12 @@ impl TimeTable {
     }
 }
 
+/// Returns the directories above a file.
+fn directories(key: &Key) -> impl Iterator<Item = &str> {
+    let name = key.name();
+    name.match_indices('/').map(|(slash, _)| &name[..=slash]).chain([""])
+}
+
 fn bucket<'a>((state, times): &'a (RandomState, Box<[AtomicI64]>), name: &str) -> &'a AtomicI64 {
     // The result is below the bucket count, so the cast is lossless.
     &times[(state.hash_one(name) % BUCKETS as u64) as usize]
@@ -93,5 +104,7 @@ mod tests {
         for end in 0..=key.as_str().len() {
             assert_eq!(timeline.last_change_below(&key.as_str()[..end]), Timestamp(10));
         }
+        timeline.record_empty("a/", Timestamp(11));
+        assert_eq!(timeline.last_change(&key), Timestamp(11));
     }
 }
