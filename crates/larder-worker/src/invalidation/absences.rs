@@ -44,9 +44,9 @@ impl Invalidator {
         self.peer_writes.insert(path, self.clock.steady());
     }
 
-    /// Returns whether this node has seen a file at `path`, or has heard of a change to one.
+    /// Returns whether this node has asked for a file at `path`, or has heard of a change to one.
     pub(crate) fn was_file(&self, path: &Path) -> bool {
-        self.peer_writes.get(path).is_some() || self.metadata.last_status(path).is_some()
+        self.peer_writes.get(path).is_some() || self.metadata.cached_metadata(path).is_some()
     }
 
     /// Raises the watermark for a file version, unless it is known or old.
