@@ -64,6 +64,16 @@ def test_a_file_that_another_writer_has_removed_can_be_created(mounted, origin, 
     assert origin.s3.get_object(Bucket=bucket, Key="file")["Body"].read() == b"mine"
 
 
+def test_a_small_open_file_outlives_its_version_and_the_pages_of_the_kernel(mounted, origin, bucket, lake):
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=b"old")
+    assert (lake / "file").read_bytes() == b"old"
+    with (lake / "file").open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        mounted.cli("free", "/lake/file")
+        origin.s3.put_object(Bucket=bucket, Key="file", Body=b"newer")
+        assert file.read() == b"old"
+
+
 def test_the_kernel_caches_a_log_entry_if_a_rule_says_that_it_is_none(make_larder, origin, bucket, tmp_path):
     origin.s3.put_object(Bucket=bucket, Key=LOG_ENTRY, Body=b"{}")
     config = mount(f"s3://{bucket}") + '[[rules]]\npath = "/lake"\ntable = "none"\n'

@@ -2,8 +2,9 @@
 //! Keeps the bytes of small files in memory while they are open.
 //!
 //! A version that is replaced leaves the store and the caches, so a later read of it would fail as
-//! stale. An open can be retried and a read cannot, so a small file is read when it is opened. That
-//! is skipped if the kernel has its pages already. A draft is copied to the staging disk instead.
+//! stale. An open can be retried and a read cannot, so a small file is read when it is opened. On a
+//! read-only mount that is skipped if the kernel has read it before, although the kernel may have
+//! evicted the pages. A draft is copied to the staging disk instead.
 
 use std::sync::{
     Arc,
@@ -53,7 +54,8 @@ impl Tree {
         let is_wanted = (1..=SMALL_FILE_MAX).contains(&length)
             && file.held.get().is_none()
             && file.copy.get().is_none()
-            && !self.inodes.has_pages(file.inode);
+            && (self.namespace.filesystem().is_writable(&file.handle().path().mount)
+                || !self.inodes.has_pages(file.inode));
         u32::try_from(length).ok().filter(|_| is_wanted)
     }
 
