@@ -289,6 +289,15 @@ impl Tree {
         Ok(grant)
     }
 
+    /// Authorizes `program` to write the file `path`.
+    pub(crate) fn authorize_write(&self, program: CallingProcess, path: &Path) -> Result<Grant> {
+        let mut grant = self.callers.grant(program.user);
+        if self.is_restricted(&grant) {
+            self.extend(&mut grant, PUT, path)?;
+        }
+        Ok(grant)
+    }
+
     fn extend(&self, grant: &mut Grant, action: &str, path: &Path) -> Result<()> {
         self.filesystem().extend_grant(grant, &access_request(action, path))?;
         if matches!(action, GET | LIST) {

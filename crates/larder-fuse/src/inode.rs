@@ -75,6 +75,15 @@ impl Inode {
         }
     }
 
+    /// Returns the path of a file, or `None` for a directory.
+    pub(crate) fn file_path(&self) -> Option<Path> {
+        match self {
+            Self::File(path, _) => Some(path.clone()),
+            Self::Draft(draft) => Some(draft.path()),
+            Self::Root | Self::Directory(_) => None,
+        }
+    }
+
     /// Returns a file's modification time and attributes. Unlike its data, they can change or be
     /// fetched after the inode is created.
     fn mutable_metadata(&self) -> Option<(UnixMillis, &Option<Box<Attributes>>)> {

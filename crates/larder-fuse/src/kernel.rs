@@ -4,7 +4,13 @@
 //!
 //! Mutating requests are handled in `kernel_writes`.
 
-use std::{ffi::OsStr, io, path::Path, sync::Arc, time::SystemTime};
+use std::{
+    ffi::OsStr,
+    io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
@@ -20,6 +26,7 @@ use crate::{
     executor::{Executor, FuseOperation, METADATA_TIMEOUT},
     faults::may_be_read_around,
     inode::{Inode, abandoned},
+    kernel_opens::OpenArgs,
     kernel_writes::{FallocateArgs, WriteArgs, permissions, reply_empty},
     listing::OpenDirectory,
     mount_changes::unmounted,
@@ -69,15 +76,17 @@ impl Filesystem for FuseServer {
         let tree = Arc::clone(&self.tree);
         let name = name.to_owned();
         let program = CallingProcess::of(req);
+        let is_retry = tree.open_retries.includes(program);
         let work = async move {
             let name = EntryName { parent: parent.0, name: &name };
-            let resolved = match tree.pending_changes.has_retries() {
+            let resolved = match is_retry {
                 true => Box::pin(tree.lookup_in_retry(program, name)).await?,
                 false => tree.lookup_visible(name).await?,
             };
             Ok((tree, resolved))
         };
-        self.executor.run(LOOKUP.by(program), METADATA_TIMEOUT, work, move |result| match result {
+        let limit = if is_retry { Duration::MAX } else { METADATA_TIMEOUT };
+        self.executor.run(LOOKUP.by(program), limit, work, move |result| match result {
             Ok((tree, resolved)) => {
                 let attributes = tree.seen_by(program, tree.remember(&resolved.inode));
                 let (attr_ttl, name_ttl) = (tree.attribute_ttl(&resolved.inode), resolved.ttl);
@@ -111,7 +120,7 @@ impl Filesystem for FuseServer {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        self.open_file(CallingProcess::of(req), ino, flags, reply);
+        self.open_file(OpenArgs { program: CallingProcess::of(req), ino, flags }, reply);
     }
 
     fn read(

@@ -10,10 +10,8 @@ use fuser::{
     Errno, FileHandle, FopenFlags, Generation, INodeNo, OpenAccMode, OpenFlags, ReplyCreate,
     ReplyOpen,
 };
-use larder_client::ReadMedium;
 use larder_core::ErrorKind;
 use larder_staging::{Draft, OpenMode};
-use rustix::fs::OFlags;
 
 use crate::{
     authorization::EntryAction,
@@ -33,61 +31,53 @@ use crate::{
 const OPEN: FuseOperation = FuseOperation("open");
 const PASSTHROUGH: FuseOperation = FuseOperation("passthrough");
 
+/// The arguments of an open.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OpenArgs {
+    pub(crate) program: CallingProcess,
+    pub(crate) ino: INodeNo,
+    pub(crate) flags: OpenFlags,
+}
+
 impl FuseServer {
-    pub(crate) fn open_file(
-        &self,
-        program: CallingProcess,
-        ino: INodeNo,
-        flags: OpenFlags,
-        reply: ReplyOpen,
-    ) {
+    pub(crate) fn open_file(&self, args: OpenArgs, reply: ReplyOpen) {
+        let OpenArgs { program, ino, flags } = args;
         let Some(reply) = self.try_repeat_open(program, ino, reply) else { return };
-        let Some(reply) = self.try_open_draft(program, (ino, flags.acc_mode()), reply) else {
-            return;
-        };
-        let direct = OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT);
-        let medium = if direct { ReadMedium::Disk } else { ReadMedium::Memory };
+        let Some(reply) = self.try_open_draft(args, reply) else { return };
         let (tree, server) = (Arc::clone(&self.tree), self.clone());
-        let work = async move { tree.open(ino.0, medium, program).await };
+        let work = async move { tree.open(ino.0, flags, program).await };
         self.executor.run(OPEN.by(program), Duration::MAX, work, move |opened| match opened {
-            Ok(opening) => server.read_if_small((program, ino), opening, reply),
-            failed => server.reply_open((program, ino), failed, reply),
+            Ok(opening) => server.read_if_small(args, opening, reply),
+            Err(code) => server.fail_open(args, code, reply),
         });
     }
 
     /// Reads a small file before its open is answered.
-    fn read_if_small(
-        self,
-        call: (CallingProcess, INodeNo),
-        opening: PendingOpen,
-        reply: ReplyOpen,
-    ) {
+    fn read_if_small(self, args: OpenArgs, opening: PendingOpen, reply: ReplyOpen) {
         let Some(length) = self.tree.length_to_hold(&opening.file) else {
-            return self.reply_open(call, Ok(opening), reply);
+            return self.reply_open(args.ino, opening, reply);
         };
         let (stored, executor) = (Arc::clone(&opening.file.stored), Arc::clone(&self.executor));
         let permits = Arc::clone(&stored.read_permits);
         let reads = Arc::clone(&self.tree).read(stored, 0, length, None);
-        executor.run_read(READ.by(call.0), permits, reads, move |read| {
-            if let Ok(Some(buffer)) = &read {
-                self.tree.hold(&opening.file, buffer.as_slice().to_vec().into());
+        executor.run_read(READ.by(args.program), permits, reads, move |read| match read {
+            Ok(buffer) => {
+                buffer.inspect(|it| self.tree.hold(&opening.file, it.as_slice().to_vec().into()));
+                self.reply_open(args.ino, opening, reply);
             }
-            self.reply_open(call, read.map(|_| opening), reply);
+            Err(code) => self.fail_open(args, code, reply),
         });
     }
 
-    fn reply_open(
-        &self,
-        (program, ino): (CallingProcess, INodeNo),
-        opened: Result<PendingOpen, ErrnoCode>,
-        reply: ReplyOpen,
-    ) {
-        let is_stale = opened.as_ref().is_err_and(|code| code.errno == Errno::ESTALE);
-        self.tree.finish_open((program, ino.0), None, is_stale);
-        let (number, backing) = match opened {
-            Ok(opening) => self.tree.confirm_open(opening),
-            Err(code) => return reply.error(code.errno),
-        };
+    fn fail_open(&self, args: OpenArgs, code: ErrnoCode, reply: ReplyOpen) {
+        if code.errno == Errno::ESTALE {
+            self.tree.expect_retry(args.program, args.ino.0, args.flags);
+        }
+        reply.error(code.errno);
+    }
+
+    fn reply_open(&self, ino: INodeNo, opening: PendingOpen, reply: ReplyOpen) {
+        let (number, backing) = self.tree.confirm_open(opening);
         if backing.is_some() {
             self.executor.count(PASSTHROUGH, "ok");
             self.executor.poll_or_spawn(self.tree.count_passthrough(number));
@@ -121,12 +111,8 @@ impl FuseServer {
 
     /// Handles the open if the file is a draft or is opened for writing, or if access is denied.
     /// Otherwise returns `reply` unused.
-    fn try_open_draft(
-        &self,
-        program: CallingProcess,
-        (ino, mode): (INodeNo, OpenAccMode),
-        reply: ReplyOpen,
-    ) -> Option<ReplyOpen> {
+    fn try_open_draft(&self, args: OpenArgs, reply: ReplyOpen) -> Option<ReplyOpen> {
+        let (program, ino, mode) = (args.program, args.ino, args.flags.acc_mode());
         let grant = match self.tree.authorize_open(program, ino.0, mode) {
             Ok(grant) => grant,
             Err(error) => {
@@ -145,12 +131,11 @@ impl FuseServer {
         });
         if let Ok(Some((number, draft))) = opened {
             if access == OpenMode::Read && small_base(&draft).is_some() {
-                self.stage_for_reader(program, (number, draft), reply);
-                return None;
+                self.stage_for_reader(args, (number, draft), reply);
+            } else {
+                self.executor.count(OPEN, "ok");
+                self.reply_draft(args, (number, access), reply);
             }
-            self.executor.count(OPEN, "ok");
-            self.tree.pending_changes.open_finished(program);
-            reply.opened(FileHandle(number), flags(access) | self.tree.cache_flags(ino.0));
             return None;
         }
         // Fetch the inode again, because the draft may have become a stored version in the
@@ -159,27 +144,30 @@ impl FuseServer {
         if access == OpenMode::Read && inode.is_ok_and(|inode| !matches!(*inode, Inode::Draft(_))) {
             return Some(reply);
         }
-        let tree = Arc::clone(&self.tree);
-        let work = with_grant(grant, async move {
-            Ok((tree.open_to_write(ino.0, access, program).await?, tree.cache_flags(ino.0)))
-        });
+        let (tree, server) = (Arc::clone(&self.tree), self.clone());
+        let work =
+            with_grant(grant, async move { tree.open_to_write(ino.0, access, program).await });
         self.executor.run(OPEN.by(program), Duration::MAX, work, move |result| match result {
-            // Every write to a draft passes through the kernel, so it can normally keep its cached
-            // pages.
-            Ok((number, cache)) => reply.opened(FileHandle(number), flags(access) | cache),
-            Err(code) => reply.error(code.errno),
+            Ok(number) => server.reply_draft(args, (number, access), reply),
+            Err(code) => server.fail_open(args, code, reply),
         });
         None
+    }
+
+    fn reply_draft(&self, args: OpenArgs, (number, access): (u64, OpenMode), reply: ReplyOpen) {
+        self.tree.finish_retry(args.program, args.ino.0);
+        // Every write to a draft passes through the kernel, so it can normally keep its pages.
+        reply.opened(FileHandle(number), flags(access) | self.tree.cache_flags(args.ino.0));
     }
 
     /// Answers the open of a draft for reading once it no longer depends on the store.
     fn stage_for_reader(
         &self,
-        program: CallingProcess,
+        args: OpenArgs,
         (number, draft): (u64, Arc<Draft>),
         reply: ReplyOpen,
     ) {
-        let (server, ino) = (self.clone(), draft.number);
+        let server = self.clone();
         let work = async move {
             // After any other error, such as a full disk, reads still go to the store.
             draft
@@ -187,18 +175,11 @@ impl FuseServer {
                 .await
                 .or_else(|it| if it.kind() == ErrorKind::Stale { Err(it) } else { Ok(()) })
         };
-        self.executor.run(OPEN.by(program), Duration::MAX, work, move |result| {
-            let is_stale = result.as_ref().is_err_and(|code| code.errno == Errno::ESTALE);
-            server.tree.finish_open((program, ino), None, is_stale);
-            match result {
-                Ok(()) => {
-                    let flags = flags(OpenMode::Read) | server.tree.cache_flags(ino);
-                    reply.opened(FileHandle(number), flags);
-                }
-                Err(code) => {
-                    server.release_draft(FileHandle(number));
-                    reply.error(code.errno);
-                }
+        self.executor.run(OPEN.by(args.program), Duration::MAX, work, move |result| match result {
+            Ok(()) => server.reply_draft(args, (number, OpenMode::Read), reply),
+            Err(code) => {
+                server.release_draft(FileHandle(number));
+                server.fail_open(args, code, reply);
             }
         });
     }
@@ -220,12 +201,16 @@ impl FuseServer {
             }
             let grant =
                 Arc::clone(&tree).authorize(EntryAction::Create, entry_name.clone()).await?;
-            let creation = tree.create(name(&entry_name), permissions(mode), if_exists);
-            let draft = with_grant(grant.clone(), creation).await?;
-            let number = tree.open_draft(&draft, access, opener, grant)?;
-            tree.pending_changes.open_finished(opener);
+            let attempt = || async {
+                let draft = tree.create(name(&entry_name), permissions(mode), if_exists).await?;
+                Ok((tree.open_draft(&draft, access, opener, grant.clone())?, draft))
+            };
+            let (number, draft) =
+                with_grant(grant.clone(), tree.retry_while_stale(attempt)).await?;
             let cache = tree.cache_flags(draft.number);
-            Ok((tree.seen_by(opener, tree.remember(&Inode::Draft(draft))), number, cache))
+            let attributes = tree.remember(&Inode::Draft(draft));
+            tree.finish_retry(opener, attributes.ino.0);
+            Ok((tree.seen_by(opener, attributes), number, cache))
         };
         self.executor.run(CREATE.by(opener), Duration::MAX, work, move |result| match result {
             Ok((attributes, number, cache)) => {

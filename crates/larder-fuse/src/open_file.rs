@@ -12,7 +12,7 @@ use larder_staging::{
     Draft, OpenMode, StagedFile, StoredFile, journal_field,
     mount_journal::{JournalField, MountJournal, RecordKind, Slot},
 };
-use tokio::sync::Semaphore;
+use tokio::{runtime, sync::Semaphore};
 
 use crate::{
     faults::FaultFilter,
@@ -278,5 +278,29 @@ impl DraftHandle {
     /// Returns the process that last called write(2).
     pub(crate) fn last_writer(&self) -> Option<ProcessTask> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).map(|(_, process)| process)
+    }
+}
+
+/// Keeps a draft from ending, as a program does that has it open for reading.
+#[derive(Debug)]
+pub(crate) struct DraftHold {
+    tree: Arc<Tree>,
+    pub(crate) draft: Arc<Draft>,
+    runtime: runtime::Handle,
+}
+
+impl DraftHold {
+    /// Returns `None` if the draft has ended.
+    pub(crate) fn new(tree: &Arc<Tree>, draft: &Arc<Draft>) -> Option<Self> {
+        let (tree, runtime) = (Arc::clone(tree), runtime::Handle::current());
+        draft.hold().then(|| Self { tree, draft: Arc::clone(draft), runtime })
+    }
+}
+
+impl Drop for DraftHold {
+    fn drop(&mut self) {
+        if self.draft.close(OpenMode::Read) {
+            self.runtime.spawn(Arc::clone(&self.tree).finalize(Arc::clone(&self.draft)));
+        }
     }
 }

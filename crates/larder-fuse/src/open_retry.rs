@@ -1,42 +1,179 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Protects the kernel's retry of a stale open from a second replacement.
+//! Makes the kernel's retry of a stale open succeed.
 //!
 //! A lookup and an open are two requests, and the file may be replaced between them. The open then
-//! fails with `ESTALE`, and the kernel repeats both, but only once. So the lookup of the retry does
-//! the work of the open too, and returns the version that it has opened.
+//! fails with `ESTALE`, and the kernel repeats both, but only once. So the lookup of the retry
+//! opens the file itself, as often as that takes, and *pins* it until the kernel's open arrives.
+//!
+//! Locking: one mutex guards the list of retries. Pins are dropped outside of it.
 
-use std::{sync::Arc, time::Duration};
-
-use bytes::Bytes;
-use futures::TryStreamExt;
-use larder_client::{Grant, ReadOptions};
-use larder_core::{FileStatus, Path, Result, page::SMALL_FILE_MAX};
-
-use crate::{
-    inode::Inode,
-    namespace::ResolvedEntry,
-    program::{CallingProcess, current_grant, with_grant},
-    small_files::small_base,
-    tree::{EntryName, Tree},
-    write_state::{OpenTarget, OpenedEarly},
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
+use bytes::Bytes;
+use fuser::{OpenAccMode, OpenFlags};
+use futures::TryStreamExt;
+use larder_client::{FileHandle, ReadOptions};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX};
+use larder_staging::{
+    Draft, journal_field,
+    mount_journal::{JournalField, Record, RecordKind, Slot},
+};
+use tokio::runtime;
+
+use crate::{
+    inode::{Inode, RestoredDrafts},
+    namespace::ResolvedEntry,
+    open_file::DraftHold,
+    program::{CallingProcess, current_grant, with_grant},
+    small_files::small_base,
+    tree::{EntryName, PendingOpen, Tree},
+};
+
+/// How long a retry is expected. Its open never comes if the file is gone or the program is killed.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often an open is attempted. The pause between attempts grows by a millisecond each time.
+const ATTEMPTS_MAX: u64 = 64;
+
+/// The opens that the kernel is expected to retry.
+#[derive(Debug)]
+pub(crate) struct OpenRetries {
+    runtime: runtime::Handle,
+    retries: Mutex<Vec<Retry>>,
+    /// Whether there are any, so that other requests need no lock. It changes only under the lock.
+    is_any: AtomicBool,
+}
+
+/// An open that has failed as stale, as the journal holds it.
+#[derive(Debug)]
+struct StaleOpen {
+    thread: u32,
+    user: u32,
+    flags: u32,
+    path: Path,
+}
+
+journal_field!(struct StaleOpen { thread, user, flags, path });
+
+#[derive(Debug)]
+struct Retry {
+    /// The number of the request that has failed.
+    number: u64,
+    open: StaleOpen,
+    /// The record's counter is the id of a pinned draft.
+    slot: Slot,
+    pin: Option<Pin>,
+}
+
+#[derive(Debug)]
+enum Pin {
+    Version(PendingOpen, #[expect(dead_code, reason = "held for its `Drop`")] InodeReference),
+    Draft(DraftHold),
+}
+
+/// Keeps the number of an inode from changing before the kernel knows it.
+#[derive(Debug)]
+struct InodeReference(Arc<Tree>, u64);
+
+impl Drop for InodeReference {
+    fn drop(&mut self) {
+        self.0.forget(self.1, 1);
+    }
+}
+
+impl Retry {
+    /// All programs outside this PID namespace have the same thread id, so the path counts too.
+    fn is_of(&self, program: CallingProcess, path: &Path) -> bool {
+        let open = &self.open;
+        (open.thread, open.user, &open.path) == (program.thread, program.user, path)
+    }
+}
+
+impl OpenRetries {
+    pub(crate) fn new(runtime: runtime::Handle) -> Self {
+        Self { runtime, retries: Mutex::default(), is_any: AtomicBool::new(false) }
+    }
+
+    /// Returns whether `program` may be retrying an open.
+    pub(crate) fn includes(&self, program: CallingProcess) -> bool {
+        self.is_any.load(Ordering::Acquire)
+            && self.update(|all| all.iter().any(|it| it.open.thread == program.thread))
+    }
+
+    fn remove(&self, is_it: impl FnMut(&Retry) -> bool) -> Option<Retry> {
+        self.update(|all| all.iter().position(is_it).map(|at| all.swap_remove(at)))
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Vec<Retry>) -> T) -> T {
+        let mut retries = self.retries.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut retries);
+        self.is_any.store(!retries.is_empty(), Ordering::Release);
+        result
+    }
+}
+
 impl Tree {
-    /// Finishes an open of the inode `number`. If it was stale, the kernel will retry it.
-    pub(crate) fn finish_open(
-        &self,
-        (program, number): (CallingProcess, u64),
-        writer: Option<Grant>,
-        is_stale: bool,
+    /// Records that the open of the inode `number` is about to fail as stale.
+    pub(crate) fn expect_retry(
+        self: &Arc<Self>,
+        program: CallingProcess,
+        number: u64,
+        flags: OpenFlags,
     ) {
-        let inode = is_stale.then(|| self.inodes.get(number)).flatten();
-        let path = match inode.as_deref() {
-            Some(Inode::File(path, _)) => path.clone(),
-            Some(Inode::Draft(draft)) => draft.path(),
-            _ => return self.pending_changes.open_finished(program),
-        };
-        let now = self.namespace.filesystem().clock().elapsed();
-        self.pending_changes.expect_retry(program, OpenTarget { path, writer }, now);
+        drop(self.take_retry(program, number));
+        let Some(path) = self.inodes.get(number).and_then(|it| it.file_path()) else { return };
+        let (CallingProcess { thread, user, .. }, number) = (program, program.request.number());
+        let open = StaleOpen { thread, user, flags: flags.0.cast_unsigned(), path };
+        let slot = self.journal.put((RecordKind::OpenRetry, number), 0, |out| open.encode(out));
+        self.add_retry(Retry { number, open, slot, pin: None });
+    }
+
+    /// Expects the retries that a previous process has caused, and pins their drafts again.
+    pub(crate) fn restore_retries(
+        self: &Arc<Self>,
+        records: Vec<Record>,
+        drafts: &RestoredDrafts,
+    ) -> Result<()> {
+        for record in records {
+            let draft = drafts.get(&record.slot.counter());
+            let pin = draft.and_then(|it| DraftHold::new(self, it)).map(Pin::Draft);
+            self.add_retry(Retry {
+                number: record.key,
+                open: record.read()?,
+                slot: record.slot,
+                pin,
+            });
+        }
+        Ok(())
+    }
+
+    fn add_retry(self: &Arc<Self>, retry: Retry) {
+        let (tree, number) = (Arc::clone(self), retry.number);
+        self.open_retries.update(|all| all.push(retry));
+        self.open_retries.runtime.spawn(async move {
+            tree.namespace.filesystem().clock().sleep(RETRY_TIMEOUT).await;
+            drop(tree.open_retries.remove(|it| it.number == number));
+        });
+    }
+
+    /// Ends the retry, if `program` was retrying the open of the inode `number`. Returns the
+    /// version that was opened for it. A draft must be open by now.
+    pub(crate) fn finish_retry(&self, program: CallingProcess, number: u64) -> Option<PendingOpen> {
+        match self.take_retry(program, number)?.pin? {
+            Pin::Version(opening, _) if opening.file.inode == number => Some(opening),
+            _ => None,
+        }
+    }
+
+    fn take_retry(&self, program: CallingProcess, number: u64) -> Option<Retry> {
+        let inode = self.open_retries.includes(program).then(|| self.inodes.get(number))??;
+        let path = inode.file_path()?;
+        self.open_retries.remove(|it| it.is_of(program, &path))
     }
 
     /// Looks up a name for a program that may be retrying an open.
@@ -45,46 +182,112 @@ impl Tree {
         program: CallingProcess,
         name: EntryName<'_>,
     ) -> Result<ResolvedEntry> {
-        self.protect_retry(program, name).await;
-        let resolved = self.lookup_visible(name).await?;
-        let now = self.namespace.filesystem().clock().elapsed();
-        let Some(OpenTarget { path, writer }) = self.pending_changes.retry_target(program, now)
-        else {
-            return Ok(resolved);
-        };
-        let found = match &resolved.inode {
-            Inode::File(at, status) if *at == path && !status.is_link() => Some(status.clone()),
-            Inode::Draft(draft) if writer.is_none() && draft.path() == path => small_base(draft),
-            _ => None,
-        };
-        let inode = match (found, writer) {
-            (None, _) => return Ok(resolved),
-            (Some(_), Some(grant)) => {
-                Inode::Draft(with_grant(grant, self.begin_writing(&path, None)).await?)
-            }
-            (Some(found), None) => {
-                let opened = self.open_early(&path, &found).await?;
-                let status = opened.handle.status().clone();
-                self.pending_changes.keep_for_retry(program, opened);
-                // A lookup has the attributes, which a read may lack.
-                Inode::File(path, if status.version == found.version { found } else { status })
+        let attempt = || async move {
+            let resolved = self.lookup_visible(name).await?;
+            match self.pin(program, &resolved.inode).await {
+                Ok(Some(inode)) => Ok(ResolvedEntry { inode, ttl: Duration::ZERO }),
+                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
+                    Err(error)
+                }
+                // Any other error is for the open to report.
+                _ => Ok(resolved),
             }
         };
-        Ok(ResolvedEntry { inode, ttl: Duration::ZERO })
+        self.retry_while_stale(attempt).await
+    }
+
+    /// Repeats an open that loses a race with a change to its file.
+    pub(crate) async fn retry_while_stale<T, F: Future<Output = Result<T>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T> {
+        for pause in (0..ATTEMPTS_MAX - 1).map(Duration::from_millis) {
+            match attempt().await {
+                Err(error) if error.kind() == ErrorKind::Stale => {}
+                result => return result,
+            }
+            self.namespace.filesystem().clock().sleep(pause).await;
+        }
+        attempt().await
+    }
+
+    /// Opens `found` if `program` is retrying its open, and returns the inode that was opened.
+    async fn pin(
+        self: &Arc<Self>,
+        program: CallingProcess,
+        found: &Inode,
+    ) -> Result<Option<Inode>> {
+        let Some(path) = found.file_path() else { return Ok(None) };
+        let flags = self.open_retries.update(|all| {
+            let retry = all.iter().find(|it| it.is_of(program, &path))?;
+            Some(OpenFlags(retry.open.flags.cast_signed()))
+        });
+        let Some(flags) = flags else { return Ok(None) };
+        let is_read = flags.acc_mode() == OpenAccMode::O_RDONLY;
+        let (inode, pin) = match found {
+            Inode::Draft(draft) => match small_base(draft).filter(|_| is_read) {
+                Some(base) => self.pin_version((program, flags), &path, &base).await?,
+                None => self.pin_draft(Arc::clone(draft))?,
+            },
+            Inode::File(_, status) if !status.is_link() && is_read => {
+                self.pin_version((program, flags), &path, status).await?
+            }
+            Inode::File(_, status) if !status.is_link() => {
+                let grant = self.authorize_write(program, &path)?;
+                self.pin_draft(with_grant(grant, self.begin_writing(&path, None)).await?)?
+            }
+            _ => return Ok(None),
+        };
+        let mut pin = Some(pin);
+        self.open_retries.update(|all| {
+            let Some(retry) = all.iter_mut().find(|it| it.is_of(program, &path)) else { return };
+            retry.slot.set_counter(if let Some(Pin::Draft(it)) = &pin { it.draft.id } else { 0 });
+            std::mem::swap(&mut retry.pin, &mut pin);
+        });
+        Ok(Some(inode))
+    }
+
+    fn pin_draft(self: &Arc<Self>, draft: Arc<Draft>) -> Result<(Inode, Pin)> {
+        let hold =
+            DraftHold::new(self, &draft).ok_or_else(|| Error::stale("the draft has ended"))?;
+        draft.cancel_reservation();
+        Ok((Inode::Draft(draft), Pin::Draft(hold)))
+    }
+
+    async fn pin_version(
+        self: &Arc<Self>,
+        (program, flags): (CallingProcess, OpenFlags),
+        path: &Path,
+        found: &FileStatus,
+    ) -> Result<(Inode, Pin)> {
+        let changes = self.pending_changes.count();
+        let (handle, bytes) = self.open_latest(path, found).await?;
+        // A lookup has the attributes, which a read may lack.
+        let status = if handle.status().version == found.version { found } else { handle.status() };
+        let inode = Inode::File(path.clone(), status.clone());
+        let reference = InodeReference(Arc::clone(self), self.inodes.remember(&inode));
+        let opening = self.begin_open(reference.1, handle, program);
+        bytes.into_iter().for_each(|bytes| self.hold(&opening.file, bytes));
+        let opening = self.choose_mode(opening, &inode, flags, changes).await?;
+        Ok((inode, Pin::Version(opening, reference)))
     }
 
     /// Opens the current version of a file. One request gets both version and bytes of a small one.
-    async fn open_early(&self, path: &Path, listed: &FileStatus) -> Result<OpenedEarly> {
+    async fn open_latest(
+        &self,
+        path: &Path,
+        found: &FileStatus,
+    ) -> Result<(FileHandle, Option<Bytes>)> {
         let (filesystem, grant) = (self.namespace.filesystem(), current_grant());
-        if listed.length > SMALL_FILE_MAX {
-            return Ok(OpenedEarly { handle: filesystem.open(&grant, path).await?, bytes: None });
+        if found.length > SMALL_FILE_MAX {
+            return Ok((filesystem.open(&grant, path).await?, None));
         }
         let stream = filesystem.read(&grant, path, ReadOptions::default()).await?;
         let handle = filesystem.reopen(&grant, path, stream.head.status.clone())?;
         if handle.status().length > SMALL_FILE_MAX {
-            return Ok(OpenedEarly { handle, bytes: None });
+            return Ok((handle, None));
         }
         let chunks: Vec<Bytes> = stream.into_stream().try_collect().await?;
-        Ok(OpenedEarly { handle, bytes: Some(chunks.concat().into()) })
+        Ok((handle, Some(chunks.concat().into())))
     }
 }

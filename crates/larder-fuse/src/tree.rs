@@ -4,10 +4,11 @@
 
 use std::{collections::BTreeSet, ffi::OsStr, sync::Arc};
 
-use fuser::FileAttr;
-use larder_client::{ChangeListener, Filesystem, Node, ReadMedium, directory};
+use fuser::{FileAttr, OpenFlags};
+use larder_client::{ChangeListener, FileHandle, Filesystem, Node, ReadMedium, directory};
 use larder_core::{ByteRange, Error, FileStatus, Path, Result};
 use larder_staging::{DataSource, Drafts, StoredFile, mount_journal::MountJournal};
+use rustix::fs::OFlags;
 use tokio::sync::{Semaphore, SetOnce};
 
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
     mount_changes::CachedMounts,
     namespace::{Namespace, ResolvedEntry},
     open_file::{DraftHandle, OpenFile},
+    open_retry::OpenRetries,
     open_table::OpenTable,
     passthrough::{self, IoMode, IoModes},
     process::ProcessTask,
@@ -30,7 +32,7 @@ use crate::{
     reopen::DormantFiles,
     small_files::SmallFileMemory,
     write_state::{
-        DirectoryTimes, EmptiedDirectories, OpenLinks, OpenedEarly, PendingChanges,
+        ChangeCount, DirectoryTimes, EmptiedDirectories, OpenLinks, PendingChanges,
         RecentContentTypes, ScanDetector, WritePermissionCache,
     },
     xattr::Xattrs,
@@ -64,6 +66,7 @@ pub(crate) struct Tree {
     pub(crate) cached_mounts: CachedMounts,
     pub(crate) notifier: KernelNotifier,
     pub(crate) files: OpenTable<OpenFile>,
+    pub(crate) open_retries: OpenRetries,
     pub(crate) dormant: DormantFiles,
     pub(crate) io_modes: IoModes,
     pub(crate) listings: OpenTable<OpenDirectory>,
@@ -212,27 +215,46 @@ impl Tree {
         Ok(self.attributes_of(number, &*self.inode(number)?))
     }
 
-    /// Opens a file for `program`, and checks for a local file that could back passthrough.
+    /// Opens the stored version `number` for `program`.
     pub(crate) async fn open(
         self: &Arc<Self>,
         number: u64,
-        medium: ReadMedium,
+        flags: OpenFlags,
         program: CallingProcess,
     ) -> Result<PendingOpen> {
+        if let Some(opening) = self.finish_retry(program, number) {
+            return Ok(opening);
+        }
         let (inode, changes) = (&*self.inode(number)?, self.pending_changes.count());
-        let OpenedEarly { handle, bytes } = match self.pending_changes.take_opened(program, inode) {
-            Some(opened) => opened,
-            None => OpenedEarly { handle: self.namespace.open(inode).await?, bytes: None },
-        };
+        let opening = self.begin_open(number, self.namespace.open(inode).await?, program);
+        self.choose_mode(opening, inode, flags, changes).await
+    }
+
+    /// Adds a file to the open-file table, so that a replacement or removal sees that it is open.
+    pub(crate) fn begin_open(
+        self: &Arc<Self>,
+        number: u64,
+        handle: FileHandle,
+        program: CallingProcess,
+    ) -> PendingOpen {
         let permits = self.read_permits.for_mount(&handle.path().mount);
-        // Add the file to the open-file table first, so that a concurrent replacement or removal
-        // sees that it is open.
         let numbers = (program.request.number(), number);
         let file = Arc::new(OpenFile::new(handle, numbers, program.user, permits));
         self.files.insert(file.number, Arc::clone(&file));
-        bytes.into_iter().for_each(|bytes| self.hold(&file, bytes));
-        let tree = Arc::clone(self);
-        let mut opening = PendingOpen { tree, file, is_confirmed: false, mode: None };
+        PendingOpen { tree: Arc::clone(self), file, is_confirmed: false, mode: None }
+    }
+
+    /// Decides whether the kernel reads a file directly. Its open began at `changes`.
+    pub(crate) async fn choose_mode(
+        &self,
+        mut opening: PendingOpen,
+        inode: &Inode,
+        flags: OpenFlags,
+        changes: ChangeCount,
+    ) -> Result<PendingOpen> {
+        let is_direct = OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT);
+        let medium = if is_direct { ReadMedium::Disk } else { ReadMedium::Memory };
+        let number = opening.file.inode;
         let handle = opening.file.handle();
         let filesystem = self.namespace.filesystem();
         let wants_local = passthrough::pays_off(handle.status().length, medium)

@@ -47,6 +47,7 @@ impl Tree {
             let number = record.key;
             self.listings.insert(number, OpenDirectory::restore(&self.journal, record, &drafts)?);
         }
+        self.restore_retries(records.take(RecordKind::OpenRetry), &drafts)?;
         let is_open = |id| drafts.get(&id).is_some_and(|draft| !draft.is_retired());
         self.open_links.restore(records.take(RecordKind::OpenLinks), is_open)?;
         self.directory_times.restore(records.take(RecordKind::DirectoryTime))?;

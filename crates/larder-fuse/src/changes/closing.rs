@@ -18,10 +18,15 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::{Caller, message::StatRequest};
 use larder_core::Result;
-use larder_staging::{Draft, OpenMode, SaveTrigger};
+use larder_staging::{Draft, SaveTrigger};
 use tokio::task::spawn_blocking;
 
-use crate::{open_file::DraftHandle, process::ProcessTask, program::CallingProcess, tree::Tree};
+use crate::{
+    open_file::{DraftHandle, DraftHold},
+    process::ProcessTask,
+    program::CallingProcess,
+    tree::Tree,
+};
 
 /// Timeout for inspecting /proc, which blocks while the closing process is in execve(2).
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,9 +87,7 @@ impl Tree {
     async fn interrupt_if_stored(self: &Arc<Self>, draft: &Arc<Draft>) {
         // Hold the draft open during this check, so that a release cannot upload it. The release
         // may arrive early, because a killed program gets its reply without waiting for the store.
-        if !draft.hold() {
-            return;
-        }
+        let Some(_hold) = DraftHold::new(self, draft) else { return };
         let request = StatRequest { now: true, ..StatRequest::new(draft.path()) };
         let found = self.namespace.filesystem().stat(&Caller::larder(), request).await;
         if found.is_ok_and(|reply| reply.status.length > 0) {
@@ -92,9 +95,6 @@ impl Tree {
             if draft.has_no_writer() {
                 self.abandon(draft);
             }
-        }
-        if draft.close(OpenMode::Read) {
-            tokio::spawn(Arc::clone(self).finalize(Arc::clone(draft)));
         }
     }
 

@@ -6,41 +6,29 @@
 //! needs no action. Any other file is first copied to local disk. Large files are not copied, so
 //! only their cached parts stay readable. An open that races with the change makes its own copy.
 //!
-//! If it is too late for a copy, the open fails with `Stale` and the kernel *retries* the lookup
-//! and the open. It retries only once, so the next change to that name waits until the retry has
-//! completed.
+//! If it is too late for a copy, the open fails with `Stale` and the kernel retries it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use larder_core::{Error, Path, Result};
 use larder_staging::StagedFile;
 use tokio::task::spawn_blocking;
 
-use super::names::EntryLocation;
 use crate::{
     inode::Inode,
     open_file::OpenFile,
-    program::CallingProcess,
-    tree::{EntryName, Tree},
+    tree::Tree,
     write_state::{ChangeCount, ChangeGuard},
 };
 
 /// Maximum size of a file that is copied for its readers.
 const COPIED_MAX: u64 = 256 << 20;
-/// How long the retry of a stale open waits for a change to its file to finish.
-const CHANGE_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long a change to a file waits for the open that follows a retry's lookup. That usually takes
-/// under a millisecond, but never comes if the program was killed.
-const RETRY_WAIT_MAX: Duration = Duration::from_millis(300);
-/// The same after a lookup that has waited for a change. If that was a rename, the kernel needs the
-/// directory's lock for a second lookup, and the next rename may be holding it.
-const SHORT_RETRY_WAIT_MAX: Duration = Duration::from_millis(10);
 
 impl Tree {
     /// Registers a pending change to `paths`, and makes local copies of the open files at or below
     /// them.
     pub(super) async fn preserve_for_readers(&self, paths: Vec<Path>) -> Result<ChangeGuard<'_>> {
-        let guard = self.pending_changes.begin(paths, self.namespace.filesystem().clock()).await;
+        let guard = self.pending_changes.begin(paths);
         let open =
             self.files.find(|file| guard.affects(file.handle().path()) && self.needs_copy(file));
         let mut copied: Vec<Arc<OpenFile>> = Vec::new();
@@ -101,29 +89,6 @@ impl Tree {
         // The change may have made a copy in the meantime.
         let stale = || Error::stale(format!("{path} was replaced while it was being opened"));
         file.copy.get().map(drop).ok_or_else(stale)
-    }
-
-    /// If a lookup is part of a retried open, waits for the change to its name that is in progress,
-    /// and holds off further ones until the file is open.
-    pub(crate) async fn protect_retry(&self, program: CallingProcess, name: EntryName<'_>) {
-        let Ok(EntryLocation { drafts, file: path, .. }) = self.locate(name) else { return };
-        let clock = self.namespace.filesystem().clock();
-        let hold =
-            |timeout| self.pending_changes.hold_for_retry(program, &path, clock.elapsed(), timeout);
-        if !hold(CHANGE_WAIT_MAX) {
-            return;
-        }
-        // The open finds a draft with unsaved changes at once, without waiting for its upload.
-        let is_unsaved = drafts.get(&path).is_some_and(|draft| !draft.is_saved());
-        if is_unsaved || !self.pending_changes.affects(&path) {
-            hold(RETRY_WAIT_MAX);
-            return;
-        }
-        tokio::select! {
-            () = self.pending_changes.wait_for(&path) => {}
-            () = clock.sleep(CHANGE_WAIT_MAX) => {}
-        }
-        hold(SHORT_RETRY_WAIT_MAX);
     }
 
     /// Returns whether `file` needs a local copy to stay readable, and is small enough for one.

@@ -67,20 +67,7 @@ impl Tree {
         access: OpenMode,
         program: CallingProcess,
     ) -> Result<u64> {
-        let inode = self.inode(number)?;
-        let opened = self.open_inode_to_write((number, &inode), access, program).await;
-        let writer = (access == OpenMode::Write).then(current_grant);
-        let is_stale = opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale);
-        self.finish_open((program, number), writer, is_stale);
-        opened
-    }
-
-    async fn open_inode_to_write(
-        self: &Arc<Self>,
-        (number, inode): (u64, &Inode),
-        access: OpenMode,
-        program: CallingProcess,
-    ) -> Result<u64> {
+        let inode = &*self.inode(number)?;
         let path = match inode {
             Inode::File(path, _) => path,
             Inode::Draft(_) => return Err(stale_inode()),

@@ -15,9 +15,7 @@ pub(crate) use content_types::RecentContentTypes;
 pub(crate) use directory_times::DirectoryTimes;
 pub(crate) use emptied::EmptiedDirectories;
 pub(crate) use open_links::{OpenLink, OpenLinks};
-pub(crate) use pending_changes::{
-    ChangeCount, ChangeGuard, OpenTarget, OpenedEarly, PendingChanges,
-};
+pub(crate) use pending_changes::{ChangeCount, ChangeGuard, PendingChanges};
 pub(crate) use scan_detector::ScanDetector;
 pub(crate) use write_permissions::WritePermissionCache;
 

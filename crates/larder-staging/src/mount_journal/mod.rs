@@ -73,6 +73,8 @@ pub enum RecordKind {
     Location,
     /// The names that were linked to a draft while it is open.
     OpenLinks,
+    /// An open that the kernel is expected to retry.
+    OpenRetry,
 }
 
 /// A handle to a mount's journal. The default value is disabled, and records nothing.
