@@ -65,7 +65,8 @@ class Clients:
 
     def run(self, node, operations, seed, stop):
         choices = random.Random(seed)
-        while not stop.wait(choices.choice([0, 0, 0.002, 0.02])):
+        while not stop.is_set():
+            time.sleep(choices.choice([0, 0, 0.002, 0.02]))
             choices.choice(operations)(node, choices.choice([*FILES, REWRITTEN, OUTSIDE]))
 
     def put(self, node, key):

@@ -6,10 +6,11 @@
 
 import collections
 import concurrent.futures
+import functools
+import multiprocessing
 import os
 import random
 import signal
-import threading
 import time
 
 import pytest
@@ -22,7 +23,7 @@ from stores import mount
 
 FRESHNESS_S = {"lake": 60, "quick": 2}
 CALM_S, FAULTY_S = 8, 22
-HISTORIES = int(os.environ.get("LARDER_TEST_HISTORIES", "0"))
+HISTORIES = int(os.environ.get("LARDER_TEST_HISTORIES", "1"))
 
 
 @pytest.fixture(scope="module")
@@ -69,28 +70,44 @@ def disturb(history, machines, nodes, choices):
             time.sleep(choices.uniform(0.5, 3))
 
 
-@pytest.mark.skipif(not HISTORIES, reason="it finds known violations; set LARDER_TEST_HISTORIES")
-@pytest.mark.parametrize("seed", range(HISTORIES or 1))
-def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
-    machines, store, nodes = site
-    until(lambda: all(others(node) == ["ok", "ok"] for node in nodes))
-    history, stop, choices = History(FRESHNESS_S), threading.Event(), random.Random(seed)
-    it = Clients(history, nodes, store.s3, f"history-{seed}")
+def run_clients(clients, choices, stop, pipe):
+    it = clients()
     roles = [
         [it.put, it.put, it.delete, it.replace, it.rewrite, it.rewrite, it.rename, it.unlink],
         [it.get, it.head, it.list],
         [it.stat, it.stat, it.read, it.read, it.list_directory],
         [it.stat, it.read, it.hold],
     ]
-    clients = [(node, role) for node in range(len(nodes)) for role in roles] + [(None, [it.write_outside])]
-    with concurrent.futures.ThreadPoolExecutor(len(clients)) as pool:
-        running = [pool.submit(it.run, *client, choices.random(), stop) for client in clients]
-        try:
-            disturb(history, machines, nodes, choices)
-        finally:
-            stop.set()
-        for client in running:
+    work = [(node, role) for node in range(len(it.nodes)) for role in roles] + [(None, [it.write_outside])]
+    with concurrent.futures.ThreadPoolExecutor(len(work)) as pool:
+        for client in [pool.submit(it.run, *client, choices.random(), stop) for client in work]:
             client.result()
+    pipe.send(it.history.events)
+
+
+def record_history(site, seed):
+    """The clients get a process of their own. Starting a node closes the descriptors that it inherits,
+    and closing a file on the mount of a crashed node waits for that very node."""
+    machines, store, nodes = site
+    history, choices, processes = History(FRESHNESS_S), random.Random(seed), multiprocessing.get_context("fork")
+    clients = functools.partial(Clients, history, nodes, store.s3, f"history-{seed}")
+    stop, (events, pipe) = processes.Event(), processes.Pipe(duplex=False)
+    with pipe:
+        process = processes.Process(target=run_clients, args=(clients, random.Random(choices.random()), stop, pipe))
+        process.start()
+    try:
+        disturb(history, machines, nodes, choices)
+        stop.set()
+        history.events = events.recv()
+    finally:
+        process.kill()
+    return history
+
+
+@pytest.mark.parametrize("seed", range(HISTORIES))
+def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
+    until(lambda: all(others(node) == ["ok", "ok"] for node in site[2]))
+    history = record_history(site, seed)
     found = collections.defaultdict(list)
     for reason, event in history.violations():
         found[reason, event.name].append(event)
