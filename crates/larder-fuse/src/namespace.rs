@@ -110,8 +110,14 @@ impl Namespace {
     /// `Stale` if the mount's freshness rule selects another version, or none. The kernel then
     /// repeats the lookup, and with `O_CREAT` creates a file that is gone.
     pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {
-        let Inode::File(path, status) = inode else {
-            return Err(Error::is_a_directory("cannot open a directory as a file"));
+        let (path, status) = match inode {
+            Inode::File(path, status) => (path, status),
+            Inode::Draft(_) => {
+                return Err(Error::stale("the file has just been opened for writing"));
+            }
+            Inode::Root | Inode::Directory(_) => {
+                return Err(Error::is_a_directory("cannot open a directory as a file"));
+            }
         };
         self.filesystem.throttle(&current_grant()).await?;
         match self.filesystem.open(&current_grant(), path).await {
