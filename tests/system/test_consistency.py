@@ -74,6 +74,20 @@ def test_a_small_open_file_outlives_its_version_and_the_pages_of_the_kernel(moun
         assert file.read() == b"old"
 
 
+def test_an_open_that_finds_its_file_removed_leaves_nothing_behind(mounted, origin, bucket, lake):
+    origin.s3.put_object(Bucket=bucket, Key="file", Body=b"old")
+    assert os.listdir(lake) == ["file"]
+    mounted.s3.head_object(Bucket="lake", Key="file")
+    origin.s3.delete_object(Bucket=bucket, Key="file")
+    with pytest.raises(FileNotFoundError):
+        (lake / "file").read_bytes()
+    assert mounted.metric("larder_face_requests_total", code="ESTALE") == 1
+    time.sleep(1)
+    mounted.s3.put_object(Bucket="lake", Key="file", Body=b"newer")
+    os.truncate(lake / "file", 3)
+    assert (lake / "file").read_bytes() == b"new"
+
+
 def test_the_kernel_caches_a_log_entry_if_a_rule_says_that_it_is_none(make_larder, origin, bucket, tmp_path):
     origin.s3.put_object(Bucket=bucket, Key=LOG_ENTRY, Body=b"{}")
     config = mount(f"s3://{bucket}") + '[[rules]]\npath = "/lake"\ntable = "none"\n'

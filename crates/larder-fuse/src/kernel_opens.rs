@@ -70,6 +70,7 @@ impl FuseServer {
     }
 
     fn fail_open(&self, args: OpenArgs, code: ErrnoCode, reply: ReplyOpen) {
+        self.tree.finish_retry(args.program, args.ino.0);
         if code.errno == Errno::ESTALE {
             self.tree.expect_retry(args.program, args.ino.0, args.flags);
         }
@@ -116,7 +117,7 @@ impl FuseServer {
         let grant = match self.tree.authorize_open(program, ino.0, mode) {
             Ok(grant) => grant,
             Err(error) => {
-                reply.error(self.executor.finish::<()>(OPEN, Err(error)).err()?.errno);
+                self.fail_open(args, self.executor.finish::<()>(OPEN, Err(error)).err()?, reply);
                 return None;
             }
         };

@@ -35,8 +35,10 @@ use crate::{
     tree::{EntryName, PendingOpen, Tree},
 };
 
-/// How long a retry is expected. Its open never comes if the file is gone or the program is killed.
+/// How long a retry is expected. Its open never comes if the program is killed.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same after a lookup has failed. If that was a revalidation, another one follows at once.
+const FAILED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often an open is attempted. The pause between attempts grows by a millisecond each time.
 const ATTEMPTS_MAX: u64 = 64;
 
@@ -68,6 +70,7 @@ struct Retry {
     /// The record's counter is the id of a pinned draft.
     slot: Slot,
     pin: Option<Pin>,
+    has_lookup_failed: bool,
 }
 
 #[derive(Debug)]
@@ -92,6 +95,13 @@ impl Retry {
         let open = &self.open;
         (open.thread, open.user, &open.path) == (program.thread, program.user, path)
     }
+
+    fn pinned_inode(&self) -> Option<u64> {
+        self.pin.as_ref().map(|pin| match pin {
+            Pin::Version(opening, _) => opening.file.inode,
+            Pin::Draft(hold) => hold.draft.number,
+        })
+    }
 }
 
 impl OpenRetries {
@@ -103,6 +113,13 @@ impl OpenRetries {
     pub(crate) fn includes(&self, program: CallingProcess) -> bool {
         self.is_any.load(Ordering::Acquire)
             && self.update(|all| all.iter().any(|it| it.open.thread == program.thread))
+    }
+
+    fn set_lookup_failed(&self, program: CallingProcess, has_failed: bool) {
+        self.update(|all| {
+            let retries = all.iter_mut().filter(|it| it.open.thread == program.thread);
+            retries.for_each(|it| it.has_lookup_failed = has_failed);
+        });
     }
 
     fn remove(&self, is_it: impl FnMut(&Retry) -> bool) -> Option<Retry> {
@@ -125,12 +142,11 @@ impl Tree {
         number: u64,
         flags: OpenFlags,
     ) {
-        drop(self.take_retry(program, number));
         let Some(path) = self.inodes.get(number).and_then(|it| it.file_path()) else { return };
         let (CallingProcess { thread, user, .. }, number) = (program, program.request.number());
         let open = StaleOpen { thread, user, flags: flags.0.cast_unsigned(), path };
         let slot = self.journal.put((RecordKind::OpenRetry, number), 0, |out| open.encode(out));
-        self.add_retry(Retry { number, open, slot, pin: None });
+        self.add_retry(number, open, slot, None);
     }
 
     /// Expects the retries that a previous process has caused, and pins their drafts again.
@@ -142,38 +158,41 @@ impl Tree {
         for record in records {
             let draft = drafts.get(&record.slot.counter());
             let pin = draft.and_then(|it| DraftHold::new(self, it)).map(Pin::Draft);
-            self.add_retry(Retry {
-                number: record.key,
-                open: record.read()?,
-                slot: record.slot,
-                pin,
-            });
+            self.add_retry(record.key, record.read()?, record.slot, pin);
         }
         Ok(())
     }
 
-    fn add_retry(self: &Arc<Self>, retry: Retry) {
-        let (tree, number) = (Arc::clone(self), retry.number);
+    fn add_retry(self: &Arc<Self>, number: u64, open: StaleOpen, slot: Slot, pin: Option<Pin>) {
+        let retry = Retry { number, open, slot, pin, has_lookup_failed: false };
         self.open_retries.update(|all| all.push(retry));
+        self.expire_retry(RETRY_TIMEOUT, move |it| it.number == number);
+    }
+
+    fn expire_retry(
+        self: &Arc<Self>,
+        timeout: Duration,
+        is_it: impl Fn(&Retry) -> bool + Send + 'static,
+    ) {
+        let tree = Arc::clone(self);
         self.open_retries.runtime.spawn(async move {
-            tree.namespace.filesystem().clock().sleep(RETRY_TIMEOUT).await;
-            drop(tree.open_retries.remove(|it| it.number == number));
+            tree.namespace.filesystem().clock().sleep(timeout).await;
+            drop(tree.open_retries.remove(is_it));
         });
     }
 
     /// Ends the retry, if `program` was retrying the open of the inode `number`. Returns the
     /// version that was opened for it. A draft must be open by now.
     pub(crate) fn finish_retry(&self, program: CallingProcess, number: u64) -> Option<PendingOpen> {
-        match self.take_retry(program, number)?.pin? {
+        let inode = self.open_retries.includes(program).then(|| self.inodes.get(number))??;
+        let path = inode.file_path()?;
+        // A pinned file may have been renamed.
+        let has_pin =
+            |it: &Retry| it.open.thread == program.thread && it.pinned_inode() == Some(number);
+        match self.open_retries.remove(|it| it.is_of(program, &path) || has_pin(it))?.pin? {
             Pin::Version(opening, _) if opening.file.inode == number => Some(opening),
             _ => None,
         }
-    }
-
-    fn take_retry(&self, program: CallingProcess, number: u64) -> Option<Retry> {
-        let inode = self.open_retries.includes(program).then(|| self.inodes.get(number))??;
-        let path = inode.file_path()?;
-        self.open_retries.remove(|it| it.is_of(program, &path))
     }
 
     /// Looks up a name for a program that may be retrying an open.
@@ -193,7 +212,13 @@ impl Tree {
                 _ => Ok(resolved),
             }
         };
-        self.retry_while_stale(attempt).await
+        self.open_retries.set_lookup_failed(program, false);
+        self.retry_while_stale(attempt).await.inspect_err(|_| {
+            self.open_retries.set_lookup_failed(program, true);
+            let is_over =
+                move |it: &Retry| it.open.thread == program.thread && it.has_lookup_failed;
+            self.expire_retry(FAILED_LOOKUP_TIMEOUT, is_over);
+        })
     }
 
     /// Repeats an open that loses a race with a change to its file.
