@@ -37,7 +37,8 @@ use crate::{
 
 /// How long a retry is expected. Its open never comes if the program is killed.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same after a lookup has failed. If that was a revalidation, another one follows at once.
+/// How long a retry is expected after its lookup has failed. The kernel follows a failed dentry
+/// revalidation with a second lookup at once.
 const FAILED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often an open is attempted. The pause between attempts grows by a millisecond each time.
 const ATTEMPTS_MAX: u64 = 64;
@@ -51,7 +52,7 @@ pub(crate) struct OpenRetries {
     is_any: AtomicBool,
 }
 
-/// An open that has failed as stale, as the journal holds it.
+/// The journal record of an open that returned `ESTALE`.
 #[derive(Debug)]
 struct StaleOpen {
     thread: u32,
@@ -64,7 +65,7 @@ journal_field!(struct StaleOpen { thread, user, flags, path });
 
 #[derive(Debug)]
 struct Retry {
-    /// The number of the request that has failed.
+    /// The FUSE request id of the open that returned `ESTALE`.
     number: u64,
     open: StaleOpen,
     /// The record's counter is the id of a pinned draft.
@@ -135,7 +136,7 @@ impl OpenRetries {
 }
 
 impl Tree {
-    /// Records that the open of the inode `number` is about to fail as stale.
+    /// Records that the open of the inode `number` is about to return `ESTALE`.
     pub(crate) fn expect_retry(
         self: &Arc<Self>,
         program: CallingProcess,
@@ -149,7 +150,7 @@ impl Tree {
         self.add_retry(number, open, slot, None);
     }
 
-    /// Expects the retries that a previous process has caused, and pins their drafts again.
+    /// Restores the pending retries from the mount journal after a restart, and pins their drafts.
     pub(crate) fn restore_retries(
         self: &Arc<Self>,
         records: Vec<Record>,
@@ -182,7 +183,7 @@ impl Tree {
     }
 
     /// Ends the retry, if `program` was retrying the open of the inode `number`. Returns the
-    /// version that was opened for it. A draft must be open by now.
+    /// pinned version. A pinned draft is released, so the caller must have opened it already.
     pub(crate) fn finish_retry(&self, program: CallingProcess, number: u64) -> Option<PendingOpen> {
         let inode = self.open_retries.includes(program).then(|| self.inodes.get(number))??;
         let path = inode.file_path()?;

@@ -148,7 +148,7 @@ impl Lister {
         let need = self.need_of_lookup(&mount, &request, key);
         let mut reply =
             self.list_reply(&self.checked_listing(&mount, request, need, lacks_key).await?);
-        // MinIO lists an object as a prefix while it removes it. Only keys below prove a directory.
+        // MinIO lists an object as a prefix while it creates or removes it, so look for keys below.
         let prefix = reply.page.prefixes.iter().position(|it| it.strip_suffix('/') == Some(key));
         if let Some(at) = prefix
             && let path = Path::new(mount.record.name.clone(), Key::new(key)?)

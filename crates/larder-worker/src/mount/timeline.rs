@@ -23,7 +23,7 @@ pub(crate) struct Timeline {
     changes: TimeTable,
     /// Answers of the store, by file.
     answers: TimeTable,
-    /// Answers that showed no file below a directory, and that are no longer cached.
+    /// When each directory was last seen empty, by a listing page that has since been replaced.
     empty_directories: TimeTable,
 }
 
