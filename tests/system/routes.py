@@ -48,5 +48,5 @@ def peer_routes():
 
 
 def fuse_operations():
-    callbacks = block(source("larder-fuse/src/kernel.rs"), "impl Filesystem for FuseServer {")
+    callbacks = block(source("larder-fuse/src/server.rs"), "impl Filesystem for FuseServer {")
     return set(re.findall(r"^    fn (\w+)", callbacks, re.MULTILINE))

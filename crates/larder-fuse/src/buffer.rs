@@ -3,7 +3,7 @@
 //! allocation.
 //!
 //! The buffers do not count against the memory budget. Their number is bounded: one per FUSE
-//! thread, and one per read that holds a permit ([`crate::read_permits`]).
+//! thread, and one per read that holds a permit.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -48,8 +48,9 @@ impl ReplyBuffer {
     }
 
     /// Shortens the buffer to the `length` bytes that were read.
-    pub(crate) fn truncate(&mut self, length: usize) {
+    pub(crate) fn truncated(mut self, length: usize) -> Self {
         self.length = self.length.min(length);
+        self
     }
 }
 

@@ -3,15 +3,10 @@
 //!
 //! `Unavailable` maps to `EIO`, not `EAGAIN` or `ETIMEDOUT`: programs expect neither from a regular
 //! file, and some spin on `EAGAIN`. The details are logged.
-//!
-//! Some errno values matter only to the calling program, so they have no error kind.
-//! [`errno_error`] attaches such a value to an error as its source.
-
-use std::{error::Error as StdError, fmt, io};
 
 use fuser::Errno;
 use larder_core::{Error, ErrorKind};
-use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
+use larder_vfs::Refusal;
 
 /// An errno and its symbolic name, which is used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +20,7 @@ pub(crate) const INTERRUPTED: ErrnoCode = ErrnoCode { errno: Errno::EINTR, name:
 
 /// Returns the error for an operation that is cancelled because its program was killed.
 pub(crate) fn interrupted() -> Error {
-    errno_error(INTERRUPTED.errno, INTERRUPTED.name, "interrupted: the calling program was killed")
+    Refusal::Interrupted.error("interrupted: the calling program was killed")
 }
 
 /// Whether an error must be logged, or the errno returned to the program explains it well enough.
@@ -37,67 +32,21 @@ pub(crate) enum ErrorLogging {
     Log,
 }
 
-/// Creates an error that is reported to the program as `errno`.
-pub(crate) fn errno_error(errno: Errno, name: &'static str, message: impl Into<String>) -> Error {
-    Error::invalid(message).with_source(ExplicitErrno(ErrnoCode { errno, name }))
-}
-
-#[derive(Debug)]
-struct ExplicitErrno(ErrnoCode);
-
-impl fmt::Display for ExplicitErrno {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.name)
-    }
-}
-
-impl StdError for ExplicitErrno {}
-
 pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
-    let source = error.source();
-    if let Some(ExplicitErrno(code)) = source.and_then(|source| source.downcast_ref()) {
-        return (*code, ErrorLogging::Skip);
-    }
-    if source.is_some_and(|source| source.is::<ChangeCancelled>()) {
-        return (INTERRUPTED, ErrorLogging::Skip);
-    }
-    let cause = source.and_then(|source| source.downcast_ref::<io::Error>());
-    if cause.is_some_and(|error| error.kind() == io::ErrorKind::FileTooLarge) {
-        return (ErrnoCode { errno: Errno::EFBIG, name: "EFBIG" }, ErrorLogging::Skip);
-    }
-    if cause.is_some_and(is_full) {
-        return (ErrnoCode { errno: Errno::ENOSPC, name: "ENOSPC" }, ErrorLogging::Log);
-    }
-    kind_to_errno(error.kind())
-}
-
-/// Records that a write, resize or allocation of `draft` has failed with `code`.
-pub(crate) fn record_refusal(draft: &Draft, code: ErrnoCode) {
-    draft.record_refusal(match code.errno {
-        // The program was killed, the draft has lost its name, or the program has only learned that
-        // it must write zeros itself.
-        Errno::EINTR | Errno::EEXIST | Errno::EOPNOTSUPP => return,
-        Errno::ENOSPC => WriteRefusal::NoSpace,
-        Errno::EFBIG => WriteRefusal::TooLarge,
-        Errno::EACCES => WriteRefusal::Denied,
-        _ => WriteRefusal::Failed,
-    });
-}
-
-/// Converts the error of an upload for `fsync`. Programs take `EINVAL` and `EOPNOTSUPP` from it to
-/// mean that the file needs no syncing, and go on.
-pub(crate) fn sync_error(error: Error) -> Error {
-    match error.kind() {
-        ErrorKind::Invalid | ErrorKind::Unsupported => {
-            Error::unavailable("the store rejected the upload").with_source(error)
-        }
-        _ => error,
-    }
-}
-
-/// Returns whether the error means that a disk is full or a quota is exceeded.
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    let Some(refusal) = Refusal::of(error) else { return kind_to_errno(error.kind()) };
+    let (errno, name) = match refusal {
+        Refusal::ReadOnly => (Errno::EROFS, "EROFS"),
+        Refusal::NameTooLong => (Errno::ENAMETOOLONG, "ENAMETOOLONG"),
+        Refusal::InvalidName => (Errno::EILSEQ, "EILSEQ"),
+        Refusal::CrossDevice => (Errno::EXDEV, "EXDEV"),
+        Refusal::NotPermitted => (Errno::EPERM, "EPERM"),
+        Refusal::TooManyLinks => (Errno::EMLINK, "EMLINK"),
+        Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
+        Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
+        Refusal::Interrupted => (INTERRUPTED.errno, INTERRUPTED.name),
+    };
+    let logging = if refusal == Refusal::NoSpace { ErrorLogging::Log } else { ErrorLogging::Skip };
+    (ErrnoCode { errno, name }, logging)
 }
 
 fn kind_to_errno(kind: ErrorKind) -> (ErrnoCode, ErrorLogging) {

@@ -30,22 +30,21 @@ use std::{
     time::Duration,
 };
 
-use larder_client::{Filesystem, Grant};
+use larder_client::Filesystem;
 use larder_core::{
     Error, Result,
     request::{RequestTimer, Wait},
 };
 use larder_staging::Cancellation;
+use larder_vfs::{Request, Vfs, with_cancellation};
 use tokio::{
     runtime,
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
 use crate::{
-    adoption::PendingRequests,
     counters::{OK, OperationCounters},
     errno::{ErrnoCode, ErrorLogging, INTERRUPTED, interrupted, to_errno},
-    program::{Callers, CallingProcess, as_mutation, with_grant},
     timing,
 };
 
@@ -61,8 +60,8 @@ pub(crate) const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct FuseOperation(pub(crate) &'static str);
 
 impl FuseOperation {
-    pub(crate) fn by(self, program: CallingProcess) -> FuseCall {
-        FuseCall { operation: self, program }
+    pub(crate) fn by(self, request: Request) -> FuseCall {
+        FuseCall { operation: self, request }
     }
 }
 
@@ -70,7 +69,7 @@ impl FuseOperation {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FuseCall {
     pub(crate) operation: FuseOperation,
-    program: CallingProcess,
+    request: Request,
 }
 
 /// A FUSE operation in progress.
@@ -83,26 +82,24 @@ struct TimedCall {
 #[derive(Debug)]
 pub(crate) struct Executor {
     filesystem: Arc<Filesystem>,
-    callers: Callers,
+    vfs: Arc<Vfs>,
     runtime: runtime::Handle,
     timeout: Duration,
     counters: OperationCounters,
     log_limiter: LogRateLimiter,
-    requests: Arc<PendingRequests>,
     /// Each mutation that is waiting holds a clone.
     mutations: Arc<()>,
 }
 
 impl Executor {
     pub(crate) fn new(
-        callers: Callers,
+        vfs: Arc<Vfs>,
+        filesystem: Arc<Filesystem>,
         runtime: runtime::Handle,
         timeout: Duration,
-        requests: Arc<PendingRequests>,
     ) -> Self {
         let (counters, log_limiter, mutations) = Default::default();
-        let filesystem = Arc::clone(&callers.filesystem);
-        Self { filesystem, callers, runtime, timeout, counters, log_limiter, requests, mutations }
+        Self { filesystem, vfs, runtime, timeout, counters, log_limiter, mutations }
     }
 
     /// Returns whether any mutation is in progress.
@@ -119,13 +116,9 @@ impl Executor {
         work: impl Future<Output = Result<T>> + Send + 'static,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (program, mut call) = (call.program, self.start(call));
-        let work = self.with_timeout(
-            program,
-            self.timeout.min(limit),
-            with_grant(self.callers.grant(program.user), work),
-        );
-        match self.poll_once(&mut call, self.supervised(program, work)) {
+        let (request, mut call) = (call.request, self.start(call));
+        let work = self.with_timeout(request, self.timeout.min(limit), work);
+        match self.poll_once(&mut call, work) {
             FirstPoll::Done(result) => self.deliver(call, result, reply),
             FirstPoll::Pending(work) => {
                 let executor = Arc::clone(self);
@@ -138,31 +131,22 @@ impl Executor {
     }
 
     /// Runs a mutation that returns no handle to the program, and passes its result to `reply`.
-    /// `work` starts once `authorization` has returned a grant.
     ///
     /// Each store request has a timeout, but the mutation as a whole has none: after a timeout, the
     /// caller would not know whether the change was applied.
     pub(crate) fn run_mutation<T: Send + 'static>(
         self: &Arc<Self>,
         call: FuseCall,
-        authorization: impl Future<Output = Result<Grant>> + Send + 'static,
         work: impl Future<Output = Result<T>> + Send + 'static,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (program, mut call) = (call.program, self.start(call));
+        let (request, mut call) = (call.request, self.start(call));
         let cancellation = Cancellation::default();
-        let work = Box::pin(work);
-        let work = async move { with_grant(authorization.await?, work).await };
-        let work = as_mutation(
-            program.request,
-            cancellation.clone(),
-            with_grant(self.callers.grant(program.user), work),
-        );
-        let work = self.supervised(program, Box::pin(work));
-        let requests = Arc::clone(&self.requests);
+        let work = Box::pin(with_cancellation(cancellation.clone(), work));
+        let vfs = Arc::clone(&self.vfs);
         let reply = move |result| {
             reply(result);
-            requests.end(program.request);
+            vfs.answered(request);
         };
         let mut work = match self.poll_once(&mut call, work) {
             FirstPoll::Done(result) => return self.deliver(call, result, reply),
@@ -176,7 +160,7 @@ impl Executor {
                 let result = tokio::select! {
                     biased;
                     result = call.timer.run(Pin::new(&mut work)) => Some(result),
-                    () = program.killed(clock) => None,
+                    () = request.killed(clock) => None,
                 };
                 if let Some(result) = result {
                     return executor.deliver(call, result, reply);
@@ -190,7 +174,7 @@ impl Executor {
             // The killed program already has its reply. Still await the work, so that its result is
             // counted and any error is logged.
             let _ = executor.finish(call.operation, work.await);
-            executor.requests.end(program.request);
+            executor.vfs.answered(request);
         });
     }
 
@@ -221,10 +205,10 @@ impl Executor {
         >,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
-        let (program, mut call) = (call.program, self.start(call));
+        let (request, mut call) = (call.request, self.start(call));
         let ReadPaths { resident, full: work } = paths;
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
-            let work = self.supervised(program, self.with_timeout(program, self.timeout, work));
+            let work = self.with_timeout(request, self.timeout, work);
             return match self.poll_once(&mut call, work) {
                 FirstPoll::Done(result) => self.deliver(call, result, reply),
                 FirstPoll::Pending(work) => self.finish_blocking(permit, call, work, reply),
@@ -240,18 +224,13 @@ impl Executor {
         self.runtime.spawn(async move {
             let free =
                 async { Ok(permits.acquire_owned().await.expect("the semaphore is never closed")) };
-            let permit = executor.with_timeout(program, executor.timeout, free).await;
+            let permit = executor.with_timeout(request, executor.timeout, free).await;
             drop(queued);
             match permit {
                 Ok(permit) => {
                     let remaining = deadline.saturating_sub(executor.filesystem.clock().elapsed());
-                    let work = executor.with_timeout(program, remaining, work);
-                    executor.finish_blocking(
-                        permit,
-                        call,
-                        executor.supervised(program, work),
-                        reply,
-                    );
+                    let work = executor.with_timeout(request, remaining, work);
+                    executor.finish_blocking(permit, call, work, reply);
                 }
                 Err(error) => executor.deliver(call, Err(error), reply),
             }
@@ -279,22 +258,8 @@ impl Executor {
         self.counters.count(self.filesystem.metrics(), operation.0, code);
     }
 
-    /// Spawns background work that sends no reply to the kernel.
-    pub(crate) fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn(work);
-    }
-
-    /// Like [`Executor::spawn_background`], for work that is cheaper than waking another thread. It
-    /// becomes a task only if it has to wait.
-    pub(crate) fn poll_or_spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let (_entered, mut work) = (self.runtime.enter(), Box::pin(work));
-        if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            self.runtime.spawn(work);
-        }
-    }
-
-    fn start(&self, FuseCall { operation, program }: FuseCall) -> TimedCall {
-        let info = timing::request_info(operation, program);
+    fn start(&self, FuseCall { operation, request }: FuseCall) -> TimedCall {
+        let info = timing::request_info(operation, request);
         let timer = RequestTimer::start(&self.filesystem.metrics().requests, info, || None);
         TimedCall { operation, timer }
     }
@@ -310,14 +275,6 @@ impl Executor {
         let ending = timing::ending_of(&result);
         reply(result);
         call.timer.finish(ending);
-    }
-
-    /// Guards against a resent request that crashes every process that serves it.
-    fn supervised<T: Send + 'static>(&self, program: CallingProcess, work: Work<T>) -> Work<T> {
-        if !program.request.is_resent() {
-            return work;
-        }
-        Box::pin(Arc::clone(&self.requests).supervise(program.request, work))
     }
 
     /// Polls `work` once on the current thread.
@@ -354,10 +311,10 @@ impl Executor {
         });
     }
 
-    /// Wraps `work` so that it fails when the `remaining` time elapses or `program` is killed.
+    /// Wraps `work` so that it fails when the `remaining` time elapses or the program is killed.
     fn with_timeout<T: Send + 'static>(
         &self,
-        program: CallingProcess,
+        request: Request,
         remaining: Duration,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Work<T> {
@@ -369,7 +326,7 @@ impl Executor {
                 () = clock.sleep(remaining) => {
                     Err(Error::unavailable("timed out waiting for the store"))
                 }
-                () = program.killed(&clock) => Err(interrupted()),
+                () = request.killed(&clock) => Err(interrupted()),
             }
         })
     }

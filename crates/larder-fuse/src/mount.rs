@@ -28,10 +28,10 @@ use crate::{
     Settings,
     adoption::{MountDescriptors, MountRecord},
     device::Device,
-    kernel::FuseServer,
     mount_updater::MountUpdater,
     mount_watch::MountWatch,
     mountpoint::{self, MountLine, UnmountMode},
+    server::FuseServer,
     server_builder::ServerBuilder,
     session::{IdleSession, RunningSession, offers_resend},
 };
@@ -61,6 +61,7 @@ pub struct FuseFrontEnd {
     session: RunningSession,
     /// Keeps the mount's own record in the journal.
     _record: Slot,
+    journal: MountJournal,
     state: MountState,
 }
 
@@ -172,20 +173,20 @@ impl FuseFrontEnd {
         });
         let journal = journal.unwrap_or_default();
         let server = builder.build((&mount.device, &mount.line), &journal, None)?;
-        let recovery = server.tree.drafts.as_ref().map(|drafts| drafts.recover()).transpose()?;
+        let recovery = server.vfs.recover()?;
         let session = IdleSession::negotiate(server.clone(), builder.settings, &init);
         let session = session.map_err(session_error)?;
         let record = MountRecord {
             mountpoint: mount.mountpoint.as_os_str().as_bytes().to_vec(),
             options: builder.options(),
-            mounted: server.tree.defaults.mounted,
+            mounted: server.vfs.mounted(),
             init,
             init_reply: session.init_reply.clone(),
         };
         let replied = rustix::io::write(&mount.device, &record.init_reply);
         replied.map_err(|errno| session_error(errno.into()))?;
         raise_read_ahead(&mount.line.device);
-        Self::serve(mount, (server, session), recovery, record.write(&journal))
+        Self::serve(mount, (server, session), recovery, (&journal, record.write(&journal)))
     }
 
     /// Restores the state of a previous process, and starts to serve its mount.
@@ -202,37 +203,30 @@ impl FuseFrontEnd {
         if session.init_reply != record.init_reply {
             return Err(Error::unsupported("it has other FUSE capabilities, such as passthrough"));
         }
-        let recovery = server.tree.restore(records, &builder.runtime)?;
-        server.tree.notifier.resend().map_err(session_error)?;
-        Self::serve(mount, (server, session), recovery, slot)
+        let recovery = server.vfs.adopt(records)?;
+        server.channel.resend().map_err(session_error)?;
+        Self::serve(mount, (server, session), recovery, (journal, slot))
     }
 
     fn serve(
         KernelMount { mountpoint, line, device }: KernelMount,
         (server, session): (FuseServer, IdleSession),
         recovery: Option<Recovery>,
-        record: Slot,
+        (journal, record): (&MountJournal, Slot),
     ) -> Result<Self> {
-        let tree = &server.tree;
-        let filesystem = tree.namespace.filesystem();
-        filesystem.on_mount_change(&(Arc::clone(tree) as _));
-        filesystem.on_replaced(&(Arc::clone(tree) as _));
         let session = session.run(&device).map_err(session_error)?;
-        crate::mount_changes::refresh(tree);
-        if let Some(recovery) = recovery {
-            server.executor.spawn_background(Arc::clone(tree).finish_recovery(recovery));
-        }
-        let passthrough = tree.io_modes.disabled_reason().unwrap_or("on");
-        let event = if tree.is_adopted { "adopted the mount" } else { "mounted" };
+        server.vfs.start(recovery);
+        let passthrough = server.channel.passthrough_disabled_reason().unwrap_or("on");
+        let event = if server.vfs.is_adopted() { "adopted the mount" } else { "mounted" };
         tracing::info!(mountpoint = %mountpoint.display(), passthrough, "{event}");
-        let state = MountState::Mounted;
-        Ok(Self { mountpoint, line, device, server, session, _record: record, state })
+        let (state, journal) = (MountState::Mounted, journal.clone());
+        Ok(Self { mountpoint, line, device, server, session, _record: record, journal, state })
     }
 
     /// Returns whether a previous process mounted the file system.
     #[must_use]
     pub fn is_adopted(&self) -> bool {
-        self.server.tree.is_adopted
+        self.server.vfs.is_adopted()
     }
 
     /// Returns the mount's device number, or `None` once it is unmounted or its connection aborted.
@@ -248,7 +242,7 @@ impl FuseFrontEnd {
     /// # Errors
     /// If this process has too many open files.
     pub fn descriptors(&self) -> Result<Option<MountDescriptors>> {
-        let duplicates = self.server.tree.journal.descriptor().map(|journal| {
+        let duplicates = self.journal.descriptor().map(|journal| {
             let device = self.device.0.try_clone()?;
             Ok(MountDescriptors { device, journal: journal.try_clone_to_owned()? })
         });
@@ -266,7 +260,7 @@ impl FuseFrontEnd {
             }
             thread::park_timeout(HANDOVER_WAIT_STEP);
         }
-        self.server.tree.requests.hand_over();
+        self.server.vfs.hand_over();
         if let Err(error) = self.session.disconnect() {
             tracing::warn!(%error, "cannot stop answering the kernel; programs may see errors");
         }
@@ -284,7 +278,7 @@ impl FuseFrontEnd {
     #[must_use]
     pub fn updater(&self) -> MountUpdater {
         MountUpdater {
-            tree: Arc::downgrade(&self.server.tree),
+            vfs: Arc::downgrade(&self.server.vfs),
             mountpoint: self.mountpoint.clone(),
             device: self.line.device.clone(),
         }
@@ -300,7 +294,7 @@ impl FuseFrontEnd {
     /// Returns the files that are being written, or `None` without a staging directory.
     #[must_use]
     pub fn drafts(&self) -> Option<Arc<Drafts>> {
-        self.server.tree.drafts.clone()
+        self.server.vfs.drafts().cloned()
     }
 
     /// Unmounts the file system. Blocks for at most about eight seconds, even if files are open.
@@ -317,8 +311,8 @@ impl FuseFrontEnd {
             return Ok(());
         }
         self.state = MountState::Unmounted;
-        // Dropping the tree empties the journal.
-        self.server.tree.journal.mark_unusable();
+        // Dropping the file system empties the journal.
+        self.journal.mark_unusable();
         // Give deferred permission and time changes a chance to reach the store.
         for _ in 0..IDLE_WAIT_MAX.as_millis() / IDLE_WAIT_STEP.as_millis() {
             if self.drafts().is_some_and(|drafts| drafts.has_unsaved_metadata()) {

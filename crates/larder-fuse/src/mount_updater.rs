@@ -2,18 +2,16 @@
 //! Adapts the kernel's mount to the mount table: records added mounts, and switches from `ro` to
 //! `rw` when one is writable. It never switches back.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Weak, atomic::Ordering},
-};
+use std::{io, path::PathBuf, sync::Weak};
 
-use crate::{device::remount_writable, inode::ROOT, mount_changes, mountpoint, tree::Tree};
+use larder_vfs::Vfs;
+
+use crate::{device::remount_writable, mountpoint};
 
 /// A handle to a FUSE mount that does not keep it alive.
 #[derive(Debug)]
 pub struct MountUpdater {
-    pub(crate) tree: Weak<Tree>,
+    pub(crate) vfs: Weak<Vfs>,
     pub(crate) mountpoint: PathBuf,
     /// The mount's `major:minor`.
     pub(crate) device: String,
@@ -26,9 +24,9 @@ impl MountUpdater {
     /// # Errors
     /// If the mount is read-only and cannot be made writable.
     pub fn update(&self, is_writable: bool) -> io::Result<()> {
-        let Some(tree) = self.tree.upgrade() else { return Ok(()) };
-        mount_changes::refresh(&tree);
-        if !is_writable || tree.defaults.is_writable() {
+        let Some(vfs) = self.vfs.upgrade() else { return Ok(()) };
+        vfs.refresh_mounts();
+        if !is_writable || vfs.is_mounted_writable() {
             return Ok(());
         }
         let line = mountpoint::mounted_at(&self.mountpoint).map_err(io::Error::other)?;
@@ -36,10 +34,7 @@ impl MountUpdater {
             return Err(io::Error::other("it is not the mount at its mount point"));
         }
         remount_writable(&self.mountpoint)?;
-        tree.defaults.is_writable.store(true, Ordering::Relaxed);
-        // The permission bits of all inodes have changed.
-        let numbers = tree.inodes.find(|_| true).into_iter().map(|(number, _)| number);
-        numbers.chain([ROOT]).for_each(|number| tree.notifier.expire_attributes(number));
+        vfs.set_mounted_writable();
         tracing::info!(mountpoint = %self.mountpoint.display(), "remounted as writable");
         Ok(())
     }

@@ -2,12 +2,15 @@
 //! Capability negotiation with the kernel at mount time (`FUSE_INIT`).
 
 use fuser::{InitFlags, KernelConfig};
+use larder_vfs::Kernel;
 
-use crate::{
-    buffer::READ_MAX, passthrough::IoModes, prune::KernelNotifier, read_permits::BACKGROUND_MAX,
-};
+use crate::{buffer::READ_MAX, channel::KernelChannel};
 
-pub(crate) fn configure(config: &mut KernelConfig, io_modes: &IoModes) {
+/// Maximum number of kernel read-ahead requests in flight across all mounts. Programs block on
+/// read-ahead requests too, so this limit is far above the number of read permits per mount.
+const BACKGROUND_MAX: u16 = 4096;
+
+pub(crate) fn configure(config: &mut KernelConfig, channel: &KernelChannel) {
     // `max_write` also limits the number of pages per read.
     let length = u32::try_from(READ_MAX).expect("READ_MAX fits in u32");
     let _ = config.set_max_write(length);
@@ -16,7 +19,7 @@ pub(crate) fn configure(config: &mut KernelConfig, io_modes: &IoModes) {
     // kernel reference every listed inode. If the kernel cannot prune inodes, let it decide when to
     // use READDIRPLUS.
     let mut listings = InitFlags::FUSE_DO_READDIRPLUS;
-    listings.set(InitFlags::FUSE_READDIRPLUS_AUTO, !KernelNotifier::supports_prune());
+    listings.set(InitFlags::FUSE_READDIRPLUS_AUTO, !channel.supports_prune());
     let capabilities = [
         listings,
         InitFlags::FUSE_PARALLEL_DIROPS,
@@ -30,7 +33,7 @@ pub(crate) fn configure(config: &mut KernelConfig, io_modes: &IoModes) {
             tracing::debug!(?missing, "kernel does not support a FUSE capability");
         }
     }
-    if io_modes.disabled_reason().is_some() {
+    if !channel.supports_passthrough() {
         return;
     }
     // Stack depth 1 allows backing files on non-stacked file systems, and still lets this mount be
@@ -38,6 +41,6 @@ pub(crate) fn configure(config: &mut KernelConfig, io_modes: &IoModes) {
     let is_supported = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
         && config.set_max_stack_depth(1).is_ok();
     if !is_supported {
-        io_modes.disable_passthrough("requires Linux 6.9 or later built with FUSE passthrough");
+        channel.disable_passthrough("requires Linux 6.9 or later built with FUSE passthrough");
     }
 }

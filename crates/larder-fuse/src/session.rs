@@ -19,7 +19,7 @@ use std::{
 
 use fuser::{Config, InitFlags, Notifier, Session, SessionACL};
 
-use crate::{Settings, device::Device, kernel::FuseServer, prefault::Prefault};
+use crate::{Settings, device::Device, prefault::Prefault, server::FuseServer};
 
 /// The offset of `flags2` in `FUSE_INIT`: after `struct fuse_in_header` and four 32-bit fields.
 const FLAGS2_OFFSET: usize = 40 + 16;

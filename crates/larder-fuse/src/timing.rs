@@ -2,17 +2,18 @@
 //! Classifies FUSE operations and their results for request timing.
 
 use larder_core::request::{Ending, FrontEnd, RequestClass, RequestInfo, Requester};
+use larder_vfs::Request;
 
-use crate::{errno::ErrnoCode, executor::FuseOperation, program::CallingProcess};
+use crate::{errno::ErrnoCode, executor::FuseOperation};
 
-pub(crate) fn request_info(operation: FuseOperation, program: CallingProcess) -> RequestInfo {
+pub(crate) fn request_info(operation: FuseOperation, request: Request) -> RequestInfo {
     let class = match operation.0 {
         "read" => RequestClass::Read,
         "readdir" | "readdirplus" => RequestClass::List,
         "lookup" | "open" | "getattr" | "getxattr" | "readlink" => RequestClass::Lookup,
         _ => RequestClass::Write,
     };
-    let requester = (program.thread != 0).then_some(Requester::Process(program.thread));
+    let requester = (request.thread != 0).then_some(Requester::Process(request.thread));
     RequestInfo { front_end: FrontEnd::Fuse, class, operation: operation.0, requester }
 }
 

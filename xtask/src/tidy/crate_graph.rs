@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 36] = [
+const ALLOWED: [(&str, &[&str]); 37] = [
     ("larder-core", &[]),
     ("larder-async-trait", &[]),
     ("larder-atomic-file", &[]),
@@ -38,7 +38,8 @@ const ALLOWED: [(&str, &[&str]); 36] = [
             "larder-client",
         ],
     ),
-    ("larder-fuse", &["larder-core", "larder-client", "larder-staging"]),
+    ("larder-vfs", &["larder-core", "larder-client", "larder-staging"]),
+    ("larder-fuse", &["larder-core", "larder-client", "larder-staging", "larder-vfs"]),
     ("larder-s3", &["larder-core", "larder-client", "larder-staging"]),
     ("larder-alluxio", &["larder-core", "larder-ufs", "larder-pages"]),
     ("larder-settings", &["larder-core"]),
@@ -132,6 +133,7 @@ const LIBRARIES: &[&str] = &[
     "larder-rights",
     "larder-client",
     "larder-staging",
+    "larder-vfs",
     "larder-worker",
     "larder-keeper",
     "larder-csi",

@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The messages that this process sends to the kernel unasked: notifications, and backing files for
+//! passthrough.
+//!
+//! Eviction uses `FUSE_NOTIFY_PRUNE` (protocol 7.45). It takes no lock that a lookup holds, so any
+//! thread may send it.
+//!
+//! Older kernels are never asked to evict inodes, because they only have `FUSE_NOTIFY_INVAL_ENTRY`.
+//! That notification waits for the directory lock, whose holder may be waiting for a reply from
+//! this process. If this process is killed at that moment, it can hang. Expiring attributes takes
+//! no such lock and works on any kernel.
+
+use std::{
+    fs::File,
+    io,
+    sync::{Arc, OnceLock},
+};
+
+use fuser::BackingId;
+use larder_vfs::Kernel;
+use rustix::io::Errno;
+
+use crate::{
+    device::Device,
+    kernel_version::{self, KernelVersion},
+    passthrough::{Passthrough, passthrough_unavailable_reason},
+};
+
+/// The first kernel version that supports `FUSE_NOTIFY_PRUNE`.
+const KERNEL_MIN: KernelVersion = (6, 18);
+/// `enum fuse_notify_code` in the kernel's `linux/fuse.h`.
+const FUSE_NOTIFY_INVAL_INODE: u32 = 2;
+const FUSE_NOTIFY_RESEND: u32 = 7;
+const FUSE_NOTIFY_PRUNE: u32 = 9;
+/// Size of `struct fuse_out_header` in the kernel's `linux/fuse.h`.
+const HEADER_BYTES: usize = 16;
+
+const REFUSED: &str = "rejected by the kernel; requires CAP_SYS_ADMIN outside of any container";
+
+/// The kernel's side of a FUSE mount.
+#[derive(Debug)]
+pub(crate) struct KernelChannel {
+    device: Arc<Device>,
+    supports_prune: bool,
+    /// Why passthrough is disabled; unset while it is available.
+    no_passthrough: OnceLock<&'static str>,
+    warned: OnceLock<()>,
+}
+
+impl KernelChannel {
+    pub(crate) fn new(device: Arc<Device>, passthrough: Passthrough) -> Self {
+        let obstacle = match passthrough {
+            Passthrough::Auto => passthrough_unavailable_reason(),
+            Passthrough::Off => Some("disabled in the settings"),
+        };
+        let no_passthrough = obstacle.map_or_else(OnceLock::new, OnceLock::from);
+        let supports_prune = kernel_version::is_at_least(KERNEL_MIN);
+        Self { device, supports_prune, no_passthrough, warned: OnceLock::new() }
+    }
+
+    /// Disables passthrough. The first reason is kept.
+    pub(crate) fn disable_passthrough(&self, reason: &'static str) {
+        let _ = self.no_passthrough.set(reason);
+    }
+
+    pub(crate) fn passthrough_disabled_reason(&self) -> Option<&'static str> {
+        self.no_passthrough.get().copied()
+    }
+
+    /// Asks the kernel to resend all requests that were taken from the device but not answered.
+    pub(crate) fn resend(&self) -> io::Result<()> {
+        self.send(FUSE_NOTIFY_RESEND, &[])
+    }
+
+    fn notify(&self, code: u32, body: &[u8]) {
+        if let Err(error) = self.send(code, body) {
+            tracing::debug!(code, %error, "kernel rejected a FUSE notification");
+        }
+    }
+
+    fn send(&self, code: u32, body: &[u8]) -> io::Result<()> {
+        let length =
+            u32::try_from(HEADER_BYTES + body.len()).expect("notification length fits in u32");
+        // A request id of zero marks the message as a notification.
+        let message =
+            [length.to_ne_bytes().as_slice(), &code.to_ne_bytes(), &[0; 8], body].concat();
+        // The write is atomic: the kernel accepts all of the message or none of it.
+        rustix::io::write(&self.device, &message)?;
+        Ok(())
+    }
+}
+
+impl Kernel for KernelChannel {
+    fn supports_prune(&self) -> bool {
+        self.supports_prune
+    }
+
+    fn prune(&self, numbers: &[u64]) {
+        if !self.supports_prune {
+            return;
+        }
+        let count = u32::try_from(numbers.len()).expect("a shard's length fits in u32");
+        // `struct fuse_notify_prune_out`, followed by the inode numbers.
+        let mut body = [count.to_ne_bytes().as_slice(), &[0; 4 + 8]].concat();
+        body.extend(numbers.iter().flat_map(|number| number.to_ne_bytes()));
+        self.notify(FUSE_NOTIFY_PRUNE, &body);
+    }
+
+    fn expire_attributes(&self, number: u64) {
+        // `struct fuse_notify_inval_inode_out`. A negative offset leaves the page cache alone.
+        let body = [number.to_ne_bytes(), (-1_i64).to_ne_bytes(), [0; 8]].concat();
+        self.notify(FUSE_NOTIFY_INVAL_INODE, &body);
+    }
+
+    fn supports_passthrough(&self) -> bool {
+        self.no_passthrough.get().is_none()
+    }
+
+    fn open_backing(&self, file: &File) -> Option<u32> {
+        let error = match BackingId::create_raw(&*self.device, file) {
+            Ok(id) => return Some(id),
+            Err(error) => error,
+        };
+        if Errno::from_io_error(&error) == Some(Errno::PERM) {
+            self.disable_passthrough(REFUSED);
+        }
+        if self.warned.set(()).is_ok() {
+            tracing::warn!(%error, "kernel rejected passthrough; falling back to regular reads");
+        }
+        None
+    }
+
+    fn close_backing(&self, id: u32) -> bool {
+        self.device.close_backing(id).is_ok()
+    }
+}

@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Schedules reads and writes. They run inline where possible: a write only goes to the page cache
+//! of the staging disk.
+
+use std::sync::Arc;
+
+use fuser::{Errno, LockOwner, OpenFlags, ReplyData, ReplyWrite};
+use larder_core::{
+    Error, Result,
+    request::{self, Wait},
+};
+use larder_staging::StagedFile;
+use larder_vfs::{ReadArgs, ReadSource, Request, StoredRead, WriteArgs};
+use rustix::fs::OFlags;
+
+use crate::{
+    buffer::ReplyBuffer,
+    errno::ErrnoCode,
+    executor::{FuseOperation, ReadPaths},
+    server::FuseServer,
+};
+
+const READ: FuseOperation = FuseOperation("read");
+const WRITE: FuseOperation = FuseOperation("write");
+
+/// `__FMODE_EXEC` in the kernel's `linux/fs.h`: the file was opened by execve(2).
+const OPENED_TO_EXECUTE: i32 = 0x20;
+
+/// Returns whether a request may be the read-around of a data file. Direct reads have a lock owner.
+pub(crate) fn is_buffered(flags: OpenFlags, owner: Option<LockOwner>) -> bool {
+    owner.is_none() && flags.0 & (OFlags::DIRECT.bits().cast_signed() | OPENED_TO_EXECUTE) == 0
+}
+
+impl FuseServer {
+    pub(crate) fn read_data(&self, request: Request, args: ReadArgs, reply: ReplyData) {
+        match self.vfs.read(request, args) {
+            Ok(ReadSource::Memory(bytes)) => reply.data(&bytes),
+            Ok(ReadSource::Staged(staged)) => self.read_staged(request, staged, args, reply),
+            Ok(ReadSource::Stored(read)) => self.read_stored(request, read, args.length, reply),
+            Err(error) => reply_data(reply)(self.executor.finish(READ, Err(error))),
+        }
+    }
+
+    fn read_stored(&self, request: Request, read: StoredRead, length: usize, reply: ReplyData) {
+        let permits = Arc::clone(read.permits());
+        let (buffers, cached) = (Arc::clone(&self.buffers), read.clone());
+        let resident = async move {
+            let mut buffer = buffers.take(length);
+            let length = cached.read_cached(buffer.as_mut_slice()).await?;
+            Some(Some(buffer.truncated(length)))
+        };
+        let buffers = Arc::clone(&self.buffers);
+        let full = async move {
+            let mut buffer = buffers.take(length);
+            let length = read.read(buffer.as_mut_slice()).await?;
+            Ok(length.map(|length| buffer.truncated(length)))
+        };
+        self.executor.run_read(
+            READ.by(request),
+            permits,
+            ReadPaths { resident, full },
+            reply_data(reply),
+        );
+    }
+
+    /// Reads from the staging disk: inline, or on the blocking pool if too many FUSE threads are
+    /// already using that disk.
+    fn read_staged(
+        &self,
+        request: Request,
+        staged: Arc<StagedFile>,
+        args: ReadArgs,
+        reply: ReplyData,
+    ) {
+        let buffers = Arc::clone(&self.buffers);
+        let read = move || -> Result<_> {
+            let mut buffer = buffers.take(args.length);
+            let length = staged.read(buffer.as_mut_slice(), args.offset)?;
+            Ok(Some(buffer.truncated(length)))
+        };
+        if let Ok(_permit) = self.disk_permits.try_acquire() {
+            return self.executor.run_on_disk(READ.by(request), read, reply_data(reply));
+        }
+        let work = async {
+            let _waiting = request::wait(Wait::Disk);
+            let join_error = |error| Error::internal("staged read task failed").with_source(error);
+            tokio::task::spawn_blocking(read).await.map_err(join_error)?
+        };
+        self.executor.run_mutation(READ.by(request), work, reply_data(reply));
+    }
+
+    pub(crate) fn write_data(
+        &self,
+        request: Request,
+        args: WriteArgs,
+        data: &[u8],
+        reply: ReplyWrite,
+    ) {
+        let length = u32::try_from(data.len()).expect("request size fits in u32");
+        let reply = move |result: Result<(), ErrnoCode>| match result {
+            Ok(()) => reply.written(length),
+            Err(code) => reply.error(code.errno),
+        };
+        let written = match self.disk_permits.try_acquire() {
+            Ok(_permit) => self.vfs.try_write(request, args, data).transpose(),
+            Err(_) => None,
+        };
+        if let Some(written) = written {
+            return reply(self.executor.finish(WRITE, written));
+        }
+        let (vfs, data) = (Arc::clone(&self.vfs), Arc::from(data));
+        let work = async move { vfs.write(request, args, data).await };
+        self.executor.run_mutation(WRITE.by(request), work, reply);
+    }
+}
+
+/// Replies with the data, or with `EAGAIN` to a read that was declined.
+fn reply_data(reply: ReplyData) -> impl FnOnce(Result<Option<ReplyBuffer>, ErrnoCode>) {
+    |result| match result {
+        Ok(Some(buffer)) => reply.data(buffer.as_slice()),
+        Ok(None) => reply.error(Errno::EAGAIN),
+        Err(code) => reply.error(code.errno),
+    }
+}

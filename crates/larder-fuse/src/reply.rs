@@ -1,0 +1,106 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the results of the file system into FUSE replies.
+
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
+};
+use larder_core::PAGE_SIZE;
+use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, Stat};
+use rustix::fs::StatVfs;
+
+use crate::errno::ErrnoCode;
+
+/// The reported block size is one page. Buffered readers fetch a whole block after every seek, so a
+/// larger size would waste reads.
+const BLOCK_SIZE: u32 = PAGE_SIZE as u32;
+
+pub(crate) fn file_attr(stat: &Stat) -> FileAttr {
+    FileAttr {
+        ino: INodeNo(stat.inode),
+        size: stat.length,
+        blocks: stat.length.div_ceil(512),
+        atime: stat.modified,
+        mtime: stat.modified,
+        ctime: stat.changed,
+        crtime: stat.modified,
+        kind: file_type(stat.kind),
+        perm: stat.permissions,
+        nlink: stat.links,
+        uid: stat.uid,
+        gid: stat.gid,
+        rdev: 0,
+        blksize: BLOCK_SIZE,
+        flags: 0,
+    }
+}
+
+pub(crate) fn file_type(kind: InodeKind) -> FileType {
+    match kind {
+        InodeKind::File => FileType::RegularFile,
+        InodeKind::Directory => FileType::Directory,
+        InodeKind::Symlink => FileType::Symlink,
+    }
+}
+
+pub(crate) fn open_flags(opened: &Opened) -> FopenFlags {
+    let mut flags = FopenFlags::empty();
+    flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.needs_flush);
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keeps_cache);
+    flags
+}
+
+pub(crate) fn reply_opened(reply: ReplyOpen, opened: &Opened) {
+    let (handle, flags) = (FileHandle(opened.handle), open_flags(opened));
+    let Some(id) = opened.backing else { return reply.opened(handle, flags) };
+    #[expect(unsafe_code, reason = "the FUSE library has no safe way to use a known id")]
+    // SAFETY: the id is registered with this mount until the handle is released.
+    let id = unsafe { reply.wrap_backing(id) };
+    reply.opened_passthrough(handle, flags, &id);
+    // Dropping the wrapper would close the id.
+    id.into_raw();
+}
+
+pub(crate) fn reply_empty(reply: ReplyEmpty) -> impl FnOnce(Result<(), ErrnoCode>) {
+    |result| match result {
+        Ok(()) => reply.ok(),
+        Err(code) => reply.error(code.errno),
+    }
+}
+
+pub(crate) fn reply_entry(reply: ReplyEntry) -> impl FnOnce(Result<Entry, ErrnoCode>) {
+    |result| match result {
+        Ok(Entry { stat, ttl }) => {
+            reply.entry_with_ttls(&stat.ttl, &ttl, &file_attr(&stat), Generation(0));
+        }
+        Err(code) => reply.error(code.errno),
+    }
+}
+
+pub(crate) fn reply_stat(reply: ReplyAttr) -> impl FnOnce(Result<Stat, ErrnoCode>) {
+    |result| match result {
+        Ok(stat) => reply.attr(&stat.ttl, &file_attr(&stat)),
+        Err(code) => reply.error(code.errno),
+    }
+}
+
+/// Replies to statfs(2). Without `space` it reports zeros, which `df` omits.
+pub(crate) fn reply_statfs(reply: ReplyStatfs, space: Option<StatVfs>) {
+    let names = u32::try_from(NAME_LENGTH_MAX).expect("NAME_LENGTH_MAX fits in u32");
+    let Some(space) = space else {
+        return reply.statfs(0, 0, 0, 0, 0, BLOCK_SIZE, names, BLOCK_SIZE);
+    };
+    let unit = u32::try_from(space.f_frsize).unwrap_or(BLOCK_SIZE);
+    let (blocks, free, available) = (space.f_blocks, space.f_bfree, space.f_bavail);
+    reply.statfs(blocks, free, available, space.f_files, space.f_ffree, unit, names, unit);
+}
+
+/// Replies according to the xattr protocol: with the value's length if `size` is zero, with
+/// `ERANGE` if the value does not fit, and otherwise with the value.
+pub(crate) fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
+    match u32::try_from(value.len()) {
+        Ok(length) if size == 0 => reply.size(length),
+        Ok(length) if length <= size => reply.data(value),
+        _ => reply.error(Errno::ERANGE),
+    }
+}

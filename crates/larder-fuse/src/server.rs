@@ -1,0 +1,499 @@
+// SPDX-License-Identifier: Apache-2.0
+//! FUSE request handlers, one per operation. Each parses the request, passes a call of the file
+//! system to the [`Executor`] and replies with the result.
+
+use std::{
+    ffi::OsStr,
+    io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use fuser::{
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
+    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+};
+use larder_vfs::{AttributeChanges, EntryName, ReadArgs, Refusal, Vfs, WriteArgs, XATTR_PREFIX};
+use rustix::fs::{Access, FallocateFlags, FileType, OFlags};
+use tokio::sync::Semaphore;
+
+use crate::{
+    buffer::ReplyBuffers,
+    channel::KernelChannel,
+    data::is_buffered,
+    executor::{Executor, FuseOperation, METADATA_TIMEOUT},
+    negotiate,
+    prefault::{PREFAULT_INODE, Prefault},
+    reply::{
+        file_attr, file_type, open_flags, reply_empty, reply_entry, reply_opened, reply_stat,
+        reply_statfs, reply_xattr,
+    },
+};
+
+/// The [`fuser::Filesystem`] implementation that serves kernel requests.
+#[derive(Debug, Clone)]
+pub(crate) struct FuseServer {
+    pub(crate) vfs: Arc<Vfs>,
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) channel: Arc<KernelChannel>,
+    pub(crate) buffers: Arc<ReplyBuffers>,
+    /// Permits for FUSE threads to block on the staging disk. There are fewer permits than threads,
+    /// so that reads are still served if that disk hangs.
+    pub(crate) disk_permits: Arc<Semaphore>,
+    pub(crate) prefault: Arc<Prefault>,
+}
+
+impl FuseServer {
+    /// Returns what the work of a request needs to own.
+    fn begin(&self, req: &Request) -> (Arc<Vfs>, larder_vfs::Request) {
+        (Arc::clone(&self.vfs), request(req))
+    }
+}
+
+fn request(req: &Request) -> larder_vfs::Request {
+    let id = larder_vfs::RequestId(req.unique().0);
+    larder_vfs::Request { thread: req.pid(), user: req.uid(), id }
+}
+
+fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
+    EntryName { parent: parent.0, name: name.to_owned() }
+}
+
+fn permissions(mode: u32) -> u16 {
+    u16::try_from(mode & 0o777).expect("nine bits fit in u16")
+}
+
+impl Filesystem for FuseServer {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        negotiate::configure(config, &self.channel);
+        Ok(())
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let limit = if vfs.is_retrying(request) { Duration::MAX } else { METADATA_TIMEOUT };
+        let work = async move { vfs.lookup(request, &name).await };
+        self.executor.run(FuseOperation("lookup").by(request), limit, work, reply_entry(reply));
+    }
+
+    fn forget(&self, req: &Request, ino: INodeNo, nlookup: u64) {
+        match ino.0 {
+            PREFAULT_INODE => self.prefault.arrive(req),
+            number => self.vfs.forget(number, nlookup),
+        }
+    }
+
+    fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let stat = self.vfs.stat(request(req), ino.0, fh.is_some());
+        reply_stat(reply)(self.executor.finish(FuseOperation("getattr"), stat));
+    }
+
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let ((vfs, request), executor) = (self.begin(req), Arc::clone(&self.executor));
+        let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
+        let work = async move { vfs.open(request, ino.0, flags).await };
+        let call = FuseOperation("open").by(request);
+        self.executor.run(call, Duration::MAX, work, move |result| match result {
+            Ok(opened) => {
+                opened.backing.inspect(|_| executor.count(FuseOperation("passthrough"), "ok"));
+                reply_opened(reply, &opened);
+            }
+            Err(code) => reply.error(code.errno),
+        });
+    }
+
+    fn read(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let (length, is_buffered) = (size as usize, is_buffered(flags, lock_owner));
+        self.read_data(request(req), ReadArgs { handle: fh.0, offset, length, is_buffered }, reply);
+    }
+
+    fn release(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.vfs.release(fh.0);
+        reply.ok();
+    }
+
+    fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.flush(request, fh.0).await };
+        self.executor.run_mutation(FuseOperation("flush").by(request), work, reply_empty(reply));
+    }
+
+    fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.sync(request, fh.0).await };
+        self.executor.run_mutation(FuseOperation("fsync").by(request), work, reply_empty(reply));
+    }
+
+    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let opened = self.vfs.open_directory(request(req), ino.0);
+        match self.executor.finish(FuseOperation("opendir"), opened) {
+            Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
+            Err(code) => reply.error(code.errno),
+        }
+    }
+
+    fn readdir(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
+        let call = FuseOperation("readdir").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
+            Ok(page) => {
+                page.fill(|name, next, stat| {
+                    reply.add(INodeNo(stat.inode), next, file_type(stat.kind), name)
+                });
+                reply.ok();
+            }
+            Err(code) => reply.error(code.errno),
+        });
+    }
+
+    fn readdirplus(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectoryPlus,
+    ) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.read_directory(request, (ino.0, fh.0), offset).await };
+        let call = FuseOperation("readdirplus").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
+            Ok(page) => {
+                page.fill_with_lookups(|name, next, entry| {
+                    let attr = file_attr(&entry.stat);
+                    reply.add(attr.ino, next, name, &entry.ttl, &attr, Generation(0))
+                });
+                reply.ok();
+            }
+            Err(code) => reply.error(code.errno),
+        });
+    }
+
+    fn releasedir(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        self.vfs.release_directory(fh.0);
+        reply.ok();
+    }
+
+    fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        reply.ok();
+    }
+
+    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+        reply_statfs(reply, self.vfs.space());
+    }
+
+    /// Reads an extended attribute. ACLs and security labels fail with `EOPNOTSUPP`, which tells
+    /// `ls -l` not to query them for any other file on this file system.
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if !name.as_encoded_bytes().starts_with(b"user.") {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
+        let name = name.to_str().filter(|name| name.starts_with(XATTR_PREFIX)).map(str::to_owned);
+        let Some(name) = name else { return reply.error(Errno::NO_XATTR) };
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.xattr(request, ino.0, &name).await };
+        let call = FuseOperation("getxattr").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, move |result| match result {
+            Ok(Some(value)) => reply_xattr(reply, size, value.as_bytes()),
+            Ok(None) => reply.error(Errno::NO_XATTR),
+            Err(code) => reply.error(code.errno),
+        });
+    }
+
+    // List nothing, because `cp -a` would copy every listed attribute along with the file.
+    fn listxattr(&self, _req: &Request, _ino: INodeNo, size: u32, reply: ReplyXattr) {
+        reply_xattr(reply, size, &[]);
+    }
+
+    /// Called only if policies decide about access; otherwise the kernel checks permissions itself.
+    fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let mask = Access::from_bits_retain(mask.bits().cast_unsigned());
+        let permitted = self.vfs.access(request(req), ino.0, mask);
+        reply_empty(reply)(self.executor.finish(FuseOperation("access"), permitted));
+    }
+
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.read_link(request, ino.0).await };
+        let call = FuseOperation("readlink").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, |result| match result {
+            Ok(target) => reply.data(&target),
+            Err(code) => reply.error(code.errno),
+        });
+    }
+
+    /// Replies `ENOSYS`, so that the kernel handles `SEEK_DATA` and `SEEK_HOLE` itself from now on.
+    fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
+        reply.error(Errno::ENOSYS);
+    }
+
+    // Language runtimes send an ioctl for each file they open, to check whether it is a terminal.
+    fn ioctl(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        _cmd: u32,
+        _in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        reply.error(Errno::ENOTTY);
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        _uid: Option<u32>,
+        _gid: Option<u32>,
+        length: Option<u64>,
+        _atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        reply: ReplyAttr,
+    ) {
+        let modified = mtime.map(|time| match time {
+            TimeOrNow::SpecificTime(time) => time,
+            TimeOrNow::Now => self.vfs.now(),
+        });
+        let changes = AttributeChanges { length, permissions: mode.map(permissions), modified };
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.set_attributes(request, ino.0, changes).await };
+        self.executor.run_mutation(FuseOperation("setattr").by(request), work, reply_stat(reply));
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _rdev: u32,
+        reply: ReplyEntry,
+    ) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work = async move {
+            if !matches!(FileType::from_raw_mode(mode), FileType::RegularFile | FileType::Unknown) {
+                return Err(Refusal::NotPermitted.error("a store holds only regular files"));
+            }
+            vfs.make_file(request, &name, permissions(mode & !umask)).await
+        };
+        self.executor.run_mutation(FuseOperation("create").by(request), work, reply_entry(reply));
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        reply: ReplyEntry,
+    ) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work =
+            async move { vfs.make_directory(request, &name, permissions(mode & !umask)).await };
+        self.executor.run_mutation(FuseOperation("mkdir").by(request), work, reply_entry(reply));
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work = async move { vfs.unlink(request, &name).await };
+        self.executor.run_mutation(FuseOperation("unlink").by(request), work, reply_empty(reply));
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work = async move { vfs.remove_directory(request, &name).await };
+        self.executor.run_mutation(FuseOperation("rmdir").by(request), work, reply_empty(reply));
+    }
+
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        reply: ReplyEntry,
+    ) {
+        let target = target.into();
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work = async move { vfs.symlink(request, &name, target).await };
+        self.executor.run_mutation(FuseOperation("symlink").by(request), work, reply_entry(reply));
+    }
+
+    fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let work = async move { vfs.link(request, ino.0, &name).await };
+        self.executor.run_mutation(FuseOperation("link").by(request), work, reply_entry(reply));
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        reply: ReplyEmpty,
+    ) {
+        if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
+            return reply.error(Errno::EINVAL);
+        }
+        let (old, new) = (entry(parent, name), entry(newparent, newname));
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.rename(request, (&old, &new), flags.is_empty()).await };
+        self.executor.run_mutation(FuseOperation("rename").by(request), work, reply_empty(reply));
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let is_writeback = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        self.write_data(
+            request(req),
+            WriteArgs { handle: fh.0, offset, is_writeback },
+            data,
+            reply,
+        );
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (mode, flags) =
+            (permissions(mode & !umask), OFlags::from_bits_retain(flags.cast_unsigned()));
+        let work = async move { vfs.create(request, &name, mode, flags).await };
+        let (call, vfs) = (FuseOperation("create").by(request), Arc::clone(&self.vfs));
+        self.executor.run(call, Duration::MAX, work, move |result| {
+            match result {
+                Ok((entry, opened)) => {
+                    let (attr, handle) = (file_attr(&entry.stat), FileHandle(opened.handle));
+                    reply.created(&entry.ttl, &attr, Generation(0), handle, open_flags(&opened));
+                }
+                Err(code) => reply.error(code.errno),
+            }
+            vfs.answered(request);
+        });
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let range = offset..offset.saturating_add(length);
+        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.allocate(request, fh.0, range, flags).await };
+        self.executor.run_mutation(
+            FuseOperation("fallocate").by(request),
+            work,
+            reply_empty(reply),
+        );
+    }
+
+    /// Replies `ENOSYS`, so that the kernel falls back to its generic copy for this and later
+    /// calls.
+    fn copy_file_range(
+        &self,
+        _req: &Request,
+        _ino_in: INodeNo,
+        _fh_in: FileHandle,
+        _offset_in: u64,
+        _ino_out: INodeNo,
+        _fh_out: FileHandle,
+        _offset_out: u64,
+        _len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        reply.error(Errno::ENOSYS);
+    }
+
+    fn setxattr(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        _name: &OsStr,
+        _value: &[u8],
+        _flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        reply.error(Errno::EOPNOTSUPP);
+    }
+
+    fn removexattr(&self, _req: &Request, _ino: INodeNo, _name: &OsStr, reply: ReplyEmpty) {
+        reply.error(Errno::EOPNOTSUPP);
+    }
+}

@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Starts a file system: recovers the staging directory, or rebuilds the state of a previous
+//! process from the mount journal and resumes its background work.
+//!
+//! **Invariant**: whatever a reply gives to the kernel is in the journal before that reply is sent.
+//! The journal may therefore hold more than the kernel knows, but never less.
+//!
+//! `pending_requests` tracks the requests that are resent, and `changes/repeats` completes the
+//! changes among them.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use larder_core::{Error, Result};
+use larder_staging::{
+    Draft, OpenMode, Recovery,
+    mount_journal::{Record, RecordKind, Records},
+};
+use rustix::fs::Access;
+use tokio::runtime;
+
+use crate::{
+    inode::{Inode, RestoredDrafts},
+    listing::OpenDirectory,
+    open_file::{DraftHandle, DraftHandleRecord},
+    request::Request,
+    vfs::Vfs,
+};
+
+/// How long adoption waits for the manifests of the snapshots that are in use.
+const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The kernel has resent all requests long before this time has passed.
+const RESEND_WAIT: Duration = Duration::from_secs(60);
+
+impl Vfs {
+    /// Starts the recovery of the staging directory, if there is one, for a new mount.
+    pub fn recover(&self) -> Result<Option<Recovery>> {
+        self.drafts.as_ref().map(|drafts| drafts.recover()).transpose()
+    }
+
+    /// Starts the background work, once the kernel's requests are being served.
+    pub fn start(self: &Arc<Self>, recovery: Option<Recovery>) {
+        let filesystem = self.namespace.filesystem();
+        filesystem.on_mount_change(&(Arc::clone(self) as _));
+        filesystem.on_replaced(&(Arc::clone(self) as _));
+        self.refresh_mounts();
+        if let Some(recovery) = recovery {
+            self.runtime.spawn(Arc::clone(self).finish_recovery(recovery));
+        }
+    }
+
+    /// Prepares for the next process. From here on, replies must not reach the kernel.
+    pub fn hand_over(&self) {
+        self.requests.hand_over();
+    }
+
+    /// Like [`Vfs::recover`], but first restores all state that the kernel refers to. Blocks.
+    pub fn adopt(self: &Arc<Self>, records: &mut Records) -> Result<Option<Recovery>> {
+        let runtime = &self.runtime;
+        let _entered = runtime.enter();
+        self.requests.restore(records.take(RecordKind::Request))?;
+        let drafts = self.restore_drafts(records.take(RecordKind::Draft))?;
+        self.inodes.restore(records, &drafts)?;
+        self.discover_snapshots(runtime);
+        crate::mount_changes::restore(self, records.take(RecordKind::Location))?;
+        self.restore_files(records)?;
+        for record in records.take(RecordKind::DraftHandle) {
+            self.restore_draft_handle(record, &drafts)?;
+        }
+        for record in records.take(RecordKind::OpenDirectory) {
+            let number = record.key;
+            self.listings.insert(number, OpenDirectory::restore(&self.journal, record, &drafts)?);
+        }
+        self.restore_retries(records.take(RecordKind::OpenRetry), &drafts)?;
+        let is_open = |id| drafts.get(&id).is_some_and(|draft| !draft.is_retired());
+        self.open_links.restore(records.take(RecordKind::OpenLinks), is_open)?;
+        self.directory_times.restore(records.take(RecordKind::DirectoryTime))?;
+        let emptied = self.emptied.restore(records.take(RecordKind::EmptiedDirectory))?;
+        let drafts: Vec<_> = drafts.into_values().collect();
+        drafts.iter().for_each(|draft| self.reattach(draft));
+        let recover = self.drafts.as_ref();
+        let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
+        let recovery = recovery.transpose()?;
+        emptied.into_iter().for_each(|directory| self.schedule_marker(directory));
+        for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
+            self.expire_reservation(&draft);
+            if draft.has_no_writer() {
+                runtime.spawn(Arc::clone(self).finalize(draft));
+            }
+        }
+        let vfs = Arc::clone(self);
+        runtime.spawn(async move {
+            vfs.namespace.filesystem().clock().sleep(RESEND_WAIT).await;
+            vfs.requests.drop_unclaimed();
+        });
+        Ok(recovery)
+    }
+
+    fn restore_drafts(&self, records: Vec<Record>) -> Result<RestoredDrafts> {
+        let Some(drafts) = &self.drafts else { return Ok(HashMap::new()) };
+        let restore = |record| drafts.restore(record, |mount| self.read_permits.for_mount(mount));
+        records.into_iter().map(|record| Ok((record.key, restore(record)?))).collect()
+    }
+
+    fn restore_draft_handle(&self, found: Record, drafts: &RestoredDrafts) -> Result<()> {
+        let record: DraftHandleRecord = found.read()?;
+        let draft = drafts.get(&record.draft);
+        let draft = draft.ok_or_else(|| Error::corrupt("its journal lacks an open file"))?;
+        let opener = Request::as_user(record.user);
+        let mask = match record.access {
+            OpenMode::Read => Access::READ_OK,
+            OpenMode::Write => Access::WRITE_OK,
+        };
+        // Without permissions, each change is still evaluated under its default action.
+        let grant = self.authorize_inode(opener, draft.number, mask);
+        let grant = grant.unwrap_or_else(|_| self.callers.grant(opener.user));
+        draft.restore_open(record.access);
+        let mut handle = DraftHandle::from_record(found.key, Arc::clone(draft), &record, grant);
+        handle.record = found.slot.into();
+        self.draft_handles.insert(found.key, handle);
+        Ok(())
+    }
+
+    /// Makes the inode of a restored draft refer to it, and completes the step that the previous
+    /// process was taking.
+    fn reattach(&self, draft: &Arc<Draft>) {
+        if draft.is_retired() {
+            return;
+        }
+        self.io_modes.begin_writing(draft.number);
+        if draft.is_unconfirmed() {
+            self.discard_draft(draft);
+        } else if draft.has_no_writer() {
+            self.abandon(draft);
+        }
+        let at_path = self.drafts.as_ref().and_then(|drafts| drafts.get(&draft.path()));
+        if at_path.is_some_and(|it| Arc::ptr_eq(&it, draft)) {
+            self.inodes.rebind(draft.number, Inode::Draft(Arc::clone(draft)));
+        }
+    }
+
+    /// Mounts the snapshots that programs are using. Otherwise only a lookup in the root would.
+    fn discover_snapshots(&self, runtime: &runtime::Handle) {
+        let filesystem = self.namespace.filesystem();
+        let roots =
+            self.inodes.find(|it| matches!(it, Inode::Directory(path) if path.key.is_root()));
+        let missing = roots.iter().filter_map(|(_, inode)| match &**inode {
+            Inode::Directory(path) if filesystem.mount(&path.mount).is_err() => Some(&path.mount),
+            _ => None,
+        });
+        let discoveries: Vec<_> = missing.map(|name| filesystem.discover(name.as_str())).collect();
+        if !discoveries.is_empty() {
+            // A failure is reported to the programs that use the snapshot.
+            drop(runtime.block_on(tokio::time::timeout(DISCOVERY_WAIT_MAX, join_all(discoveries))));
+        }
+    }
+}

@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides what closing a descriptor does: upload the file, wait for a later close, or abandon it.
+//!
+//! The kernel flushes every descriptor that is closed, including those of a killed process and
+//! those inherited by a child. The release comes later and does not identify a process. So each
+//! flush of a rewrite ([`Draft::is_rewrite`]) is handled according to the closing process:
+//!
+//! | closed by | effect |
+//! |---|---|
+//! | the opener or last writer, when killed | the rewrite is marked as interrupted |
+//! | another killed process, such as a data loader's worker | none |
+//! | any process, while a potential writer still has the file open | none |
+//! | any other process | an interrupted rewrite is abandoned, any other is uploaded |
+//!
+//! A draft that has refused a write is abandoned too, and its close fails.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use larder_client::{Caller, message::StatRequest};
+use larder_core::{Error, ErrorKind, Result};
+use larder_staging::{Draft, OpenMode, SaveTrigger};
+use tokio::task::spawn_blocking;
+
+use crate::{
+    open_file::{DraftHandle, DraftHold},
+    process::ProcessTask,
+    request::{Request, with_grant},
+    vfs::Vfs,
+};
+
+/// Timeout for inspecting /proc, which blocks while the closing process is in execve(2).
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Vfs {
+    /// Handles the close of a descriptor, which usually uploads the file.
+    pub async fn flush(self: &Arc<Self>, request: Request, handle: u64) -> Result<()> {
+        // Kernels before 5.16 also flush read-only descriptors.
+        let handle = self.draft_handles.get(handle).ok().filter(|it| it.access == OpenMode::Write);
+        let Some(handle) = handle else { return Ok(()) };
+        let close = Box::pin(self.close_descriptor(&handle, request));
+        self.serve(request, pin!(with_grant(handle.grant.clone(), close))).await
+    }
+
+    /// Uploads a file, for fsync(2).
+    pub async fn sync(&self, request: Request, handle: u64) -> Result<()> {
+        let Ok(handle) = self.draft_handles.get(handle) else { return Ok(()) };
+        let save = Box::pin(self.save(&handle.draft, SaveTrigger::Program));
+        let saved = self.serve(request, pin!(with_grant(handle.grant.clone(), save))).await;
+        // Programs take these two kinds to mean that the file needs no syncing, and go on.
+        saved.map_err(|error| match error.kind() {
+            ErrorKind::Invalid | ErrorKind::Unsupported => {
+                Error::unavailable("the store rejected the upload").with_source(error)
+            }
+            _ => error,
+        })
+    }
+
+    async fn close_descriptor(
+        self: &Arc<Self>,
+        handle: &Arc<DraftHandle>,
+        request: Request,
+    ) -> Result<()> {
+        let (draft, closer) = (&handle.draft, request.task());
+        if draft.is_rewrite() {
+            if closer.is_killed() {
+                if !handle.depends_on(closer.process()) {
+                    return Ok(());
+                }
+                draft.interrupt();
+            }
+        } else if draft.is_new() && closer.is_killed() && handle.depends_on(closer.process()) {
+            self.interrupt_if_stored(draft).await;
+        }
+        if self.is_still_open(handle, request).await {
+            return Ok(());
+        }
+        let checked = draft.check_complete();
+        if checked.is_ok() && !draft.is_interrupted() {
+            return self.save(draft, SaveTrigger::Program).await;
+        }
+        // Abandon the draft only if this is its last writer. Otherwise that is decided when the
+        // last writer is released.
+        if draft.unsaved_with_single_writer().is_some() {
+            self.abandon(draft);
+        }
+        checked
+    }
+
+    /// Abandons an interrupted rewrite or an incomplete file: moves its data to the `kept`
+    /// directory, and makes the name resolve to the stored object again.
+    pub(crate) fn abandon(&self, draft: &Arc<Draft>) {
+        if draft.abandon() {
+            self.forget_if_abandoned(draft);
+        }
+    }
+
+    /// Removes an abandoned draft from the namespace, and returns whether it is one.
+    pub(super) fn forget_if_abandoned(&self, draft: &Arc<Draft>) -> bool {
+        let Some(drafts) = self.drafts.as_ref().filter(|_| draft.is_abandoned()) else {
+            return false;
+        };
+        drafts.remove(draft);
+        self.kernel.expire_attributes(draft.number);
+        true
+    }
+
+    /// Treats a newly created file as an interrupted rewrite if the store has an object with that
+    /// name, which a cached listing may have missed.
+    async fn interrupt_if_stored(self: &Arc<Self>, draft: &Arc<Draft>) {
+        // Hold the draft open during this check, so that a release cannot upload it. The release
+        // may arrive early, because a killed program gets its reply without waiting for the store.
+        let Some(_hold) = DraftHold::new(self, draft) else { return };
+        let request = StatRequest { now: true, ..StatRequest::new(draft.path()) };
+        let found = self.namespace.filesystem().stat(&Caller::larder(), request).await;
+        if found.is_ok_and(|reply| reply.status.length > 0) {
+            draft.interrupt();
+            if draft.has_no_writer() {
+                self.abandon(draft);
+            }
+        }
+    }
+
+    async fn is_still_open(&self, handle: &Arc<DraftHandle>, request: Request) -> bool {
+        if !handle.may_stay_open(request) {
+            return false;
+        }
+        let (handle, device) = (Arc::clone(handle), self.device.clone());
+        let inspection = spawn_blocking(move || handle.is_held(request.task(), &device));
+        tokio::select! {
+            is_held = inspection => is_held.unwrap_or(false),
+            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => false,
+        }
+    }
+}
+
+impl DraftHandle {
+    /// Returns whether killing `process` leaves the file incomplete. Before the first write, any
+    /// process that shares the descriptor could be the writer.
+    fn depends_on(&self, process: ProcessTask) -> bool {
+        process == self.opener
+            || self.last_writer().map_or(!self.has_writeback(), |writer| writer == process)
+    }
+
+    /// Returns whether it is worth searching /proc for other descriptors of this file. The search
+    /// is skipped in the usual case, where a program closes a file that it opened and wrote itself.
+    /// It is not skipped for a rewrite, the only case in which uploading too early destroys data.
+    fn may_stay_open(&self, request: Request) -> bool {
+        let is_usual = self.opening_thread == request.task() && self.draft.stat().length > 0;
+        self.draft.unsaved_with_single_writer().is_some() && (!is_usual || self.draft.is_rewrite())
+    }
+
+    /// Returns whether a process that may still write has the file open. A close is often not the
+    /// last one: a shell closes duplicated descriptors, a child closes inherited ones while its
+    /// parent writes, and a parent closes the one it opened for its child. Blocks.
+    fn is_held(&self, closer: ProcessTask, device: &str) -> bool {
+        let (path, inode) = (self.draft.path(), self.draft.number);
+        let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
+        if self.opener.has_descriptor(name, inode, device) {
+            return true;
+        }
+        if !self.draft.is_rewrite() {
+            return false;
+        }
+        // If the opener wrote the file itself, descriptors inherited by its workers are ignored.
+        let writer = self.last_writer().or(self.has_writeback().then_some(self.opener));
+        let mut others = Vec::from_iter(writer);
+        if writer != Some(self.opener) {
+            others.extend([closer.process(), closer.parent()]);
+            others.extend(closer.children());
+        }
+        // The opener's mapping counts only if no pages have been written back yet. A flush writes
+        // back dirty mapped pages first, so in that case the writes through the mapping are still
+        // to come.
+        others
+            .iter()
+            .any(|other| *other != self.opener && other.has_descriptor(name, inode, device))
+            || (!self.has_writeback() && self.opener.has_mapping(name, inode))
+    }
+}

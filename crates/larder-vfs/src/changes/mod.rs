@@ -1,0 +1,34 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Mutating operations on the [`Vfs`](crate::Vfs).
+//!
+//! `names` resolves and creates names on writable mounts. `writing` opens, writes and closes
+//! drafts, and `closing` decides whether a close uploads. `setattr` changes length, permissions and
+//! times. `remove`, `rename` and `move_directory` remove and rename files and directories, and
+//! `publish` uploads a draft as part of its rename.
+//! `readers` protects programs that read a version while it is replaced, `write_probe` checks write
+//! permission at the store, and `prefetch` prefetches metadata during directory scans.
+//! `links` creates symbolic and hard links, and `object_links` emulates hard links with copies.
+//! `placeholders` reserves the names of temporary files that machines could share.
+//! `displace` keeps a saved draft from hiding the changes of other writers.
+//! `repeats` completes the changes that a previous process began.
+
+mod closing;
+mod displace;
+mod links;
+mod move_directory;
+mod names;
+mod object_links;
+mod placeholders;
+mod prefetch;
+mod publish;
+mod readers;
+mod remove;
+mod rename;
+mod repeats;
+mod setattr;
+mod write_probe;
+mod writing;
+
+pub(crate) use names::{IfExists, too_long};
+pub use setattr::AttributeChanges;
+pub use writing::WriteArgs;

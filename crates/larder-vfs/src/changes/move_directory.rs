@@ -1,0 +1,167 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Renames directories, including the drafts and inodes below them.
+
+use std::{collections::HashMap, sync::Arc};
+
+use futures::{StreamExt, stream};
+use larder_client::write::Precondition;
+use larder_core::{Error, ErrorKind, Key, Path, Result};
+use larder_staging::{CopiedFile, DirectoryRename, SaveTrigger, name_conflict};
+
+use super::remove::first_two;
+use crate::{inode::Inode, request::current_grant, vfs::Vfs};
+
+/// Maximum number of drafts whose permissions and times are saved concurrently.
+const CONCURRENCY: usize = 16;
+
+impl Vfs {
+    pub(super) async fn move_directory(
+        self: &Arc<Self>,
+        from: &Path,
+        to: &Path,
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let drafts = self.drafts_of(from)?;
+        let existing =
+            self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
+        if only_if.is_some() && !existing.entries.is_empty() {
+            return Err(name_conflict(to));
+        }
+        let is_taken = existing.entries.iter().any(|entry| entry.key != to.key);
+        if is_taken || !drafts.below(to).is_empty() {
+            return Err(Error::not_empty(format!("{to} is not empty")));
+        }
+        for emptied in self.emptied.below(from) {
+            self.persist_directory(&emptied).await?;
+        }
+        // The rename publishes the files, so it reports an upload that has failed.
+        for (_, draft) in drafts.below(from) {
+            if draft.is_overdue() {
+                Box::pin(self.save_to_own_name(&draft, SaveTrigger::Program)).await?;
+                self.retire(&draft);
+            }
+        }
+        // Save pending metadata first. Saving it later would make the originals look newer than
+        // their copies, and the originals would then not be removed.
+        stream::iter(drafts.below(from))
+            .for_each_concurrent(CONCURRENCY, |(_, draft)| async move {
+                self.save_metadata_now(&draft).await;
+            })
+            .await;
+        let _guard = self.preserve_for_readers(vec![from.clone()]).await?;
+        let mut rename = DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false };
+        if !self.is_object_store(from) {
+            let renaming = async { self.rename_native(from, to, None).await.map(drop) };
+            return match self.move_native(&rename, renaming).await {
+                // The paths are on different file systems. `EXDEV` makes the caller copy instead,
+                // including symlinks.
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    Err(super::rename::cross_device())
+                }
+                moved => moved,
+            };
+        }
+        let journal = drafts.staging.journal_rename(&rename)?;
+        let copied = match drafts.staging.copy_all(&current_grant(), &journal, &rename).await {
+            Ok(copied) => copied,
+            Err(error) => {
+                drafts.staging.finish_rename(&current_grant(), &journal, &rename).await?;
+                return Err(error);
+            }
+        };
+        rename.is_copied = true;
+        journal.put(&rename)?;
+        self.switch_to_copies(&rename, &copied).await?;
+        drafts.staging.finish_rename(&current_grant(), &journal, &rename).await
+    }
+
+    /// Moves the drafts and inodes below the old directory to their copies.
+    pub(super) async fn switch_to_copies(
+        &self,
+        rename: &DirectoryRename,
+        copied: &HashMap<Key, CopiedFile>,
+    ) -> Result<()> {
+        let drafts = self.drafts_of(&rename.from)?;
+        for (path, draft) in drafts.below(&rename.from) {
+            let _lock = draft.operation_lock.lock().await;
+            let to = rename.new_path(&path)?;
+            let (current, copy) = (draft.stored(), copied.get(&path.key));
+            let stored = match copy
+                .filter(|copy| current.as_ref().is_none_or(|it| *it == copy.source_version))
+            {
+                Some(copy) => Some(copy.status.clone()),
+                // Uploaded after the directory was copied, so copy the new version too.
+                None if current.is_some() => Some(
+                    self.namespace.filesystem().copy_to(&current_grant(), path, to.clone()).await?,
+                ),
+                None => None,
+            };
+            drafts.remove(&draft);
+            draft.rename(&current_grant(), to, stored, None)?;
+            drafts.insert(&draft);
+            draft.reopen(&current_grant()).await?;
+        }
+        self.rebind_all(rename, copied);
+        Ok(())
+    }
+
+    /// Renames a directory with `renaming`, a native rename. Its files keep their versions.
+    pub(super) async fn move_native(
+        &self,
+        rename: &DirectoryRename,
+        renaming: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let drafts = self.drafts_of(&rename.from)?;
+        let (below, mut locks) = (drafts.below(&rename.from), Vec::new());
+        for (path, draft) in &below {
+            locks.push((rename.new_path(path)?, draft, draft.operation_lock.lock().await));
+        }
+        renaming.await?;
+        self.rebind_all(rename, &HashMap::new());
+        for (to, draft, _lock) in locks {
+            drafts.remove(draft);
+            draft.rename(
+                &current_grant(),
+                to,
+                draft.copy_source().map(|(status, _)| status),
+                None,
+            )?;
+            drafts.insert(draft);
+            draft.reopen(&current_grant()).await?;
+        }
+        Ok(())
+    }
+
+    /// Rebinds all inodes below the old directory to their new paths.
+    fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, CopiedFile>) {
+        let from = &rename.from;
+        let is_below = |path: &Path| {
+            path.mount == from.mount && path.key.as_str().starts_with(from.key.as_str())
+        };
+        self.directory_times
+            .rename(|path| rename.new_path(Some(path).filter(|path| is_below(path))?).ok());
+        let mut known = self.inodes.find(|inode| match inode {
+            Inode::Directory(path) | Inode::File(path, _) => is_below(path),
+            Inode::Root | Inode::Draft(_) => false,
+        });
+        // Of several inodes for one file, the one that lookups return must get the new alias.
+        known.sort_by_cached_key(|(number, inode)| self.inodes.number(inode) == *number);
+        for (number, inode) in known {
+            let rebound = match &*inode {
+                Inode::Directory(path) => rename.new_path(path).map(Inode::Directory),
+                Inode::File(path, status) => {
+                    let copy =
+                        copied.get(&path.key).filter(|copy| copy.source_version == status.version);
+                    let status = copy.map_or(status, |copy| &copy.status).clone();
+                    rename.new_path(path).map(|path| Inode::File(path, status))
+                }
+                Inode::Root | Inode::Draft(_) => continue,
+            };
+            // Skip an inode whose new path would exceed the key length limit; its file was not
+            // copied either.
+            if let Ok(rebound) = rebound {
+                self.inodes.rebind(number, rebound);
+            }
+        }
+    }
+}

@@ -1,0 +1,415 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Name resolution and creation on writable mounts. Drafts take precedence over stored objects.
+
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::stream;
+use larder_client::{
+    message::{CacheOutcome, ListRequest, StatReply, StatRequest},
+    write::{ByteStream, Precondition, WriteRequest},
+};
+use larder_core::{
+    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Predictor, Result,
+    RetryPolicy,
+};
+use larder_staging::{
+    ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
+};
+
+use super::remove::first_two;
+use crate::{
+    attribute::Entry,
+    authorization::EntryAction,
+    changes::prefetch::ENTRY_BYTES,
+    inode::{Inode, ROOT},
+    namespace::ResolvedEntry,
+    refusal::Refusal,
+    request::{Request, current_grant, with_grant},
+    vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
+};
+
+/// The content type that object store tools use for directory markers.
+const DIRECTORY: &str = "application/x-directory";
+
+/// What `create` does if the name exists in the store although the kernel's lookup did not find it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    /// Replace the existing file (`O_TRUNC`).
+    Replace,
+    /// Open the existing file. The program may want to append to what another client just wrote.
+    Open,
+    /// Keep the existing file and fail with `EEXIST` (`O_EXCL`).
+    Fail,
+}
+
+/// The location of a name on a writable mount.
+#[derive(Debug)]
+pub(super) struct EntryLocation<'a> {
+    pub(super) drafts: &'a Drafts,
+    /// The parent directory; its key is empty or ends with a slash.
+    pub(super) directory: Path,
+    /// The entry's path as a file.
+    pub(super) file: Path,
+    pub(super) name: String,
+}
+
+impl EntryLocation<'_> {
+    /// Returns the entry's path as a directory, with a trailing slash.
+    pub(super) fn as_directory(&self) -> Result<Path> {
+        child_path(&self.directory, &format!("{}/", self.name))
+    }
+}
+
+impl Vfs {
+    /// Returns the location of `name`. Fails if its mount is read-only or the name is invalid.
+    pub(super) fn locate(&self, name: &EntryName) -> Result<EntryLocation<'_>> {
+        let directory = &match &*self.inode(name.parent)? {
+            Inode::Directory(directory) => directory.clone(),
+            _ => self.trash_of(name).ok_or_else(read_only)?,
+        };
+        let name = &name.name;
+        let drafts = self.drafts_of(directory)?;
+        if name.len() > NAME_LENGTH_MAX {
+            return Err(too_long());
+        }
+        let name = name.to_str().ok_or_else(|| {
+            Refusal::InvalidName.error("file names in a store must be valid UTF-8")
+        })?;
+        let file = child_path(directory, name)?;
+        Ok(EntryLocation { drafts, directory: directory.clone(), file, name: name.to_owned() })
+    }
+
+    /// If `name` is a per-user trash directory at the mount point (`.Trash-UID`, as specified by
+    /// freedesktop.org), returns the directory that actually holds it.
+    pub(crate) fn trash_of(&self, name: &EntryName) -> Option<Path> {
+        name.name
+            .to_str()
+            .filter(|_| name.parent == ROOT)?
+            .strip_prefix(".Trash-")?
+            .parse::<u32>()
+            .ok()?;
+        let mounts = self.namespace.filesystem().mounts();
+        let is_candidate = |name: &str| self.trash.as_ref().is_none_or(|trash| trash == name);
+        let mut candidates =
+            mounts.iter().filter(|it| it.is_writable && is_candidate(it.name.as_str()));
+        let only = candidates.next().filter(|_| candidates.next().is_none())?;
+        Some(larder_client::directory::root(only.name.clone()))
+    }
+
+    /// Returns the draft table, or `EROFS` if `path` is on a read-only mount.
+    pub(super) fn drafts_of(&self, path: &Path) -> Result<&Drafts> {
+        let drafts = self.drafts.as_deref();
+        drafts.filter(|_| self.is_writable(path)).ok_or_else(read_only)
+    }
+
+    /// Looks up `name` on a writable mount.
+    pub(crate) async fn lookup_writable(
+        self: &Arc<Self>,
+        name: &EntryName,
+    ) -> Result<ResolvedEntry> {
+        let location = self.locate(name)?;
+        if let Some(draft) = self.current_draft(location.drafts, &location.file).await {
+            return Ok(draft_entry(&draft));
+        }
+        // Keep returning a retired draft until its inode is rebound to the stored version.
+        // Otherwise the same file would get a second inode number.
+        if let Some(retired) = location.drafts.get_retired(&location.file)
+            && self.inodes.get(retired.number).is_some_and(|it| matches!(*it, Inode::Draft(_)))
+        {
+            return Ok(draft_entry(&retired));
+        }
+        let resolved = self.resolve_stored(&location).await?;
+        self.fill_metadata(&location.directory, &location.name, resolved).await
+    }
+
+    /// Resolves a name in the store, including directories whose last file was just removed through
+    /// this mount.
+    async fn resolve_stored(&self, location: &EntryLocation<'_>) -> Result<ResolvedEntry> {
+        let resolved = self.resolve_nofollow(&location.directory, &location.name).await;
+        if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            let directory = location.as_directory()?;
+            if self.emptied.contains_at_or_below(&directory) {
+                let inode = Inode::Directory(directory);
+                return Ok(ResolvedEntry { inode, ttl: Duration::ZERO });
+            }
+        }
+        resolved
+    }
+
+    /// Fetches a file's permissions and modification time, which listings do not include.
+    pub(crate) async fn fill_metadata(
+        self: &Arc<Self>,
+        directory: &Path,
+        name: &str,
+        resolved: ResolvedEntry,
+    ) -> Result<ResolvedEntry> {
+        let Inode::File(path, status) = &resolved.inode else { return Ok(resolved) };
+        let filesystem = self.namespace.filesystem();
+        if self.scan_detector.record_read(path) {
+            filesystem.metrics().prefetch.record_read(Predictor::Metadata, ENTRY_BYTES);
+        }
+        if status.attributes.is_some() {
+            return Ok(resolved);
+        }
+        let StatReply { status, outcome, .. } =
+            filesystem.stat_looked_up(&current_grant(), path).await?;
+        match outcome {
+            CacheOutcome::Hit => {}
+            // The next files get their metadata with their content.
+            _ if filesystem.expects_open(path) => self.scan_detector.reset(),
+            _ => self.prefetch_metadata(directory, name),
+        }
+        Ok(ResolvedEntry { inode: Inode::File(path.clone(), status), ..resolved })
+    }
+
+    /// Creates an empty draft for a name that the kernel believes does not exist.
+    pub(crate) async fn create_draft(
+        self: &Arc<Self>,
+        name: &EntryName,
+        permissions: u16,
+        if_exists: IfExists,
+    ) -> Result<Arc<Draft>> {
+        let location = self.locate(name)?;
+        let reserves = if_exists == IfExists::Fail && self.needs_placeholder(&location.file);
+        let claim = match if_exists {
+            IfExists::Fail if reserves => ClaimState::Overwrite,
+            IfExists::Replace => ClaimState::Overwrite,
+            IfExists::Open => match self.begin_writing(&location.file, None).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
+                opened => return opened,
+            },
+            IfExists::Fail if is_temporary_name(&location.name, permissions) => {
+                ClaimState::RandomName
+            }
+            IfExists::Fail => {
+                self.check_absent(&location.file).await?;
+                ClaimState::Exclusive
+            }
+        };
+        let existing_draft = |draft: Arc<Draft>| match if_exists {
+            IfExists::Fail => Err(name_conflict(&location.file)),
+            IfExists::Replace | IfExists::Open => Ok(draft),
+        };
+        if let Some(draft) = location.drafts.get(&location.file) {
+            // An existing draft that is inactive belongs to a file that was removed from the store
+            // while open for reading here. Detach it, so that the name can be reused.
+            if !draft.detach_unless_active() {
+                return existing_draft(draft);
+            }
+            location.drafts.remove(&draft);
+        }
+        self.check_write_permission(&location.directory, &location.file).await?;
+        let stat = StatFields { length: 0, permissions: permissions & 0o777, modified: self.now() };
+        let draft =
+            Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
+        draft.claim.set(claim);
+        if reserves {
+            Box::pin(self.reserve_name(&draft)).await?;
+        }
+        draft.set_content_type(self.content_types.take(&location.file));
+        self.directory_times.touch(&location.directory, self.now());
+        let (draft, duplicate) = location.drafts.get_or_insert(draft);
+        if let Some(duplicate) = duplicate {
+            duplicate.detach();
+            if reserves {
+                self.remove_placeholder(&location.file, duplicate.id).await;
+            }
+            return existing_draft(draft);
+        }
+        Ok(draft)
+    }
+
+    /// Checks with the store that `file` does not exist.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if it does.
+    pub(super) async fn check_absent(&self, file: &Path) -> Result<()> {
+        let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
+        match self.namespace.filesystem().stat(&current_grant(), request).await {
+            Ok(_) => Err(name_conflict(file)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Gives up a new draft because another client created the same name first.
+    pub(super) fn handle_name_conflict(
+        &self,
+        draft: &Arc<Draft>,
+        trigger: SaveTrigger,
+        error: Error,
+    ) -> Result<()> {
+        let path = draft.path();
+        let drafts = self.drafts_of(&path)?;
+        if trigger == SaveTrigger::Background && matches!(draft.source(), DataSource::Staged(_)) {
+            // No program would see an error from a background upload, so keep the data aside
+            // instead of discarding it.
+            if !draft.keep_aside("another client created the file in the meantime") {
+                return Err(error);
+            }
+            drafts.remove(draft);
+            return Ok(());
+        }
+        self.discard_draft(draft);
+        if draft.claim.is_lost_empty() { Ok(()) } else { Err(error) }
+    }
+
+    /// Removes a draft from the namespace and discards its staged data.
+    pub(crate) fn discard_draft(&self, draft: &Arc<Draft>) {
+        if let Some(drafts) = &self.drafts {
+            drafts.remove(draft);
+        }
+        draft.detach();
+    }
+
+    /// Creates a directory by writing an empty marker object, which keeps it in the store while it
+    /// is empty.
+    pub async fn make_directory(
+        &self,
+        request: Request,
+        name: &EntryName,
+        mode: u16,
+    ) -> Result<Entry> {
+        let create = pin!(self.create_marker(name, mode));
+        let inode =
+            self.change_entry(request, (EntryAction::CreateDirectory, name), create).await?;
+        Ok(self.new_entry(request, &inode))
+    }
+
+    /// Creates a regular file without opening it, and uploads it immediately.
+    pub async fn make_file(
+        self: &Arc<Self>,
+        request: Request,
+        name: &EntryName,
+        mode: u16,
+    ) -> Result<Entry> {
+        let creation = Box::pin(async {
+            let draft = self.create_draft(name, mode, IfExists::Fail).await?;
+            if let Err(error) = self.save(&draft, SaveTrigger::Program).await {
+                self.discard_draft(&draft);
+                return Err(error);
+            }
+            self.retire(&draft);
+            Ok(self.resolve(name).await?.inode)
+        });
+        let create = pin!(self.create_once(name, creation));
+        let inode = self.change_entry(request, (EntryAction::Create, name), create).await?;
+        Ok(self.new_entry(request, &inode))
+    }
+
+    /// Authorizes `action` on a directory entry, and runs `change` with that grant.
+    pub(super) async fn change_entry<T>(
+        &self,
+        request: Request,
+        (action, name): (EntryAction, &EntryName),
+        change: Pin<&mut impl Future<Output = Result<T>>>,
+    ) -> Result<T> {
+        let work = pin!(async { with_grant(self.authorize(action, name).await?, change).await });
+        self.serve(request, work).await
+    }
+
+    async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
+        let location = self.locate(name)?;
+        let path = location.as_directory()?;
+        if !self.is_repeat() {
+            self.check_unused(&location).await?;
+        }
+        let is_repeat = self.begin_change();
+        match self.put_marker(&path, permissions, Some(Precondition::Absent)).await {
+            Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {}
+            put => put?,
+        }
+        let now = self.now();
+        self.directory_times.touch(&path, now);
+        self.directory_times.touch(&location.directory, now);
+        Ok(Inode::Directory(path))
+    }
+
+    /// Checks with the store that the name is not in use. An emptied directory that has no marker
+    /// yet counts as unused.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if the store has a file or directory with this name.
+    async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
+        let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
+        let filesystem = self.namespace.filesystem();
+        // Usually no key has this prefix, so one request is enough.
+        let beginning = filesystem.list(&current_grant(), first(&location.file)).await?.page;
+        let Some(entry) = beginning.entries.first() else { return Ok(()) };
+        let inside =
+            filesystem.list(&current_grant(), first(&location.as_directory()?)).await?.page;
+        if entry.key == location.file.key || !inside.entries.is_empty() {
+            return Err(name_conflict(&location.file));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn put_marker(
+        &self,
+        directory: &Path,
+        permissions: u16,
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let mut attributes =
+            Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
+        let modified = Some(self.now());
+        PosixMetadata { permissions: Some(permissions & 0o777), modified }
+            .apply_to(&mut attributes);
+        self.put_small(directory, &[], attributes, only_if).await.map(drop)
+    }
+
+    /// Writes a marker or a link, and retries while the store throttles it.
+    pub(super) async fn put_small(
+        &self,
+        path: &Path,
+        content: &[u8],
+        attributes: Attributes,
+        only_if: Option<Precondition>,
+    ) -> Result<FileStatus> {
+        let filesystem = self.namespace.filesystem();
+        let write = || {
+            let chunk = (!content.is_empty()).then(|| Ok(content.to_vec().into()));
+            let body: ByteStream = Box::pin(stream::iter(chunk));
+            let request = WriteRequest {
+                path: path.clone(),
+                length: content.len() as u64,
+                body,
+                attributes: attributes.clone(),
+                only_if: only_if.clone(),
+                is_bulk: false,
+            };
+            async move { filesystem.write(&current_grant(), request).await }
+        };
+        RetryPolicy::THROTTLED_WRITE.retry(filesystem.clock(), write).await
+    }
+}
+
+fn draft_entry(draft: &Arc<Draft>) -> ResolvedEntry {
+    ResolvedEntry { inode: Inode::Draft(Arc::clone(draft)), ttl: Duration::ZERO }
+}
+
+/// Returns whether a new file looks like an rsync temporary file, `.NAME.XXXXXX` from mkstemp(3).
+/// Such a file is not a lock, so its existence check can wait until the upload.
+fn is_temporary_name(name: &str, permissions: u16) -> bool {
+    let end = name.strip_prefix('.').and_then(|rest| rest.rsplit_once('.')).unwrap_or_default().1;
+    let has = |is_such: fn(&u8) -> bool| end.as_bytes().iter().filter(|c| is_such(c)).count();
+    let is_mixed = (1..6).contains(&has(u8::is_ascii_uppercase));
+    permissions == 0o600 && end.len() == 6 && has(u8::is_ascii_alphanumeric) == 6 && is_mixed
+}
+
+pub(super) fn child_path(directory: &Path, name: &str) -> Result<Path> {
+    let key = Key::new(&format!("{}{name}", directory.key)).map_err(|_| too_long())?;
+    Ok(Path::new(directory.mount.clone(), key))
+}
+
+pub(crate) fn too_long() -> Error {
+    Refusal::NameTooLong.error("the name exceeds the store's length limit")
+}
+
+pub(super) fn read_only() -> Error {
+    Refusal::ReadOnly.error("the mount is read-only; start Larder with --writable NAME")
+}

@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Uploads a draft as part of its rename, because a rename is how programs publish a file.
+//!
+//! Many programs write under a temporary name and ignore the result of `close`. Some rename first
+//! and close later, as Rust's `tempfile` and so `safetensors` do. The rename is then the last call
+//! that can report a refusal by the store. If it fails, both names keep what they had.
+//!
+//! | the draft with unsaved data | its rename |
+//! |---|---|
+//! | was closed or synced | uploads it to the new name |
+//! | is renamed by its writer | uploads it to the new name, but see below |
+//! | is still being written by another program | changes only its path |
+//!
+//! A writer may also rename a file over an object and go on writing, and that object must survive
+//! if the writer is killed. So unless the file is a temporary one, created with `O_EXCL`, such a
+//! rename tests the store with an upload to the old name, and the close replaces the object.
+
+use std::sync::Arc;
+
+use larder_client::write::Precondition;
+use larder_core::Result;
+use larder_staging::{Draft, OpenMode};
+
+use super::names::EntryLocation;
+use crate::{process::ProcessTask, request::current_grant, vfs::Vfs};
+
+impl Vfs {
+    /// Renames `draft` by uploading it, if `renamer` publishes it, and returns whether it did. The
+    /// caller holds the draft's operation lock.
+    pub(super) async fn publish(
+        &self,
+        draft: &Arc<Draft>,
+        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        only_if: Option<Precondition>,
+        renamer: Option<ProcessTask>,
+    ) -> Result<bool> {
+        draft.check_complete()?;
+        // The rename removes the old name, which may have a newer file. But a store that rejects
+        // that name must not prevent the rename.
+        if let Err(error) = draft.check_not_superseded().await
+            && (self.forget_if_abandoned(draft) || error.is_transient())
+        {
+            return Err(error);
+        }
+        if !draft.is_pending() {
+            let has_data = draft.has_unsaved_data() && draft.stat().length > 0;
+            if !has_data || !renamer.is_some_and(|it| self.is_written_by(draft, it.process())) {
+                return Ok(false);
+            }
+            let may_go_on = draft.stored().is_none() && !draft.claim.is_exclusive();
+            if may_go_on && only_if.is_none() && self.replaced_version(&to.file).await.is_some() {
+                return draft.upload_on_trial().await.map(|()| false);
+            }
+        }
+        let grant = current_grant();
+        let upload = draft.upload_as(&grant, to.file.clone(), only_if);
+        let Some(uploaded) = self.replacing(to, upload).await? else { return Ok(false) };
+        let was_stored = draft.may_be_stored();
+        from.drafts.remove(draft);
+        draft.finish_rename(&grant, to.file.clone(), uploaded);
+        to.drafts.insert(draft);
+        self.inodes.update_times(draft.number, |times| times.saved = Some(self.now()));
+        if was_stored {
+            self.namespace.filesystem().remove(&grant, from.file.clone()).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns whether `process` has opened `draft` for writing, or was the last to write to it.
+    fn is_written_by(&self, draft: &Arc<Draft>, process: ProcessTask) -> bool {
+        let handles = self.draft_handles.find(|handle| Arc::ptr_eq(&handle.draft, draft));
+        handles.iter().any(|handle| {
+            handle.access == OpenMode::Write
+                && (handle.opener == process || handle.last_writer() == Some(process))
+        })
+    }
+}

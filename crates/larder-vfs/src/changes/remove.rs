@@ -1,0 +1,189 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Removes files and directories, synchronously in the store. Programs that have a removed file
+//! open can keep using it.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use larder_client::{
+    directory::is_valid_name,
+    message::{ListRequest, ListStart},
+    rights::{AccessRequest, Scope, action::DELETE},
+};
+use larder_core::{Error, ErrorKind, Key, Path, Result, link::EntryOperation};
+use larder_staging::Draft;
+
+use crate::{
+    authorization::EntryAction,
+    inode::Inode,
+    request::{Request, current_grant},
+    vfs::{EntryName, Vfs},
+};
+
+/// Delay before an emptied directory gets a marker. It gives a recursive removal time to remove the
+/// directory too, so that no marker is needed.
+const MARKER_DELAY: Duration = Duration::from_secs(1);
+
+const HIDDEN_ENTRY: &str = "cannot remove a directory that contains a name the mount cannot show";
+
+impl Vfs {
+    /// Removes a file.
+    pub async fn unlink(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<()> {
+        self.change_entry(request, (EntryAction::Remove, name), pin!(self.remove_file(name))).await
+    }
+
+    /// Removes an empty directory.
+    pub async fn remove_directory(
+        self: &Arc<Self>,
+        request: Request,
+        name: &EntryName,
+    ) -> Result<()> {
+        let remove = pin!(self.remove_if_empty(name));
+        self.change_entry(request, (EntryAction::RemoveDirectory, name), remove).await
+    }
+
+    async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
+        let location = self.locate(name)?;
+        let _guard = self.preserve_for_readers(vec![location.file.clone()]).await?;
+        let draft = location.drafts.get(&location.file);
+        match &draft {
+            Some(draft) => {
+                draft.preserve().await?;
+                let _lock = draft.operation_lock.lock().await;
+                if draft.may_be_stored() {
+                    let removed = self.remove_once(&location.file).await;
+                    removed.inspect_err(|error| self.discard_if_denied(draft, error))?;
+                }
+                location.drafts.remove(draft);
+                draft.detach();
+            }
+            None if self.native_symlink(&location.file).await.is_some() => {
+                self.begin_change();
+                self.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
+            }
+            None => self.remove_once(&location.file).await?,
+        }
+        self.on_entry_removed(&location.directory);
+        Ok(())
+    }
+
+    /// Discards a draft that is waiting for upload, if the store refuses to remove the object that
+    /// the draft would replace (a locked object, for example). Otherwise the draft could never be
+    /// removed. The name then resolves to the stored object again.
+    fn discard_if_denied(&self, draft: &Arc<Draft>, error: &Error) {
+        let path = draft.path();
+        let scope = Scope::File(path.key.as_str());
+        let request = AccessRequest { action: DELETE, mount: path.mount.as_str(), scope };
+        if let Some(drafts) = &self.drafts
+            && error.kind() == ErrorKind::Denied
+            && self.namespace.filesystem().evaluate(&current_grant(), &request).allowed
+            && draft.discard_if_refused()
+        {
+            tracing::warn!(%path, "discarded a waiting upload; the store keeps its object");
+            drafts.remove(draft);
+            self.kernel.expire_attributes(draft.number);
+            self.retire(draft);
+        }
+    }
+
+    async fn remove_if_empty(self: &Arc<Self>, name: &EntryName) -> Result<()> {
+        let location = self.locate(name)?;
+        let directory = location.as_directory()?;
+        let not_empty = || Err(Error::not_empty(format!("{directory} is not empty")));
+        if !location.drafts.below(&directory).is_empty() {
+            return not_empty();
+        }
+        // Take the lock before listing, because a background task may be writing this directory's
+        // marker.
+        let _lock = self.emptied.marker_lock.lock().await;
+        let page =
+            self.namespace.filesystem().list(&current_grant(), first_two(&directory)).await?.page;
+        if let Some(entry) = page.entries.iter().find(|entry| entry.key != directory.key) {
+            let rest = &entry.key.as_str()[directory.key.as_str().len()..];
+            if !is_valid_name(rest.split('/').next().unwrap_or_default()) {
+                tracing::warn!(
+                    %directory,
+                    name = rest,
+                    "{HIDDEN_ENTRY}; `larder rm -r` removes it"
+                );
+            }
+            return not_empty();
+        }
+        self.emptied.remove(&directory);
+        // Remove even if no marker was listed: an empty local directory acts as its own marker.
+        let removed = self.remove_once(&directory).await;
+        if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
+            && self.links_in(&directory).await.is_empty()
+        {
+            tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
+        }
+        removed?;
+        self.retire_directory(&directory);
+        self.on_entry_removed(&location.directory);
+        Ok(())
+    }
+
+    /// Detaches the inode of a removed directory from its path. The kernel refuses to use that
+    /// inode for as long as a program or a bind mount holds it, so a directory made again needs
+    /// another one.
+    fn retire_directory(&self, directory: &Path) {
+        // No name on the mount leads to a key with an empty component.
+        let Ok(key) = Key::new(&format!("{}/", directory.key)) else { return };
+        let retired = Inode::Directory(Path::new(directory.mount.clone(), key));
+        let number = self.inodes.number(&Inode::Directory(directory.clone()));
+        let is_removed = |it: &Inode| matches!(it, Inode::Directory(path) if path == directory);
+        self.inodes.rebind_if(number, retired, is_removed);
+    }
+
+    /// Records that an entry of `directory` was removed, and schedules a marker so that the
+    /// directory does not vanish.
+    pub(super) fn on_entry_removed(self: &Arc<Self>, directory: &Path) {
+        self.directory_times.touch(directory, self.now());
+        if !directory.key.is_root() && self.emptied.insert(directory) {
+            self.schedule_marker(directory.clone());
+        }
+    }
+
+    pub(crate) fn schedule_marker(self: &Arc<Self>, directory: Path) {
+        let vfs = Arc::clone(self);
+        tokio::spawn(async move {
+            vfs.namespace.filesystem().clock().sleep(MARKER_DELAY).await;
+            if let Err(error) = vfs.persist_directory(&directory).await {
+                tracing::warn!(
+                    %directory,
+                    %error,
+                    "failed to write a marker for an emptied directory; it may disappear"
+                );
+            }
+        });
+    }
+
+    /// Writes a marker for an emptied directory, if it is still empty and has not been removed.
+    pub(super) async fn persist_directory(&self, directory: &Path) -> Result<()> {
+        let _lock = self.emptied.marker_lock.lock().await;
+        if !self.emptied.contains(directory) {
+            return Ok(());
+        }
+        let page = self.namespace.filesystem().list(&current_grant(), first_two(directory)).await;
+        let kept = match page {
+            Ok(reply) if reply.page.entries.is_empty() => {
+                self.put_marker(directory, 0o755, None).await
+            }
+            listed => listed.map(drop),
+        };
+        self.emptied.remove(directory);
+        kept
+    }
+}
+
+/// Builds an uncached request for the first two keys of `directory`: its marker and one more.
+pub(super) fn first_two(directory: &Path) -> ListRequest {
+    ListRequest {
+        mount: directory.mount.clone(),
+        prefix: directory.key.to_string(),
+        delimiter: None,
+        start: ListStart::Beginning,
+        max: 2,
+        current: false,
+        now: true,
+    }
+}

@@ -1,0 +1,384 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Renames files. Object stores have no rename, so the file is copied and the original removed.
+
+use std::{pin::pin, sync::Arc};
+
+use larder_client::{
+    message::StatRequest,
+    write::{CopyRequest, Precondition},
+};
+use larder_core::{
+    Attributes, Error, ErrorKind, FileStatus, Path, Result, StoreKind, Version,
+    link::EntryOperation,
+};
+use larder_staging::{ClaimState, Draft, name_conflict};
+
+use super::names::EntryLocation;
+use crate::{
+    inode::Inode,
+    process::ProcessTask,
+    refusal::Refusal,
+    request::{Request, current_grant, current_request, with_grant},
+    vfs::{EntryName, Vfs},
+};
+
+impl Vfs {
+    /// Renames a file or directory. Unless `replaces` is set, the new name must not exist.
+    pub async fn rename(
+        self: &Arc<Self>,
+        request: Request,
+        (old, new): (&EntryName, &EntryName),
+        replaces: bool,
+    ) -> Result<()> {
+        let only_if = (!replaces).then_some(Precondition::Absent);
+        let rename = pin!(async {
+            let grant = self.authorize_rename(old, new).await?;
+            with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await
+        });
+        self.serve(request, rename).await
+    }
+
+    /// Moves a file or directory. With `only_if`, the new name must not exist. The kernel has
+    /// only checked its own cache for that name, so this function checks the store.
+    pub(super) async fn move_entry(
+        self: &Arc<Self>,
+        old: &EntryName,
+        new: &EntryName,
+        only_if: Option<Precondition>,
+        renamer: ProcessTask,
+    ) -> Result<()> {
+        let (from, to) = (self.locate(old)?, self.locate(new)?);
+        if from.file.mount != to.file.mount {
+            return Err(cross_device());
+        }
+        // Renaming a path to itself is a no-op. The kernel can still request it, because it may
+        // have two inodes for a file that was just uploaded.
+        if from.file == to.file {
+            return Ok(());
+        }
+        if only_if.is_some() && to.drafts.get(&to.file).is_some() {
+            return Err(name_conflict(&to.file));
+        }
+        let paths = vec![from.file.clone(), to.file.clone()];
+        let _guard = self.preserve_for_readers(paths).await?;
+        let inode = self.lookup_writable(old).await?.inode;
+        let number = self.inodes.number(&inode);
+        self.requests.begin(current_request(), number);
+        match &inode {
+            Inode::Directory(path) => {
+                // Fail if the destination is a file, because the renamed directory would hide it.
+                self.check_absent(&to.file).await?;
+                self.move_directory(path, &to.as_directory()?, only_if).await?;
+            }
+            Inode::File(_, status) if status.is_link() && !self.is_object_store(&from.file) => {
+                let renaming = self.rename_native(&from.file, &to.file, only_if.as_ref());
+                if let Some(link) = self.replacing(&to, renaming).await? {
+                    self.inodes.rebind(number, Inode::File(to.file.clone(), link.status));
+                }
+            }
+            Inode::File(_, status)
+                if self.namespace.filesystem().kind(&from.file.mount) == StoreKind::Hdfs =>
+            {
+                self.revalidate(&from.file, status).await?;
+                self.replacing(&to, self.rename_native(&from.file, &to.file, only_if.as_ref()))
+                    .await?;
+                self.inodes.rebind(number, Inode::File(to.file.clone(), status.clone()));
+            }
+            Inode::Draft(draft) => {
+                self.remove_destination_symlink(&to, only_if.as_ref()).await?;
+                draft.preserve().await?;
+                let renamed = self.rename_draft(draft, (&from, &to), only_if, Some(renamer)).await;
+                if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
+                    // The kernel will retry the rename. Save the batched metadata now, so that the
+                    // retry does not find this draft again.
+                    self.save_metadata_now(draft).await;
+                }
+                self.retire(draft);
+                renamed?;
+            }
+            Inode::File(_, status) => {
+                self.remove_destination_symlink(&to, only_if.as_ref()).await?;
+                self.rename_version((number, status), &from, &to, only_if).await?;
+            }
+            Inode::Root => return Err(super::names::read_only()),
+        }
+        self.on_renamed(number, &from, &to);
+        Ok(())
+    }
+
+    /// Updates the times of a renamed inode and of both directories, and the names of open links.
+    pub(super) fn on_renamed(
+        self: &Arc<Self>,
+        number: u64,
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
+    ) {
+        self.open_links.rename(&from.file, &to.file);
+        self.touch_ctime(number);
+        self.directory_times.touch(&to.directory, self.now());
+        self.on_entry_removed(&from.directory);
+    }
+
+    /// Removes a native symlink at the destination, because the store would otherwise write to its
+    /// target.
+    async fn remove_destination_symlink(
+        &self,
+        to: &EntryLocation<'_>,
+        only_if: Option<&Precondition>,
+    ) -> Result<()> {
+        match self.native_symlink(&to.file).await {
+            Some(_) if only_if.is_some() => Err(name_conflict(&to.file)),
+            Some(_) => self.entry_operation(&to.file, EntryOperation::RemoveLink).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    async fn rename_version(
+        &self,
+        (number, status): (u64, &FileStatus),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let is_new = self.is_just_saved(number, &from.file);
+        let status =
+            if is_new { status.clone() } else { self.revalidate(&from.file, status).await? };
+        if self.rename_in_place((number, &status), from, to).await? {
+            return Ok(());
+        }
+        let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
+        let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
+        let copied = self.replacing(to, Box::pin(self.copy_file(request))).await?;
+        // If the file was opened for writing during the copy, it is now a draft, so rename the
+        // draft instead.
+        if let Some(draft) = from.drafts.get(&from.file) {
+            draft.preserve().await?;
+            return self.rename_draft(&draft, (from, to), None, None).await;
+        }
+        // If the source was overwritten during the copy, fail with `Stale` so that the kernel
+        // retries the rename with the current version.
+        self.check_version(
+            StatRequest { now: !is_new, ..StatRequest::new(from.file.clone()) },
+            &status,
+        )
+        .await?;
+        self.record_copy(number, &status.version, &copied.version);
+        // If the copy's length differs, so does its content. Keep the old version in this inode, so
+        // that the kernel looks up a new inode for the copy.
+        let copied = if copied.length == status.length { copied } else { status };
+        self.inodes.rebind(number, Inode::File(to.file.clone(), copied));
+        self.namespace.filesystem().remove(&current_grant(), from.file.clone()).await
+    }
+
+    /// Renames a file natively if its store is backed by a directory, and returns whether it was
+    /// renamed. This preserves the file's owner, ACL, extended attributes and hard links. A file
+    /// that replaces another is copied instead, so that it inherits those properties from the
+    /// replaced file.
+    async fn rename_in_place(
+        &self,
+        (number, status): (u64, &FileStatus),
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
+    ) -> Result<bool> {
+        let filesystem = self.namespace.filesystem();
+        if filesystem.kind(&from.file.mount) != StoreKind::Directory
+            || to.drafts.get(&to.file).is_some()
+        {
+            return Ok(false);
+        }
+        if let Err(error) =
+            self.rename_native(&from.file, &to.file, Some(&Precondition::Absent)).await
+        {
+            let may_copy =
+                matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Unsupported);
+            return if may_copy { Ok(false) } else { Err(error) };
+        }
+        // Fetch the metadata again, because the rename changed the file's ctime and therefore its
+        // version.
+        let found = filesystem
+            .stat(&current_grant(), StatRequest::with_user_metadata(to.file.clone()))
+            .await;
+        let is_same =
+            |it: &FileStatus| (it.length, it.modified) == (status.length, status.modified);
+        let moved =
+            found.ok().map(|it| it.status).filter(is_same).unwrap_or_else(|| status.clone());
+        // If the file was opened for writing during the rename, move its draft to the new path too.
+        if let Some(draft) = from.drafts.get(&from.file) {
+            let _lock = draft.operation_lock.lock().await;
+            from.drafts.remove(&draft);
+            draft.rename(&current_grant(), to.file.clone(), Some(moved), None)?;
+            to.drafts.insert(&draft);
+            draft.reopen(&current_grant()).await?;
+        } else {
+            self.inodes.rebind(number, Inode::File(to.file.clone(), moved));
+        }
+        Ok(true)
+    }
+
+    /// Renames a draft. If it is neither published nor in the store, only its path changes.
+    async fn rename_draft(
+        &self,
+        draft: &Arc<Draft>,
+        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        only_if: Option<Precondition>,
+        renamer: Option<ProcessTask>,
+    ) -> Result<()> {
+        let _lock = draft.operation_lock.lock().await;
+        let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
+        if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
+            return Ok(());
+        }
+        let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
+        let mut request = self.copy_request(from, to, draft.copy_source()).await;
+        if draft.is_active() && !draft.has_only_metadata_changes() && !inherits {
+            // Do not pass the source's metadata to the copy, because the draft's next upload will
+            // replace the copy anyway.
+            (request.source, request.attributes) = (None, None);
+        }
+        let attributes = request.attributes.clone();
+        let copy = async {
+            match draft.stored() {
+                Some(_) => {
+                    Box::pin(self.copy_file(CopyRequest { only_if, ..request })).await.map(Some)
+                }
+                None if only_if.is_some() => self.check_absent(&to.file).await.map(|()| None),
+                None => Ok(None),
+            }
+        };
+        let stored = self.replacing(to, copy).await?;
+        if let Some((of, copy)) = draft.stored().zip(stored.as_ref()) {
+            self.record_copy(draft.number, &of, &copy.version);
+        }
+        let was_stored = draft.may_be_stored();
+        let replaces = if stored.is_none() { self.replaced_version(&to.file).await } else { None };
+        from.drafts.remove(draft);
+        draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
+        draft.rename(&current_grant(), to.file.clone(), stored, replaces)?;
+        if let Some(attributes) = &attributes {
+            draft.copied_with(attributes);
+        }
+        to.drafts.insert(draft);
+        if draft.is_retired()
+            && let Some((status, _)) = draft.copy_source()
+        {
+            // The draft was closed and retired during the rename, so point its inode at the stored
+            // file under the new name.
+            self.release_inode(draft);
+            self.inodes.rebind(draft.number, Inode::File(to.file.clone(), status));
+            to.drafts.remove(draft);
+        }
+        if was_stored {
+            self.namespace.filesystem().remove(&current_grant(), from.file.clone()).await?;
+        }
+        if draft.reopen(&current_grant()).await.is_err() {
+            // The draft is not open, so drop it and let lookups find the stored version.
+            to.drafts.remove(draft);
+            draft.detach();
+        }
+        Ok(())
+    }
+
+    /// Returns the version at `path` that a renamed draft will replace when it is saved, if known.
+    pub(super) async fn replaced_version(&self, path: &Path) -> Option<Version> {
+        let found = self
+            .namespace
+            .filesystem()
+            .stat(&current_grant(), StatRequest::new(path.clone()))
+            .await;
+        found.ok().map(|reply| reply.status.version)
+    }
+
+    /// Builds the request that copies a file to its new name. A file without a content type, such
+    /// as one written under a temporary name, gets the type of the file it replaces, or else the
+    /// type implied by its name. Editors save that way, so the encryption is inherited too.
+    async fn copy_request(
+        &self,
+        from: &EntryLocation<'_>,
+        to: &EntryLocation<'_>,
+        source: Option<(FileStatus, Attributes)>,
+    ) -> CopyRequest {
+        let request = CopyRequest::new(from.file.clone(), to.file.key.clone());
+        let Some((status, mut attributes)) = source.filter(|_| self.is_object_store(&from.file))
+        else {
+            return request;
+        };
+        let replaced = self.attributes_at(to).await.unwrap_or_default();
+        attributes.inherit_encryption(&replaced);
+        match status.attributes.as_deref().and_then(content_type_of) {
+            Some(kind) => {
+                self.content_types.insert(&from.file, &kind);
+                attributes.content_type = Some(kind);
+            }
+            None if status.is_link() => {}
+            None => {
+                attributes.content_type =
+                    content_type_of(&replaced).or_else(|| self.content_types.take(&to.file))
+            }
+        }
+        CopyRequest { attributes: Some(attributes), source: Some(status), ..request }
+    }
+
+    /// Returns the attributes of the object at `location`. The kernel has just looked it up, so
+    /// its metadata is cached.
+    async fn attributes_at(&self, location: &EntryLocation<'_>) -> Option<Attributes> {
+        if !self.is_object_store(&location.file) {
+            return None;
+        }
+        self.resolve_nofollow(&location.directory, &location.name).await.ok()?;
+        let request = StatRequest::with_user_metadata(location.file.clone());
+        let found = self.namespace.filesystem().stat(&current_grant(), request).await.ok()?;
+        found.status.attributes.map(|it| *it)
+    }
+
+    async fn copy_file(&self, request: CopyRequest) -> Result<FileStatus> {
+        self.namespace
+            .filesystem()
+            .copy_as(&current_grant(), request.from.mount.clone(), request)
+            .await
+    }
+
+    /// Runs `change`, which replaces the file at `location`, then detaches any draft there.
+    /// Programs that have the replaced file open can keep using it. If `change` fails, the draft at
+    /// `location` keeps its unsaved data.
+    pub(super) async fn replacing<T>(
+        &self,
+        location: &EntryLocation<'_>,
+        change: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(replaced) = location.drafts.get(&location.file) else { return change.await };
+        replaced.preserve().await?;
+        let _lock = replaced.operation_lock.lock().await;
+        let changed = change.await?;
+        location.drafts.remove(&replaced);
+        replaced.detach();
+        Ok(changed)
+    }
+
+    /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
+    /// contain different data than the kernel has cached.
+    ///
+    /// # Errors
+    /// `Stale` if the store has another version. The kernel then repeats the lookup.
+    pub(super) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
+        self.check_version(StatRequest { now: true, ..StatRequest::new(path.clone()) }, status)
+            .await
+    }
+
+    async fn check_version(&self, request: StatRequest, status: &FileStatus) -> Result<FileStatus> {
+        let path = request.path.clone();
+        let now = self.namespace.filesystem().stat(&current_grant(), request).await?.status;
+        if now.version == status.version {
+            return Ok(now);
+        }
+        Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
+    }
+}
+
+/// Returns a file's content type, unless it is the default that stores report for untyped files.
+fn content_type_of(attributes: &Attributes) -> Option<String> {
+    attributes.content_type.clone().filter(|it| !it.ends_with("/octet-stream"))
+}
+
+pub(super) fn cross_device() -> Error {
+    Refusal::CrossDevice.error("source and destination are on different mounts or file systems")
+}

@@ -1,0 +1,183 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Completes the changes that a previous process began, when the kernel resends their requests.
+//!
+//! Such a *repeat* may find its change partly or wholly applied. The kernel has kept the affected
+//! directories locked all along, so only another client can have changed the same names.
+
+use std::sync::Arc;
+
+use larder_client::write::Precondition;
+use larder_core::{ErrorKind, FileStatus, Path, PosixMetadata, Result};
+use larder_staging::{DirectoryRename, Recovery};
+
+use super::names::EntryLocation;
+use crate::{
+    inode::Inode,
+    process::ProcessTask,
+    request::{current_grant, current_request},
+    vfs::{EntryName, Vfs},
+};
+
+impl Vfs {
+    /// Journals that the current request is about to change the store. Returns whether it is a
+    /// repeat.
+    pub(super) fn begin_change(&self) -> bool {
+        self.requests.begin(current_request(), 0);
+        self.is_repeat()
+    }
+
+    pub(super) fn is_repeat(&self) -> bool {
+        self.requests.repeated(current_request()).is_some()
+    }
+
+    /// Returns the inode that the current request renames, if it is a repeat.
+    pub(crate) fn repeated_subject(&self) -> Option<(u64, Arc<Inode>)> {
+        let number = self.requests.repeated(current_request())?;
+        Some((number, self.inodes.get(number)?))
+    }
+
+    /// Runs `creation`, which creates the file or link `name`. A repeat accepts an existing one.
+    pub(crate) async fn create_once(
+        self: &Arc<Self>,
+        name: &EntryName,
+        creation: impl Future<Output = Result<Inode>>,
+    ) -> Result<Inode> {
+        let is_repeat = self.begin_change();
+        match creation.await {
+            Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {
+                let found = self.lookup_writable(name).await?.inode;
+                if matches!(found, Inode::File(..)) { Ok(found) } else { Err(error) }
+            }
+            created => created,
+        }
+    }
+
+    /// Removes a file or a directory's marker from the store. A repeat accepts that it is gone.
+    pub(super) async fn remove_once(&self, path: &Path) -> Result<()> {
+        let is_repeat = self.begin_change();
+        match self.namespace.filesystem().remove(&current_grant(), path.clone()).await {
+            Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Like [`Vfs::move_entry`], but a repeat continues where the previous process stopped.
+    pub(crate) async fn rename_once(
+        self: &Arc<Self>,
+        old: &EntryName,
+        new: &EntryName,
+        mut only_if: Option<Precondition>,
+        renamer: ProcessTask,
+    ) -> Result<()> {
+        let (from, to) = (self.locate(old)?, self.locate(new)?);
+        let _links = self.open_links.lock_for_rename(&from.file).await;
+        if let Some((number, inode)) = self.repeated_subject() {
+            let is_done = match &*inode {
+                Inode::Directory(_) => self.resume_directory(number, old, (&from, &to)).await?,
+                _ => self.resume_file((number, &inode), (old, new)).await?,
+            };
+            if is_done {
+                self.on_renamed(number, &from, &to);
+                return Ok(());
+            }
+            if only_if.is_some() && self.has_copy(&inode, new).await {
+                only_if = None;
+            }
+        } else if self.is_repeat() && self.is_gone(old).await? && !self.is_gone(new).await? {
+            // The kernel had no inode of the version that was renamed, so there is none to rebind.
+            self.open_links.rename(&from.file, &to.file);
+            return Ok(());
+        }
+        Box::pin(self.move_entry(old, new, only_if, renamer)).await
+    }
+
+    /// Finishes the rename of a file. Returns `false` if it must start again instead.
+    async fn resume_file(
+        self: &Arc<Self>,
+        (number, inode): (u64, &Inode),
+        (old, new): (&EntryName, &EntryName),
+    ) -> Result<bool> {
+        let (from, to) = (self.locate(old)?.file, self.locate(new)?.file);
+        let is_rebound = match inode {
+            Inode::File(path, _) => *path == to,
+            Inode::Draft(draft) => draft.path() == to,
+            Inode::Root | Inode::Directory(_) => false,
+        };
+        if is_rebound {
+            // Only the removal of the original follows the rebinding.
+            return self.remove_once(&from).await.map(|()| true);
+        }
+        if self.is_object_store(&from) || !self.is_gone(old).await? {
+            return Ok(false);
+        }
+        let moved = self.lookup_writable(new).await?.inode;
+        self.inodes.rebind(number, moved);
+        Ok(true)
+    }
+
+    /// Finishes the rename of a directory. Returns `false` if it must start again instead.
+    async fn resume_directory(
+        self: &Arc<Self>,
+        number: u64,
+        old: &EntryName,
+        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+    ) -> Result<bool> {
+        let (from, to) = (from.as_directory()?, to.as_directory()?);
+        if self.is_object_store(&from) {
+            // Recovery either completes the rename or rolls it back.
+            self.renames_recovered.wait().await;
+            return Ok(matches!(&*self.inode(number)?, Inode::Directory(path) if *path == to));
+        }
+        if !self.is_gone(old).await? {
+            return Ok(false);
+        }
+        let rename = DirectoryRename { from, to, is_copied: false };
+        self.move_native(&rename, async { Ok(()) }).await.map(|()| true)
+    }
+
+    async fn is_gone(self: &Arc<Self>, name: &EntryName) -> Result<bool> {
+        match self.lookup_writable(name).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            found => found.map(|_| false),
+        }
+    }
+
+    /// Returns whether the file at `name` looks like a copy of `original`.
+    async fn has_copy(self: &Arc<Self>, original: &Inode, name: &EntryName) -> bool {
+        let found = self.lookup_writable(name).await.map(|entry| entry.inode);
+        let Ok(Inode::File(_, copy)) = found else { return false };
+        let modified = |status: &FileStatus| {
+            PosixMetadata::from_attributes(status.attributes.as_deref()?).modified
+        };
+        let matches = |status: &FileStatus, batched| {
+            status.length == copy.length && [modified(status), batched].contains(&modified(&copy))
+        };
+        match original {
+            Inode::File(_, status) => matches(status, modified(status)),
+            Inode::Draft(draft) => draft
+                .copy_source()
+                .is_some_and(|(status, _)| matches(&status, Some(draft.stat().modified))),
+            Inode::Root | Inode::Directory(_) => false,
+        }
+    }
+
+    /// Completes or rolls back the directory renames that the previous process left. On an adopted
+    /// mount, inodes and drafts below a copied directory may still have their old paths.
+    pub(crate) async fn recover_renames(self: &Arc<Self>, recovery: &mut Recovery) {
+        let Some(drafts) = &self.drafts else { return };
+        let mut guards = Vec::new();
+        for rename in recovery.copied_renames().filter(|_| self.is_adopted) {
+            let switched = async {
+                guards.push(self.preserve_for_readers(vec![rename.from.clone()]).await?);
+                let copied = drafts.staging.find_copies(&current_grant(), rename).await?;
+                self.switch_to_copies(rename, &copied).await
+            };
+            if let Err(error) = switched.await {
+                let (from, to) = (&rename.from, &rename.to);
+                tracing::warn!(%from, %to, %error, "failed to move the open files of a directory");
+            }
+        }
+        recovery.finish_renames(drafts).await;
+        let _ = self.renames_recovered.set(());
+    }
+}

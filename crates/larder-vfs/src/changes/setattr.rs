@@ -1,0 +1,295 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `setattr`: changes length, permissions and times. Files always belong to Larder's user and
+//! group. Requests to change the owner, the group or a directory's attributes are silently ignored,
+//! so that `cp -p` and `tar` succeed.
+//!
+//! Changing an object's permissions or times requires a copy. Programs typically set them one by
+//! one right after closing a file, and then rename it. So these changes are batched in a draft for
+//! one second and applied with a single copy. A crash during that second loses the batched changes,
+//! but no file data.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use larder_client::{Caller, message::StatRequest, write::CopyRequest};
+use larder_core::{
+    Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, Version, link::EntryOperation,
+};
+use larder_staging::{Draft, OpenMode, SaveTrigger, StatFields, StoredFile};
+use rustix::fs::Access;
+
+use crate::{
+    attribute::{DRAFT_TTL, Stat, UsePosixMetadata},
+    inode::{Inode, abandoned},
+    request::{Request, current_grant, with_grant},
+    vfs::Vfs,
+};
+
+/// Permission and time changes are batched for this long after a file's upload.
+const BATCH_WINDOW: Duration = Duration::from_secs(1);
+
+/// The attributes that a `setattr` request changes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AttributeChanges {
+    /// The length in bytes.
+    pub length: Option<u64>,
+    /// The nine permission bits.
+    pub permissions: Option<u16>,
+    /// The modification time.
+    pub modified: Option<SystemTime>,
+}
+
+impl Vfs {
+    /// Applies `changes` to an inode and returns its new attributes.
+    pub async fn set_attributes(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<Stat> {
+        let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
+        self.serve(request, pin!(with_grant(grant, Box::pin(self.apply(number, changes))))).await?;
+        Ok(Stat { ttl: DRAFT_TTL, ..self.stat_of(request, number, &*self.inode(number)?) })
+    }
+
+    async fn apply(self: &Arc<Self>, number: u64, changes: AttributeChanges) -> Result<()> {
+        loop {
+            let inode = self.inode(number)?;
+            match &*inode {
+                Inode::Root => return Err(super::names::read_only()),
+                Inode::Directory(path) => drop(self.drafts_of(path)?),
+                Inode::File(path, _) if changes.length.is_some() => {
+                    let draft = self.begin_writing(path, Some((number, &inode))).await?;
+                    if draft.number != number {
+                        let message =
+                            "the writable file has another inode; the lookup must be repeated";
+                        return Err(Error::stale(message));
+                    }
+                    let set = self.try_set_draft(&draft, changes).await;
+                    draft.cancel_reservation();
+                    self.retire(&draft);
+                    if !set? {
+                        continue;
+                    }
+                }
+                Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
+                    if let Some(time) = changes.modified
+                        && let Some(link) =
+                            self.entry_operation(path, EntryOperation::SetLinkTime(time)).await?
+                    {
+                        self.inodes.rebind(number, Inode::File(path.clone(), link.status));
+                    }
+                }
+                Inode::File(path, status) if self.revert_to_draft(number, path, status).await => {
+                    continue;
+                }
+                Inode::File(path, status) => {
+                    self.set_stored_metadata(number, path, status, changes).await?
+                }
+                Inode::Draft(draft) if draft.is_abandoned() => return Err(abandoned()),
+                // The last close may be retiring the draft concurrently. If so, yield and retry
+                // with the stored version.
+                Inode::Draft(draft) => {
+                    if !self.try_set_draft(draft, changes).await? {
+                        tokio::task::yield_now().await;
+                        continue;
+                    }
+                }
+            }
+            self.touch_ctime(number);
+            return Ok(());
+        }
+    }
+
+    /// Sets the change time (ctime) of an inode to now.
+    pub(super) fn touch_ctime(&self, number: u64) {
+        self.inodes.update_times(number, |times| times.changed = Some(self.now()));
+    }
+
+    /// Records that an inode now refers to a copy of version `source`. If the copy has a different
+    /// version, the kernel's cached pages are dropped at the next open. The data is usually the
+    /// same, but some stores copy their current version regardless of the one requested.
+    pub(super) fn record_copy(&self, number: u64, source: &Version, copy: &Version) {
+        if source != copy {
+            self.inodes.update_times(number, |times| times.is_copied = true);
+        }
+    }
+
+    /// Returns whether an open may keep the pages that the kernel has cached of an inode.
+    pub(crate) fn keeps_cache(&self, number: u64) -> bool {
+        if self.drafts.is_none() || !self.inodes.times(number).is_copied {
+            return true;
+        }
+        self.inodes.update_times(number, |times| times.is_copied = false);
+        false
+    }
+
+    /// Returns whether this mount uploaded the inode to an object store within the batch window.
+    pub(super) fn is_just_saved(&self, number: u64, path: &Path) -> bool {
+        let age = self.inodes.times(number).saved.and_then(|it| self.now().duration_since(it).ok());
+        age.is_some_and(|age| age < BATCH_WINDOW) && self.is_object_store(path)
+    }
+
+    /// Turns a just-uploaded version back into a draft, unless it is open. Returns whether it did.
+    async fn revert_to_draft(&self, number: u64, path: &Path, status: &FileStatus) -> bool {
+        let drafts = self.drafts.as_ref().filter(|_| self.is_just_saved(number, path));
+        let Some(drafts) = drafts.filter(|_| status.attributes.is_some()) else { return false };
+        let Ok(handle) = self.namespace.filesystem().open(&Caller::larder(), path).await else {
+            return false;
+        };
+        if handle.status().version != status.version || !self.io_modes.begin_writing(number) {
+            return false;
+        }
+        let (file, stat) = (
+            StoredFile { handle, read_permits: self.read_permits.for_mount(&path.mount) },
+            self.defaults.stat(status, UsePosixMetadata::Yes),
+        );
+        let (draft, duplicate) = drafts.get_or_insert(Draft::from_stored(
+            &drafts.staging,
+            Some(number),
+            file,
+            status.clone(),
+            stat,
+        ));
+        if duplicate.is_some() {
+            self.io_modes.end_writing(number);
+            return false;
+        }
+        self.inodes.rebind(number, Inode::Draft(Arc::clone(&draft)));
+        draft.cancel_reservation();
+        true
+    }
+
+    /// Waits for the batch window, then saves permissions and times if they are the only unsaved
+    /// changes.
+    pub(super) async fn save_metadata(&self, draft: &Arc<Draft>) {
+        if draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path()) {
+            self.namespace.filesystem().clock().sleep(BATCH_WINDOW).await;
+        }
+        self.save_metadata_now(draft).await;
+    }
+
+    /// Saves permissions and times immediately, if they are the only unsaved changes and the draft
+    /// has no writer.
+    pub(super) async fn save_metadata_now(&self, draft: &Arc<Draft>) {
+        if draft.has_only_metadata_changes() && draft.has_no_writer() {
+            // On failure, the background upload retries.
+            let _ = self.save_closed(draft, SaveTrigger::Program).await;
+        }
+    }
+
+    /// Saves a draft that has no writer. Permission and time changes that the store rejects
+    /// permanently are discarded, because the object may have been replaced and the draft would
+    /// hide it.
+    pub(super) async fn save_closed(&self, draft: &Arc<Draft>, trigger: SaveTrigger) -> Result<()> {
+        match self.save_to_own_name(draft, trigger).await {
+            Err(error)
+                if draft.has_only_metadata_changes()
+                    && !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted) =>
+            {
+                let path = draft.path();
+                tracing::warn!(
+                    %path,
+                    %error,
+                    "failed to store a file's permissions and times; discarding them"
+                );
+                draft.discard_metadata_changes();
+                Ok(())
+            }
+            saved => saved,
+        }
+    }
+
+    /// Applies `changes` to a draft. Returns `false` if the draft has already been retired.
+    async fn try_set_draft(
+        self: &Arc<Self>,
+        draft: &Arc<Draft>,
+        changes: AttributeChanges,
+    ) -> Result<bool> {
+        if !draft.hold() {
+            return Ok(false);
+        }
+        let set = self.set_draft(draft, changes).await;
+        if draft.close(OpenMode::Read) || draft.has_only_metadata_changes() {
+            tokio::spawn(Arc::clone(self).finalize(Arc::clone(draft)));
+        }
+        set.map(|()| true)
+    }
+
+    async fn set_draft(&self, draft: &Arc<Draft>, changes: AttributeChanges) -> Result<()> {
+        draft.authorize_writer(&current_grant())?;
+        if let Some(length) = changes.length {
+            self.set_length(draft, length).await?;
+        }
+        draft.set_metadata(changes.permissions, changes.modified)?;
+        let waits =
+            draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path());
+        // No close will follow, so save now.
+        if draft.has_no_writer() && !waits {
+            self.save(draft, SaveTrigger::Program).await?;
+        }
+        Ok(())
+    }
+
+    async fn revalidated_status(&self, path: &Path) -> Result<FileStatus> {
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        Ok(self.namespace.filesystem().stat(&current_grant(), request).await?.status)
+    }
+
+    /// Changes the permissions or modification time of a stored version by copying the file onto
+    /// itself.
+    async fn set_stored_metadata(
+        &self,
+        number: u64,
+        path: &Path,
+        status: &FileStatus,
+        changes: AttributeChanges,
+    ) -> Result<()> {
+        self.drafts_of(path)?;
+        let now = self.defaults.stat(status, UsePosixMetadata::Yes);
+        let requested = StatFields {
+            length: now.length,
+            permissions: changes.permissions.unwrap_or(now.permissions),
+            modified: changes.modified.unwrap_or(now.modified),
+        };
+        if requested == now {
+            return Ok(());
+        }
+        // In some stores, the copy made by a previous process has changed the version.
+        if self.begin_change()
+            && let Ok(found) = self.revalidated_status(path).await
+            && self.defaults.stat(&found, UsePosixMetadata::Yes) == requested
+        {
+            self.inodes.rebind(number, Inode::File(path.clone(), found));
+            return Ok(());
+        }
+        let status = self.revalidate(path, status).await?;
+        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+        // Send only the changed values to a store backed by a directory. It keeps permissions and
+        // times natively, with more precision than Larder's metadata has.
+        let (permissions, modified) = match self.is_object_store(path) {
+            true => (
+                Some(requested.permissions).filter(|_| !status.is_link()),
+                Some(requested.modified),
+            ),
+            false => (changes.permissions, changes.modified),
+        };
+        PosixMetadata { permissions, modified }.apply_to(&mut attributes);
+        let (from, to) = (path.clone(), path.key.clone());
+        let attributes = Some(attributes);
+        let request = CopyRequest { from, to, attributes, only_if: None, source: Some(status) };
+        match self.namespace.filesystem().copy(&current_grant(), request).await {
+            Ok(status) => self.inodes.rebind(number, Inode::File(path.clone(), status)),
+            // The store does not support this copy, or not for a file this large. Keep the old
+            // metadata.
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid) => {
+                tracing::debug!(%path, %error, "the store cannot update permissions or times");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,152 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Probes whether the store allows writes, so that a program gets the error at open instead of
+//! after writing the file.
+//!
+//! S3 has no API for checking write permission. Instead, the probe starts a multipart upload, which
+//! needs that permission, and aborts it, which leaves nothing behind. This is done for the first
+//! file written to each mount. A store may allow one directory and deny another, so a later denial
+//! is briefly cached for its directory.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt, stream};
+use http::{HeaderMap, Method, StatusCode};
+use larder_client::write::{Effect, ForwardReply, ForwardRequest};
+use larder_core::{Error, ErrorKind, Path, Result};
+use larder_xml::Element;
+
+use crate::{request::current_grant, vfs::Vfs};
+
+/// How long an open waits for the probe.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum size of a `CreateMultipartUpload` response.
+const RESPONSE_MAX: usize = 64 << 10;
+
+impl Vfs {
+    /// Checks that the store allows writing `file` in `directory`.
+    ///
+    /// # Errors
+    /// `Denied` if the store would reject the upload.
+    pub(super) async fn check_write_permission(
+        self: &Arc<Self>,
+        directory: &Path,
+        file: &Path,
+    ) -> Result<()> {
+        let now = self.namespace.filesystem().clock().elapsed();
+        if self.write_permissions.is_denied(directory, now) {
+            return Err(denied(file));
+        }
+        if self.write_permissions.is_probed(&file.mount) {
+            return Ok(());
+        }
+        let (vfs, probed) = (Arc::clone(self), file.clone());
+        let probe = tokio::spawn(async move { vfs.probe_upload(&probed).await });
+        let response = tokio::select! {
+            response = probe => response.ok(),
+            () = self.namespace.filesystem().clock().sleep(PROBE_TIMEOUT) => None,
+        };
+        // Any other failure is left for the actual upload to report.
+        if matches!(response, Some(Ok(StatusCode::FORBIDDEN))) {
+            self.write_permissions.deny(directory, now);
+            return Err(denied(file));
+        }
+        self.write_permissions.mark_probed(&file.mount);
+        Ok(())
+    }
+
+    /// Caches a denial if `outcome` shows that the store rejected a write to `file`.
+    pub(crate) fn record_write_result(&self, file: &Path, outcome: &Result<()>) {
+        if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
+            let now = self.namespace.filesystem().clock().elapsed();
+            self.write_permissions.deny(&parent_directory(file), now);
+        }
+    }
+
+    /// Starts and aborts a multipart upload, and returns the status code of the start.
+    async fn probe_upload(self: &Arc<Self>, file: &Path) -> Result<StatusCode> {
+        let reply =
+            self.forward(file, Method::POST, vec![("uploads".into(), String::new())]).await?;
+        let status = reply.status;
+        if let Some(upload) = parse_upload_id(reply).await {
+            let (vfs, file) = (Arc::clone(self), file.clone());
+            // Abort in the background, because some stores take seconds.
+            tokio::spawn(async move {
+                let query = vec![("uploadId".into(), upload)];
+                if let Err(error) = vfs.forward(&file, Method::DELETE, query).await {
+                    tracing::debug!(
+                        %file,
+                        %error,
+                        "failed to abort the probe's empty multipart upload"
+                    );
+                }
+            });
+        }
+        Ok(status)
+    }
+
+    async fn forward(
+        &self,
+        file: &Path,
+        method: Method,
+        query: Vec<(String, String)>,
+    ) -> Result<ForwardReply> {
+        let filesystem = self.namespace.filesystem();
+        let prefix = filesystem.mount(&file.mount)?.bucket.map(|bucket| bucket.prefix);
+        let request = ForwardRequest {
+            mount: file.mount.clone(),
+            name: Some(prefix.unwrap_or_default() + file.key.as_str()),
+            method,
+            query,
+            headers: HeaderMap::new(),
+            length: 0,
+            body: stream::empty().boxed(),
+            trailer: None,
+            signer: None,
+            effect: Effect::None,
+        };
+        filesystem.writer().forward(&current_grant(), request).await
+    }
+}
+
+/// Extracts the upload id from a `CreateMultipartUpload` response.
+async fn parse_upload_id(reply: ForwardReply) -> Option<String> {
+    let mut response = BytesMut::new();
+    let mut body = reply.body;
+    while let Some(Ok::<Bytes, _>(chunk)) = body.next().await {
+        response.extend_from_slice(&chunk);
+        if response.len() > RESPONSE_MAX {
+            return None;
+        }
+    }
+    Element::parse_partial(&response).find_text("UploadId")
+}
+
+/// Returns the directory that contains `file`.
+pub(super) fn parent_directory(file: &Path) -> Path {
+    let end = file.key.as_str().rfind('/').map_or(0, |slash| slash + 1);
+    let key = larder_core::Key::new(&file.key.as_str()[..end]);
+    Path::new(
+        file.mount.clone(),
+        key.expect("a prefix of a valid key that ends at a slash is valid"),
+    )
+}
+
+fn denied(file: &Path) -> Error {
+    Error::denied(format!(
+        "the store denied writing {file}; grant Larder's credentials permission to put objects"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_directory_strips_file_name() {
+        assert_eq!(
+            parent_directory(&"/lake/a/b/c".parse().expect("valid path")).key.as_str(),
+            "a/b/"
+        );
+    }
+}

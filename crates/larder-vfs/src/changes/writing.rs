@@ -1,0 +1,404 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Opens files for writing, writes to them, and handles their release.
+//!
+//! Each version has its own inode. Opening that inode for writing turns it into a draft, which all
+//! later opens share. Once the draft is closed and uploaded, the inode refers to the new version,
+//! which has the same data.
+//!
+//! An inode that is open for reading cannot become a draft. In that case a draft with a new inode
+//! is created, and the open fails with `ESTALE`. The kernel then repeats the lookup and finds the
+//! draft.
+
+use std::{
+    ops::Range,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use larder_client::{
+    FileHandle, Grant,
+    message::{CacheOutcome, StatReply, StatRequest},
+};
+use larder_core::{Attribute, Error, ErrorKind, FileStatus, Path, Result, attribute::Lookups};
+use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, StoredFile, checked_end};
+use rustix::fs::FallocateFlags;
+
+use super::{names::read_only, write_probe::parent_directory};
+use crate::{
+    attribute::UsePosixMetadata,
+    inode::Inode,
+    open_file::DraftHandle,
+    refusal::record_refusal,
+    request::{Request, current_cancellation, current_grant, with_grant},
+    vfs::Vfs,
+};
+
+/// How long a new draft stays reserved while the kernel retries the open that created it.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A write request.
+#[derive(Debug, Clone, Copy)]
+pub struct WriteArgs {
+    /// The handle number.
+    pub handle: u64,
+    /// The position in the file.
+    pub offset: u64,
+    /// Whether the kernel is writing back pages of a memory mapping.
+    pub is_writeback: bool,
+}
+
+impl Vfs {
+    /// Returns the current time, for file timestamps.
+    pub fn now(&self) -> SystemTime {
+        self.namespace.filesystem().clock().now().to_system_time()
+    }
+
+    /// Opens a draft and returns the handle number.
+    pub(crate) fn open_draft(
+        &self,
+        draft: &Arc<Draft>,
+        access: OpenMode,
+        opener: Request,
+        grant: Grant,
+    ) -> Result<u64> {
+        draft.open(access)?;
+        let handle = DraftHandle::new(&self.journal, (Arc::clone(draft), access), opener, grant);
+        let number = handle.number;
+        self.draft_handles.insert(number, handle);
+        Ok(number)
+    }
+
+    /// Opens a version for writing and returns the handle number.
+    ///
+    /// # Errors
+    /// `Stale` if the draft has another inode, which the kernel finds by repeating the lookup.
+    pub(crate) async fn open_to_write(
+        self: &Arc<Self>,
+        number: u64,
+        access: OpenMode,
+        request: Request,
+    ) -> Result<u64> {
+        let inode = &*self.inode(number)?;
+        let path = match inode {
+            Inode::File(path, _) => path,
+            Inode::Draft(_) => return Err(stale_inode()),
+            Inode::Root | Inode::Directory(_) => {
+                return Err(Error::is_a_directory("cannot open a directory for writing"));
+            }
+        };
+        let draft = match self.begin_writing(path, Some((number, inode))).await {
+            // The kernel must notice that the name is gone, because the program may create it.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(stale_inode()),
+            draft => draft?,
+        };
+        match draft.number == number {
+            true => self.open_draft(&draft, access, request, current_grant()),
+            false => Err(stale_inode()),
+        }
+    }
+
+    /// Returns the draft for `path`, creating it from the stored version if necessary. A new draft
+    /// takes over the number of `inode` if possible. Otherwise the draft is reserved until the
+    /// kernel repeats the lookup.
+    pub(crate) async fn begin_writing(
+        self: &Arc<Self>,
+        path: &Path,
+        inode: Option<(u64, &Inode)>,
+    ) -> Result<Arc<Draft>> {
+        let drafts = self.drafts_of(path)?;
+        if let Some(draft) = drafts.get(path).filter(|draft| draft.is_active()) {
+            return Ok(draft);
+        }
+        self.check_write_permission(&parent_directory(path), path).await?;
+        let (mut status, handle) = self.open_current(path).await?;
+        Box::pin(self.complete_attributes(path, &mut status)).await?;
+        let stat = self.defaults.stat(&status, UsePosixMetadata::Yes);
+        let is_same = |inode: &Inode| match inode {
+            Inode::File(_, known) => known.version == status.version,
+            _ => false,
+        };
+        let number = inode.filter(|(_, inode)| is_same(inode)).map(|(number, _)| number);
+        let number = number.filter(|number| self.io_modes.begin_writing(*number));
+        let file = StoredFile { handle, read_permits: self.read_permits.for_mount(&path.mount) };
+        let draft = Draft::from_stored(&drafts.staging, number, file, status, stat);
+        let (draft, duplicate) = drafts.get_or_insert(draft);
+        match number {
+            Some(number) if duplicate.is_some() => self.io_modes.end_writing(number),
+            Some(number) => self.inodes.rebind(number, Inode::Draft(Arc::clone(&draft))),
+            None => self.expire_reservation(&draft),
+        }
+        Ok(draft)
+    }
+
+    /// Ends the reservation of `draft` once the kernel has had time to retry its open.
+    pub(crate) fn expire_reservation(self: &Arc<Self>, draft: &Arc<Draft>) {
+        let (vfs, reserved) = (Arc::clone(self), Arc::clone(draft));
+        tokio::spawn(async move {
+            vfs.namespace.filesystem().clock().sleep(RESERVATION_TIMEOUT).await;
+            reserved.cancel_reservation();
+            vfs.retire(&reserved);
+        });
+    }
+
+    /// Revalidates `path`, and returns its current metadata and a handle to that same version.
+    async fn open_current(&self, path: &Path) -> Result<(FileStatus, FileHandle)> {
+        let filesystem = self.namespace.filesystem();
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        let StatReply { status, outcome, .. } = filesystem.stat(&current_grant(), request).await?;
+        if outcome == CacheOutcome::StaleIfError {
+            return Err(Error::unavailable(format!(
+                "cannot modify {path} while its store is unreachable"
+            )));
+        }
+        Ok((status.clone(), filesystem.reopen(&current_grant(), path, status)?))
+    }
+
+    /// Adds an object's tags and ACL to `status`, because an upload replaces them too.
+    pub(super) async fn complete_attributes(
+        &self,
+        path: &Path,
+        status: &mut FileStatus,
+    ) -> Result<()> {
+        if !self.is_object_store(path) {
+            return Ok(());
+        }
+        let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
+        let (filesystem, lookups) =
+            (self.namespace.filesystem(), Lookups { tags, acl: true, is_bulk: false });
+        let found = filesystem
+            .look_up_attributes(&current_grant(), path.clone(), Some(status), lookups)
+            .await?;
+        status.attributes.get_or_insert_default().absorb(&found);
+        Ok(())
+    }
+
+    /// Writes on the current thread, which may block on the staging disk. Returns `None` if the
+    /// write has to wait for anything else, so that [`Vfs::write`] is needed.
+    pub fn try_write(&self, request: Request, args: WriteArgs, bytes: &[u8]) -> Result<Option<()>> {
+        let draft = &self.admit_write(request, args)?.draft;
+        // A resent request must be supervised.
+        if request.id.is_resent() {
+            return Ok(None);
+        }
+        draft.write(args.offset, bytes, self.now()).inspect_err(|it| record_refusal(draft, it))
+    }
+
+    /// Writes to an open file.
+    pub async fn write(&self, request: Request, args: WriteArgs, bytes: Arc<[u8]>) -> Result<()> {
+        let handle = self.admit_write(request, args)?;
+        let write = move |draft: &Draft, now| draft.write(args.offset, &bytes, now);
+        self.change_through(request, &handle, write).await
+    }
+
+    fn admit_write(&self, request: Request, args: WriteArgs) -> Result<Arc<DraftHandle>> {
+        let handle = self.writable_handle(args.handle)?;
+        match args.is_writeback {
+            true => handle.record_writeback(&self.journal),
+            false => handle.record_write(&self.journal, request),
+        }
+        Ok(handle)
+    }
+
+    /// Returns a handle whose user may still write to its file.
+    fn writable_handle(&self, number: u64) -> Result<Arc<DraftHandle>> {
+        let handle = self.draft_handles.get(number).map_err(|_| read_only())?;
+        let draft = &handle.draft;
+        draft.authorize_writer(&handle.grant).inspect_err(|it| record_refusal(draft, it))?;
+        Ok(handle)
+    }
+
+    async fn change_through(
+        &self,
+        request: Request,
+        handle: &DraftHandle,
+        change: impl Fn(&Draft, SystemTime) -> Result<Option<()>> + Send + Sync + 'static,
+    ) -> Result<()> {
+        let change = with_grant(handle.grant.clone(), self.change(&handle.draft, None, change));
+        self.serve(request, pin!(change)).await.inspect_err(|it| record_refusal(&handle.draft, it))
+    }
+
+    /// Truncates a draft, or extends it with zeros.
+    pub(crate) async fn set_length(&self, draft: &Arc<Draft>, length: u64) -> Result<()> {
+        let set = self.change(draft, Some(length), move |draft, now| draft.set_length(length, now));
+        set.await.inspect_err(|error| record_refusal(draft, error))
+    }
+
+    /// Applies fallocate(2) to an open file.
+    pub async fn allocate(
+        &self,
+        request: Request,
+        handle: u64,
+        range: Range<u64>,
+        flags: FallocateFlags,
+    ) -> Result<()> {
+        let known =
+            FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        if !known.contains(flags) {
+            return Err(Error::unsupported("this mode of fallocate is not supported"));
+        }
+        let allocate = move |draft: &Draft, now| {
+            let end = checked_end(range.start, range.end - range.start)?;
+            draft.allocate(range.start..end, flags, now)
+        };
+        self.change_through(request, &*self.writable_handle(handle)?, allocate).await
+    }
+
+    /// Retries `change` on the blocking pool until it is applied, fails or is cancelled.
+    async fn change(
+        &self,
+        draft: &Arc<Draft>,
+        length: Option<u64>,
+        change: impl Fn(&Draft, SystemTime) -> Result<Option<()>> + Send + Sync + 'static,
+    ) -> Result<()> {
+        let (change, cancellation) = (Arc::new(change), current_cancellation());
+        loop {
+            let (changed, now) = (Arc::clone(draft), self.now());
+            let (change, guard) = (Arc::clone(&change), cancellation.clone());
+            let done = tokio::task::spawn_blocking(move || guard.run(|| change(&changed, now)));
+            let join_error = |error| Error::internal("write task failed").with_source(error);
+            if done.await.map_err(join_error)??.is_some() {
+                return Ok(());
+            }
+            draft.ready(length, &cancellation).await?;
+        }
+    }
+
+    /// Uploads a draft's unsaved changes, also to the names that were linked to it.
+    pub(crate) async fn save(&self, draft: &Arc<Draft>, trigger: SaveTrigger) -> Result<()> {
+        self.save_to_own_name(draft, trigger).await?;
+        self.update_links(draft).await
+    }
+
+    /// Uploads a draft's unsaved changes.
+    pub(super) async fn save_to_own_name(
+        &self,
+        draft: &Arc<Draft>,
+        trigger: SaveTrigger,
+    ) -> Result<()> {
+        let path = draft.path();
+        let _guard = match draft.is_active() {
+            true => Some(self.preserve_for_readers(vec![path.clone()]).await?),
+            false => None,
+        };
+        let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
+        let modified = draft.stat().modified;
+        let saved = draft.save(&current_grant(), trigger).await;
+        if saved.is_err() && self.forget_if_abandoned(draft) {
+            return if trigger == SaveTrigger::Background { Ok(()) } else { saved };
+        }
+        // A file that was uploaded while it was written has taken the time of its object.
+        if draft.stat().modified != modified {
+            self.kernel.expire_attributes(draft.number);
+        }
+        if saved.is_ok() && draft.stored() != before {
+            self.inodes.update_times(draft.number, |times| times.saved = Some(self.now()));
+            self.write_permissions.allow(&parent_directory(&path));
+        }
+        if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
+            self.record_copy(draft.number, &of, &copy);
+        }
+        if let Err(error) = &saved
+            && error.kind() == ErrorKind::Denied
+            && draft.is_revoked()
+        {
+            // Do not retry a denied upload of a revoked user: it would succeed as soon as any
+            // access key with that user's name is granted permission.
+            let reason = "the user who wrote it no longer has permission to write there";
+            if trigger == SaveTrigger::Background
+                && !draft.has_only_metadata_changes()
+                && draft.keep_aside(reason)
+            {
+                self.drafts_of(&path)?.remove(draft);
+                return Ok(());
+            }
+            return saved;
+        }
+        // Cache the result for the directory only if the file is new. A denied overwrite may be
+        // specific to that object (a lock, lease or hold).
+        if draft.stored().is_none() && !saved.as_ref().is_err_and(Error::is_marked_permanent) {
+            self.record_write_result(&path, &saved);
+        }
+        match saved {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                self.handle_name_conflict(draft, trigger, error)
+            }
+            saved => saved,
+        }
+    }
+
+    /// Closes a draft handle that the kernel has released. For the last handle, returns the
+    /// background work that finalizes the draft.
+    pub(crate) fn close_draft(
+        self: &Arc<Self>,
+        number: u64,
+    ) -> Option<impl Future<Output = ()> + use<>> {
+        let handle = self.draft_handles.remove(number)?;
+        if handle.was_killed_while_mapped() {
+            handle.draft.interrupt();
+        }
+        // Abandon a partial file before closing it, because a closed draft can be uploaded at any
+        // time.
+        if handle.access == OpenMode::Write && handle.draft.unsaved_with_single_writer().is_some() {
+            self.abandon(&handle.draft);
+        }
+        let is_last = handle.draft.close(handle.access);
+        // Check again after the close. If two writers are released concurrently, neither may have
+        // seen itself as the only writer above.
+        if handle.draft.has_no_writer() {
+            self.abandon(&handle.draft);
+        }
+        handle.record.remove();
+        is_last.then(|| Arc::clone(self).finalize(Arc::clone(&handle.draft)))
+    }
+
+    /// Uploads a closed draft, retrying indefinitely, and then replaces it with the stored version.
+    /// Usually the draft has been uploaded already.
+    pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
+        self.finish_links(&draft).await;
+        self.save_metadata(&draft).await;
+        draft.save_in_background(|| self.save_closed(&draft, SaveTrigger::Background)).await;
+        self.release_name(&draft).await;
+        self.retire(&draft);
+    }
+
+    /// Completes the uploads and renames left by a previous process.
+    pub(crate) async fn finish_recovery(self: Arc<Self>, mut recovery: Recovery) {
+        let Some(drafts) = &self.drafts else { return };
+        self.recover_renames(&mut recovery).await;
+        let vfs = Arc::clone(&self);
+        recovery
+            .finish(drafts, move |draft| drop(tokio::spawn(Arc::clone(&vfs).finalize(draft))))
+            .await;
+    }
+
+    /// Retires a draft that is closed and saved, and rebinds its inode to the stored version.
+    pub(crate) fn retire(&self, draft: &Arc<Draft>) {
+        if draft.retire().is_none() {
+            return;
+        }
+        self.release_inode(draft);
+        if let Some(drafts) = &self.drafts {
+            drafts.remove(draft);
+        }
+    }
+
+    /// Rebinds the inode of a retired draft to the stored version. Whoever needs that to be done
+    /// calls this, because the thread that has retired the draft may not have come that far.
+    pub(crate) fn release_inode(&self, draft: &Arc<Draft>) {
+        let is_other = |it: &Inode| matches!(it, Inode::Draft(it) if !Arc::ptr_eq(it, draft));
+        if !draft.is_retired() || self.inodes.get(draft.number).is_some_and(|it| is_other(&it)) {
+            return;
+        }
+        // In this order, so that an open which finds the version can also use it.
+        self.io_modes.end_writing(draft.number);
+        if let Some((path, status)) = draft.retired_version() {
+            let is_same = |it: &Inode| matches!(it, Inode::Draft(it) if Arc::ptr_eq(it, draft));
+            self.inodes.rebind_if(draft.number, Inode::File(path, status), is_same);
+        }
+    }
+}
+
+fn stale_inode() -> Error {
+    Error::stale("the writable file has another inode; the lookup must be repeated")
+}

@@ -1,0 +1,208 @@
+// SPDX-License-Identifier: Apache-2.0
+//! FUSE passthrough: lets the kernel read cached files directly.
+//!
+//! Passthrough applies to a file that is completely cached in one local file and fully verified.
+//! That local file is registered at open as the *backing file*. Reads and memory mappings then
+//! bypass this process.
+//!
+//! The kernel allows one backing file per inode at a time, and rejects a mix of passthrough and
+//! regular opens with `EIO`. So the first open of an inode decides the *I/O mode* for all opens
+//! that overlap with it. This module counts an open from before its reply is sent until its
+//! release. By the time of the release, the kernel has stopped using the mode for that open.
+//!
+//! An inode that is being written has no I/O mode and cannot get one; its readers use the draft.
+//!
+//! Locking: one mutex guards the table of open inodes. It is held for a single lookup or update,
+//! and while a backing file is registered with the kernel.
+
+use std::{
+    collections::{HashMap, HashSet, hash_map::Entry},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+};
+
+use larder_client::{LocalFile, LocalHold, ReadMedium};
+use larder_core::{Error, Result, page::SMALL_FILE_MAX};
+use larder_staging::mount_journal::{MountJournal, Record, RecordKind, Slot};
+
+use crate::kernel::Kernel;
+
+/// Up to this length, the mount's own page cache is faster: registering a backing file for each
+/// open takes longer than reading the file. For longer files, a second copy in memory costs more.
+const PAGE_CACHED_MAX: u64 = 256 << 10;
+
+/// Returns whether a file of `length` bytes is better read by passthrough.
+pub(crate) fn pays_off(length: u64, medium: ReadMedium) -> bool {
+    match medium {
+        ReadMedium::Memory => length > PAGE_CACHED_MAX,
+        // A small file shares its cache file with others, so the kernel can't read it directly.
+        ReadMedium::Disk => length > SMALL_FILE_MAX,
+    }
+}
+
+/// The backing file of an open inode, or `None` if its reads go through this process.
+pub(crate) type IoMode = Option<Arc<BackingFile>>;
+
+/// A backing file that is registered with the kernel, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct BackingFile {
+    pub(crate) id: u32,
+    kernel: Arc<dyn Kernel>,
+    /// Lets the next process close the id if this one does not.
+    _slot: Slot,
+    /// `None` after an adoption. The file stays intact anyway, because the page store never punches
+    /// holes in a file that it has exposed.
+    _hold: Option<LocalHold>,
+}
+
+impl Drop for BackingFile {
+    fn drop(&mut self) {
+        self.kernel.close_backing(self.id);
+    }
+}
+
+/// Tracks the I/O mode (passthrough or regular) of each open inode.
+#[derive(Debug)]
+pub(crate) struct IoModes {
+    kernel: Arc<dyn Kernel>,
+    journal: MountJournal,
+    open: Mutex<OpenInodes<Arc<BackingFile>>>,
+}
+
+impl IoModes {
+    pub(crate) fn new(kernel: Arc<dyn Kernel>, journal: MountJournal) -> Self {
+        Self { kernel, journal, open: Mutex::default() }
+    }
+
+    /// Restores the `opens` of a previous process, each an inode and its backing id, and closes the
+    /// ids that none of them uses.
+    pub(crate) fn restore(&self, opens: Vec<(u64, Option<u32>)>, backings: Vec<Record>) {
+        let restore = |Record { key, slot }| {
+            let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
+            Some((id, Arc::new(BackingFile { id, kernel, _slot: slot, _hold: None })))
+        };
+        let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
+        for (inode, id) in opens {
+            self.lock().acquire(inode, || backings.get(&id?).cloned());
+        }
+        // The kernel hands out consecutive ids. The process may have died just after getting one.
+        if let Some(last) = self.journal.last_backing_id()
+            && let Ok(next) = u32::try_from(last.load(Ordering::Relaxed) + 1)
+            && (backings.contains_key(&next) || self.kernel.close_backing(next))
+        {
+            last.store(next.into(), Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the next open of `inode` would decide its I/O mode.
+    pub(crate) fn is_undecided(&self, inode: u64) -> bool {
+        !self.lock().contains(inode)
+    }
+
+    /// Returns the backing file of `inode`, if it is open in passthrough mode.
+    pub(crate) fn backing(&self, inode: u64) -> Option<Arc<BackingFile>> {
+        self.lock().modes.get(&inode)?.1.clone()
+    }
+
+    /// Registers an open of `inode` and returns its backing file, if any. An inode that is already
+    /// open keeps its mode. Otherwise `local` becomes the backing file if the kernel accepts it.
+    ///
+    /// # Errors
+    /// `Stale` if the inode is being written. The kernel then repeats the lookup.
+    pub(crate) fn acquire(&self, inode: u64, local: Option<LocalFile>) -> Result<IoMode> {
+        let mut open = self.lock();
+        if open.written.contains(&inode) {
+            return Err(Error::stale(
+                "the file was opened for writing since its name was looked up",
+            ));
+        }
+        Ok(open.acquire(inode, || self.register(local?)))
+    }
+
+    /// Registers a backing file. Its descriptor can then be closed, because the kernel holds its
+    /// own reference.
+    fn register(&self, local: LocalFile) -> Option<Arc<BackingFile>> {
+        let id = self.kernel.open_backing(&local.file)?;
+        let slot = self.journal.put((RecordKind::Backing, id.into()), 0, |_| ());
+        if let Some(last) = self.journal.last_backing_id() {
+            last.store(id.into(), Ordering::Relaxed);
+        }
+        let kernel = Arc::clone(&self.kernel);
+        Some(Arc::new(BackingFile { id, kernel, _slot: slot, _hold: Some(local.hold) }))
+    }
+
+    /// Marks `inode` as being written. Returns `false` if it is open or already being written.
+    pub(crate) fn begin_writing(&self, inode: u64) -> bool {
+        let mut open = self.lock();
+        !open.contains(inode) && open.written.insert(inode)
+    }
+
+    /// Clears the mark set by `begin_writing`, once `inode` refers to a stored version again.
+    pub(crate) fn end_writing(&self, inode: u64) {
+        self.lock().written.remove(&inode);
+    }
+
+    /// Unregisters one open of `inode`. The last one releases the backing file.
+    pub(crate) fn release(&self, inode: u64) {
+        let unused = self.lock().release(inode);
+        drop(unused);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, OpenInodes<Arc<BackingFile>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The open count and optional backing file of each open inode, and the inodes being written.
+#[derive(Debug)]
+struct OpenInodes<B> {
+    modes: HashMap<u64, (u64, Option<B>)>,
+    written: HashSet<u64>,
+}
+
+impl<B> Default for OpenInodes<B> {
+    fn default() -> Self {
+        Self { modes: HashMap::new(), written: HashSet::new() }
+    }
+}
+
+impl<B: Clone> OpenInodes<B> {
+    fn contains(&self, inode: u64) -> bool {
+        self.modes.contains_key(&inode)
+    }
+
+    fn acquire(&mut self, inode: u64, decide: impl FnOnce() -> Option<B>) -> Option<B> {
+        let (opens, backing) = self.modes.entry(inode).or_insert_with(|| (0, decide()));
+        *opens += 1;
+        backing.clone()
+    }
+
+    /// Decrements the open count, and returns the backing file if this was the last open.
+    fn release(&mut self, inode: u64) -> Option<B> {
+        let Entry::Occupied(mut open) = self.modes.entry(inode) else { return None };
+        open.get_mut().0 -= 1;
+        if open.get().0 > 0 {
+            return None;
+        }
+        open.remove().1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_open_decides_mode_until_last_close() {
+        let mut open = OpenInodes::default();
+        assert_eq!(open.acquire(1, || Some('a')), Some('a'));
+        assert_eq!(open.acquire(1, || Some('b')), Some('a'), "one backing file at a time");
+        assert_eq!(open.acquire(2, || None), None);
+        assert_eq!(open.acquire(2, || Some('c')), None, "modes are never mixed");
+        assert_eq!(open.release(1), None);
+        assert!(open.contains(1));
+        assert_eq!(open.release(1), Some('a'));
+        assert_eq!(open.acquire(1, || Some('d')), Some('d'), "the mode is decided again");
+        assert_eq!((open.release(2), open.release(2), open.release(2)), (None, None, None));
+        assert!(!open.contains(2));
+    }
+}

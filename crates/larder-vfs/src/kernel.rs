@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the file system asks of the kernel.
+
+use std::{fmt::Debug, fs::File};
+
+/// The kernel's side of a mount. No method may wait for a request of the file system.
+pub trait Kernel: Debug + Send + Sync {
+    /// Returns whether [`Kernel::prune`] has any effect.
+    fn supports_prune(&self) -> bool;
+
+    /// Asks the kernel to evict these inodes. It keeps those in use and soon forgets the others.
+    fn prune(&self, inodes: &[u64]);
+
+    /// Invalidates the cached attributes of an inode.
+    fn expire_attributes(&self, inode: u64);
+
+    /// Returns whether the kernel can read files directly.
+    fn supports_passthrough(&self) -> bool;
+
+    /// Registers a backing file for passthrough and returns its id, or `None` if it is rejected.
+    /// Ids are consecutive.
+    fn open_backing(&self, file: &File) -> Option<u32>;
+
+    /// Unregisters a backing file, and returns whether it was registered.
+    fn close_backing(&self, id: u32) -> bool;
+}

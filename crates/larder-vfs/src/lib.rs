@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The POSIX file system behind the FUSE mount: inodes, handles, drafts, renames and links.
+//!
+//! [`Vfs`] has one method per file system call, and knows nothing of the FUSE protocol or of errno
+//! values. It is driven by the FUSE front end, and by the reference-model test. It makes no
+//! decisions about freshness, placement or data caching, and never contacts a store directly.
+//!
+//! # Semantics
+//! - The root lists the mounts. Each mount contains the directories and files that
+//!   [`larder_client::directory`] derives from keys. Writes to a read-only mount fail with `EROFS`.
+//! - **An inode is one version of one file.** An overwritten object gets a new inode, exactly as if
+//!   a file had been renamed over the old one. The kernel's page cache is per inode, so it never
+//!   mixes two versions and is kept across opens without revalidation. Inode numbers are hashes of
+//!   path and version, so they are stable across remounts. Programs that have the old version open
+//!   keep seeing its size and data, and get `ESTALE` for ranges that are neither cached nor still
+//!   in the store.
+//! - **Every open applies the mount's freshness rule** (a local lookup if the cache is warm). If
+//!   the file has changed since its name was looked up, the open returns `ESTALE` and the kernel
+//!   transparently repeats the lookup and opens the new inode.
+//! - **A file that is being written is also one inode**, from the first open for writing to the
+//!   last close. Its data is staged on local disk and uploaded on `fsync` and `close`, which wait
+//!   for the upload. The inode then refers to the new version.
+//! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
+//!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
+//!   caches no files, and directories for a second, because it prunes no name that is in use.
+//! - Stores have no directory timestamps, so a directory reports the mount time, or the time of the
+//!   last change to its entries made through this mount.
+//! - The `user.larder.*` extended attributes expose a file's cache state.
+//!
+//! # Modules
+//! `vfs` holds the state. `lookup`, `open`, `read`, `readdir`, `xattr` and `changes/` implement the
+//! calls, `authorization` checks them, and `adoption` takes over from a previous process.
+
+mod adoption;
+mod attribute;
+mod authorization;
+mod changes;
+mod faults;
+mod inode;
+mod io_modes;
+mod kernel;
+mod listing;
+mod lookup;
+mod mount_changes;
+mod namespace;
+mod open;
+mod open_file;
+mod open_retry;
+mod open_table;
+mod pending_requests;
+mod process;
+mod read;
+mod read_permits;
+mod readdir;
+mod refusal;
+mod reopen;
+mod request;
+mod small_files;
+mod vfs;
+mod write_state;
+mod xattr;
+
+pub use attribute::{Entry, InodeKind, Stat};
+pub use changes::{AttributeChanges, WriteArgs};
+pub use inode::ROOT;
+pub use kernel::Kernel;
+pub use open::Opened;
+pub use pending_requests::RequestId;
+pub use read::{ReadArgs, ReadSource, StoredRead};
+pub use read_permits::WAITING_READS_MAX;
+pub use readdir::ReaddirPage;
+pub use refusal::Refusal;
+pub use request::{Request, ignores_modes, with_cancellation};
+pub use vfs::{EntryName, NAME_LENGTH_MAX, Vfs, VfsParts};
+pub use xattr::XATTR_PREFIX;

@@ -1,0 +1,134 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Looks up names, and reports the attributes of inodes.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use larder_client::ChangeListener;
+use larder_core::{Error, FileStatus, Path, Result};
+
+use crate::{
+    attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
+    changes::too_long,
+    inode::{Inode, abandoned},
+    mount_changes::unmounted,
+    namespace::ResolvedEntry,
+    request::Request,
+    vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
+};
+
+impl Vfs {
+    /// Looks up a name.
+    pub async fn lookup(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<Entry> {
+        if name.name.len() > NAME_LENGTH_MAX {
+            return Err(too_long());
+        }
+        let resolve = pin!(async {
+            match self.is_retrying(request) {
+                true => Box::pin(self.lookup_in_retry(request, name)).await,
+                false => self.lookup_visible(name).await,
+            }
+        });
+        let ResolvedEntry { inode, ttl } = self.serve(request, resolve).await?;
+        Ok(Entry { stat: self.remember(request, &inode), ttl })
+    }
+
+    /// Drops `count` of the kernel's references to an inode.
+    pub fn forget(&self, number: u64, count: u64) {
+        self.inodes.forget(number, count);
+    }
+
+    /// Returns the attributes of an inode. `is_open` says whether they are requested for a handle.
+    pub fn stat(&self, request: Request, number: u64, is_open: bool) -> Result<Stat> {
+        match &*self.inode(number)? {
+            Inode::Draft(draft) if !is_open && draft.is_abandoned() => Err(abandoned()),
+            Inode::File(..) if !is_open && self.is_unmounted(number) => Err(unmounted()),
+            inode => Ok(self.stat_of(request, number, inode)),
+        }
+    }
+
+    /// Finds the inode that `name` refers to, whether or not the caller may see it.
+    pub(crate) async fn resolve(self: &Arc<Self>, name: &EntryName) -> Result<ResolvedEntry> {
+        let parent = self.inode(name.parent)?;
+        let is_writable = match &*parent {
+            Inode::Directory(directory) => self.is_writable(directory),
+            _ => self.trash_of(name).is_some(),
+        };
+        // The slow paths are boxed to keep the future of every lookup small.
+        if is_writable {
+            return Box::pin(self.lookup_writable(name)).await;
+        }
+        // Keys are UTF-8, so any other name cannot exist.
+        let name = name.name.to_str();
+        let name = name.ok_or_else(|| Error::not_found("the name is not valid UTF-8"))?;
+        match &*parent {
+            Inode::Directory(directory) if self.always_show_posix => {
+                let named = Box::pin(self.resolve_nofollow(directory, name)).await?;
+                Box::pin(self.fill_metadata(directory, name, named)).await
+            }
+            _ => self.namespace.resolve(&parent, name).await,
+        }
+    }
+
+    /// Returns the entry for a name that was just created, which the kernel must not cache.
+    pub(crate) fn new_entry(&self, request: Request, inode: &Inode) -> Entry {
+        Entry { stat: self.remember(request, inode), ttl: Duration::ZERO }
+    }
+
+    /// Increments the lookup count of `inode` and returns its attributes.
+    pub(crate) fn remember(&self, request: Request, inode: &Inode) -> Stat {
+        let number = self.inodes.remember(inode);
+        if let Some(candidates) = self.inodes.prune_candidates() {
+            self.kernel.prune(&candidates);
+        }
+        match inode {
+            // Prefer the inode already in the table. An inode built from a listing has less
+            // metadata and would show a different modification time.
+            Inode::File(path, _) if self.shows_posix(path) => {
+                self.stat_of(request, number, self.inodes.get(number).as_deref().unwrap_or(inode))
+            }
+            _ => self.stat_of(request, number, inode),
+        }
+    }
+
+    /// Returns the attributes of `inode` as the caller of `request` sees them.
+    pub(crate) fn stat_of(&self, request: Request, number: u64, inode: &Inode) -> Stat {
+        let posix = match inode {
+            Inode::File(path, _) if self.shows_posix(path) => UsePosixMetadata::Yes,
+            _ => UsePosixMetadata::No,
+        };
+        let mut stat = self.defaults.attributes(number, inode, posix);
+        if let Inode::Directory(path) = inode {
+            if let Some(time) = self.directory_times.get(path) {
+                (stat.modified, stat.changed) = (time, time);
+            }
+            // No lookup refreshes the owner of a directory that is the root of a bind mount.
+            if self.callers.key.is_some() {
+                stat.ttl = MOUNT_TTL;
+            }
+        }
+        if self.drafts.is_some()
+            && let Some(changed) = self.inodes.times(number).changed
+        {
+            stat.changed =
+                if stat.changed <= self.now() { changed.max(stat.changed) } else { changed };
+        }
+        // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it
+        // sets the mode, which the kernel allows only for the owner.
+        if self.callers.ignores_modes() {
+            stat.uid = request.user;
+        }
+        stat
+    }
+}
+
+impl ChangeListener for Vfs {
+    /// Asks the kernel to prune the inode of a replaced file version, so that the next access looks
+    /// the name up again. If a program has the file open, the name stays cached until its TTL
+    /// expires, which on a writable mount is zero.
+    fn on_replaced(&self, path: &Path, previous: &FileStatus) {
+        let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
+        if self.inodes.get(number).is_some() {
+            self.kernel.prune(&[number]);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Resolves names to inodes, and opens the version that an inode refers to.
+//!
+//! Lookups use listings, while opens use per-file metadata. The two are cached separately, so they
+//! can disagree about a file's version for a while. The per-file metadata wins, because it
+//! determines what an open reads. A path on which they disagreed is marked *disputed*, and lookups
+//! of it also fetch its metadata until they agree again. Otherwise the kernel would keep looking up
+//! one version and opening another.
+//!
+//! Locking: one mutex guards the set of disputed paths, and is held only for a single lookup or
+//! update.
+
+use std::{
+    collections::HashSet,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
+use larder_core::{Error, ErrorKind, FileStatus, MountName, Path, Result};
+
+use crate::{
+    attribute::{MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
+    inode::Inode,
+    request::current_grant,
+};
+
+/// Maximum number of disputed paths (paths whose listing and metadata disagree on the version). At
+/// the limit the set is cleared, which costs one retried open per path.
+const DISPUTED_MAX: usize = 4096;
+
+/// The result of a lookup: an inode, and how long the kernel may cache the name.
+#[derive(Debug)]
+pub(crate) struct ResolvedEntry {
+    pub(crate) inode: Inode,
+    pub(crate) ttl: Duration,
+}
+
+/// Larder's namespace as a tree of inodes.
+#[derive(Debug)]
+pub(crate) struct Namespace {
+    filesystem: Arc<Filesystem>,
+    disputed: Mutex<HashSet<Path>>,
+}
+
+impl Namespace {
+    pub(crate) fn new(filesystem: Arc<Filesystem>) -> Self {
+        Self { filesystem, disputed: Mutex::default() }
+    }
+
+    pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {
+        &self.filesystem
+    }
+
+    /// Looks up `name` in `parent`.
+    pub(crate) async fn resolve(&self, parent: &Inode, name: &str) -> Result<ResolvedEntry> {
+        match parent {
+            Inode::Root => self.resolve_mount(name),
+            Inode::Directory(directory) => self.resolve_below(directory, name).await,
+            Inode::File(..) | Inode::Draft(_) => Err(Error::not_a_directory(format!(
+                "cannot look up '{name}': the parent is not a directory"
+            ))),
+        }
+    }
+
+    fn resolve_mount(&self, name: &str) -> Result<ResolvedEntry> {
+        let not_found = |_| Error::not_found(format!("there is no mount '{name}'"));
+        let mount = MountName::from_user_input(name).map_err(not_found)?;
+        self.filesystem.mount(&mount)?;
+        let inode = Inode::Directory(directory::root(mount));
+        Ok(ResolvedEntry { inode, ttl: MOUNT_TTL })
+    }
+
+    async fn resolve_below(&self, parent: &Path, name: &str) -> Result<ResolvedEntry> {
+        let found = self.filesystem.find(&current_grant(), parent, name).await?;
+        let path = directory::child(parent, name, &found.node)?;
+        let (inode, age) = match found.node {
+            Node::Directory => (Inode::Directory(path), found.age),
+            Node::File(listed) => {
+                let (status, age) = self.reconcile(&path, listed, found.age).await?;
+                (Inode::File(path, status), age)
+            }
+        };
+        let ttl = self.ttl(&inode, age);
+        Ok(ResolvedEntry { inode, ttl })
+    }
+
+    /// Returns the metadata that a lookup should report, and its age. It comes from the listing,
+    /// unless the listing is known to disagree with the file's own metadata.
+    async fn reconcile(
+        &self,
+        path: &Path,
+        listed: FileStatus,
+        age: Duration,
+    ) -> Result<(FileStatus, Duration)> {
+        if !self.lock().contains(path) {
+            return Ok((listed, age));
+        }
+        let request = StatRequest::new(path.clone());
+        let reply = Box::pin(self.filesystem.stat(&current_grant(), request)).await?;
+        if reply.status.version == listed.version {
+            self.lock().remove(path);
+        }
+        Ok((reply.status, reply.age))
+    }
+
+    /// Opens the version that `inode` refers to.
+    ///
+    /// # Errors
+    /// `Stale` if the mount's freshness rule selects another version, or none. The kernel then
+    /// repeats the lookup, and with `O_CREAT` creates a file that is gone.
+    pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {
+        let (path, status) = match inode {
+            Inode::File(path, status) => (path, status),
+            Inode::Draft(_) => {
+                return Err(Error::stale("the file has just been opened for writing"));
+            }
+            Inode::Root | Inode::Directory(_) => {
+                return Err(Error::is_a_directory("cannot open a directory as a file"));
+            }
+        };
+        self.filesystem.throttle(&current_grant()).await?;
+        match self.filesystem.open(&current_grant(), path).await {
+            Ok(handle) if handle.status().version == status.version => return Ok(handle),
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let mut disputed = self.lock();
+        if disputed.len() >= DISPUTED_MAX {
+            disputed.clear();
+        }
+        disputed.insert(path.clone());
+        Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
+    }
+
+    /// Returns how long the kernel may cache a name from a listing that is `age` old.
+    pub(crate) fn listed_ttl(&self, inode: &Inode, age: Duration) -> Duration {
+        match inode {
+            Inode::File(path, _) if self.lock().contains(path) => Duration::ZERO,
+            _ => self.ttl(inode, age),
+        }
+    }
+
+    fn ttl(&self, inode: &Inode, age: Duration) -> Duration {
+        let (path, ttl_if_writable) = match inode {
+            Inode::Directory(path) => (path, WRITABLE_DIRECTORY_TTL),
+            Inode::File(path, _) => (path, Duration::ZERO),
+            Inode::Root | Inode::Draft(_) => return Duration::ZERO,
+        };
+        // Any node may change a writable mount, and the kernel prunes no name that is in use.
+        match self.filesystem.lifetime(path, age) {
+            lifetime if lifetime < Duration::MAX && self.filesystem.is_writable(&path.mount) => {
+                lifetime.min(ttl_if_writable)
+            }
+            lifetime => entry_ttl(lifetime),
+        }
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, HashSet<Path>> {
+        self.disputed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

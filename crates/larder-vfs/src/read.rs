@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads open files.
+
+use std::{pin::pin, sync::Arc};
+
+use bytes::Bytes;
+use larder_core::{ByteRange, Result};
+use larder_staging::{DataSource, StagedFile, StoredFile};
+use tokio::sync::Semaphore;
+
+use crate::{
+    faults::ReadDecision,
+    open_file::OpenFile,
+    request::Request,
+    vfs::{DRAFT_HANDLE_BASE, Vfs},
+};
+
+/// A read request.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadArgs {
+    /// The handle number.
+    pub handle: u64,
+    /// The position in the file.
+    pub offset: u64,
+    /// The number of bytes.
+    pub length: usize,
+    /// Whether the kernel reads a data file into its page cache, and may be reading ahead.
+    pub is_buffered: bool,
+}
+
+/// Where the data of a read is. The caller chooses a thread that may wait for it.
+#[derive(Debug)]
+pub enum ReadSource {
+    /// In memory; these are the requested bytes.
+    Memory(Bytes),
+    /// On the staging disk.
+    Staged(Arc<StagedFile>),
+    /// In the cache or the store.
+    Stored(StoredRead),
+}
+
+/// A read of a stored version.
+#[derive(Debug, Clone)]
+pub struct StoredRead {
+    vfs: Arc<Vfs>,
+    request: Request,
+    offset: u64,
+    file: Arc<StoredFile>,
+    /// The open file, if the read may be declined.
+    buffered: Option<Arc<OpenFile>>,
+}
+
+impl Vfs {
+    /// Finds the data of a read.
+    pub fn read(self: &Arc<Self>, request: Request, args: ReadArgs) -> Result<ReadSource> {
+        let ReadArgs { handle, offset, length, is_buffered } = args;
+        let (file, open) = match self.source(handle)? {
+            (DataSource::Staged(staged), _) => return Ok(ReadSource::Staged(staged)),
+            (DataSource::Stored(file), open) => (file, open),
+        };
+        if let Some(open) = &open
+            && let Some(bytes) = self.read_held(open, (offset, length), is_buffered)
+        {
+            return Ok(ReadSource::Memory(bytes));
+        }
+        let (vfs, buffered) = (Arc::clone(self), open.filter(|_| is_buffered));
+        Ok(ReadSource::Stored(StoredRead { vfs, request, offset, file, buffered }))
+    }
+
+    /// Returns the data source of a handle, and its open file unless it is a draft.
+    fn source(&self, number: u64) -> Result<(DataSource, Option<Arc<OpenFile>>)> {
+        if number >= DRAFT_HANDLE_BASE {
+            return Ok((self.draft_handles.get(number)?.draft.source(), None));
+        }
+        let file = self.files.get(number).or_else(|_| self.wake(number))?;
+        let copy = file.copy.get().cloned();
+        let stored = || DataSource::Stored(Arc::clone(&file.stored));
+        Ok((copy.map_or_else(stored, DataSource::Staged), Some(file)))
+    }
+}
+
+impl StoredRead {
+    /// Returns the semaphore of which [`Self::read`] needs a permit.
+    #[must_use]
+    pub fn permits(&self) -> &Arc<Semaphore> {
+        &self.file.read_permits
+    }
+
+    /// Reads the range if all of it is cached, and returns the byte count. Poll this only once.
+    pub async fn read_cached(&self, into: &mut [u8]) -> Option<usize> {
+        self.vfs.namespace.filesystem().read_resident(&self.file.handle, self.offset, into).await
+    }
+
+    /// Reads the range and returns the byte count, or `None` if it is declined as the read-around
+    /// of a page fault. Every poll but the first may block on a disk.
+    pub async fn read(&self, into: &mut [u8]) -> Result<Option<usize>> {
+        let Self { vfs, request, offset, file, buffered } = self;
+        let filesystem = &**vfs.namespace.filesystem();
+        let range = ByteRange::new(*offset, offset.saturating_add(into.len() as u64));
+        let read = pin!(async {
+            let mut ahead = None;
+            if let Some(open) = buffered.as_ref().filter(|it| it.faults.applies_to(range)) {
+                let file = (filesystem, open.handle());
+                match Box::pin(open.faults.decide(file, request.task(), range)).await {
+                    ReadDecision::Serve => {}
+                    ReadDecision::ServeWithAhead(bytes) => ahead = Some(bytes),
+                    ReadDecision::Decline => {
+                        let now = filesystem.clock().elapsed();
+                        vfs.declined_inodes.record(open.inode, range.length(), now);
+                        return Ok(None);
+                    }
+                }
+            }
+            filesystem.read_with_ahead(&file.handle, *offset, into, ahead).await.map(Some)
+        });
+        match request.id.is_resent() {
+            true => Box::pin(vfs.requests.supervise(request.id, read)).await,
+            false => read.await,
+        }
+    }
+}

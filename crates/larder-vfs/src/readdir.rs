@@ -1,0 +1,175 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Opens directories, and turns their pages into the entries of a readdir reply.
+
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+
+use larder_client::{DirectoryEntry, Node, directory};
+use larder_core::{Key, Path, Result};
+
+use crate::{
+    attribute::{Entry, IMMUTABLE_TTL, Stat},
+    inode::Inode,
+    listing::{DOTS, ListingWindow, OpenDirectory},
+    request::Request,
+    vfs::Vfs,
+};
+
+impl Vfs {
+    /// Opens a directory, and returns the handle number.
+    pub fn open_directory(&self, request: Request, inode: u64) -> Result<u64> {
+        let (directory, handle) = (self.directory(inode)?, request.id.number());
+        self.listings.insert(handle, OpenDirectory::new(&self.journal, handle, directory));
+        Ok(handle)
+    }
+
+    /// Closes a directory.
+    pub fn release_directory(&self, handle: u64) {
+        self.listings.remove(handle);
+    }
+
+    /// Returns the entries of an open directory from `position` to the end of their page.
+    pub async fn read_directory(
+        self: &Arc<Self>,
+        request: Request,
+        (inode, handle): (u64, u64),
+        position: u64,
+    ) -> Result<ReaddirPage> {
+        let listing = self.current_listing(inode, handle)?;
+        let window = self.serve(request, pin!(listing.window(self, position.max(DOTS)))).await?;
+        let age = window.age(self.namespace.filesystem().clock());
+        let directory = listing.directory().cloned();
+        Ok(ReaddirPage { vfs: Arc::clone(self), request, directory, window, age, position })
+    }
+
+    /// Returns the entries of `directory` that the store may not list: drafts and emptied
+    /// directories.
+    pub(crate) fn extra_entries(&self, directory: &Path) -> Vec<(String, Inode)> {
+        let Some(drafts) = self.drafts.as_ref().filter(|_| self.is_writable(directory)) else {
+            return Vec::new();
+        };
+        let start = directory.key.as_str().len();
+        let files = drafts.below(directory).into_iter().filter_map(|(path, draft)| {
+            let name = &path.key.as_str()[start..];
+            (!name.contains('/')).then(|| (name.to_owned(), Inode::Draft(draft)))
+        });
+        let names: BTreeSet<String> = self.emptied.child_names(directory);
+        let directories = names.into_iter().filter_map(|name| {
+            let path = directory::child(directory, &name, &Node::Directory).ok()?;
+            Some((name, Inode::Directory(path)))
+        });
+        files.chain(directories).collect()
+    }
+
+    /// Returns an open directory. If it was renamed, its listing restarts under the new name.
+    fn current_listing(&self, inode: u64, handle: u64) -> Result<Arc<OpenDirectory>> {
+        let listing = self.listings.get(handle)?;
+        match self.inodes.get(inode).as_deref() {
+            Some(Inode::Directory(path)) if listing.directory() != Some(path) => {
+                let moved = Arc::new(OpenDirectory::new(&self.journal, handle, Some(path.clone())));
+                self.listings.insert(handle, Arc::clone(&moved));
+                Ok(moved)
+            }
+            _ => Ok(listing),
+        }
+    }
+}
+
+/// One page of directory entries, ready to be returned to the kernel.
+#[derive(Debug)]
+pub struct ReaddirPage {
+    vfs: Arc<Vfs>,
+    request: Request,
+    position: u64,
+    /// The listed directory; `None` for the root.
+    directory: Option<Path>,
+    window: Arc<ListingWindow>,
+    age: Duration,
+}
+
+/// One directory entry in a readdir reply.
+#[derive(Debug)]
+struct ReaddirEntry {
+    name: String,
+    /// The position that follows this entry.
+    next_position: u64,
+    inode: Inode,
+    ttl: Duration,
+}
+
+impl ReaddirPage {
+    /// Calls `add` with the name, the next position and the attributes of each entry, until it
+    /// returns `true` because the reply is full.
+    pub fn fill(&self, mut add: impl FnMut(&str, u64, &Stat) -> bool) {
+        self.entries().any(|it| add(&it.name, it.next_position, &self.stat(&it.inode)));
+    }
+
+    /// Like [`Self::fill`], but the kernel gets a reference to each inode, except for `.` and `..`.
+    pub fn fill_with_lookups(&self, mut add: impl FnMut(&str, u64, &Entry) -> bool) {
+        for ReaddirEntry { name, next_position, inode, ttl } in self.entries() {
+            let is_dot = next_position <= DOTS;
+            let stat =
+                if is_dot { self.stat(&inode) } else { self.vfs.remember(self.request, &inode) };
+            if add(&name, next_position, &Entry { stat, ttl }) {
+                return self.vfs.forget(stat.inode, (!is_dot).into());
+            }
+        }
+    }
+
+    fn stat(&self, inode: &Inode) -> Stat {
+        self.vfs.stat_of(self.request, self.vfs.inodes.number(inode), inode)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = ReaddirEntry> {
+        let position = self.position;
+        let this =
+            self.directory.as_ref().map_or(Inode::Root, |path| Inode::Directory(path.clone()));
+        let parent = self.directory.as_ref().map_or(Inode::Root, parent);
+        let dots = [(".", this), ("..", parent)].into_iter().zip(1..);
+        let dots = dots.skip(usize::try_from(position).unwrap_or(usize::MAX));
+        let dots = dots.map(|((name, inode), next_position)| ReaddirEntry {
+            name: name.to_owned(),
+            next_position,
+            inode,
+            ttl: IMMUTABLE_TTL,
+        });
+        let extra =
+            self.window.extra_from(position.max(DOTS)).map(|(next_position, name, inode)| {
+                let (name, inode) = (name.to_owned(), inode.clone());
+                ReaddirEntry { name, next_position, inode, ttl: Duration::ZERO }
+            });
+        let rest = self.window.entries_from(position.max(DOTS));
+        dots.chain(extra)
+            .chain(rest.filter_map(|(next_position, entry)| self.entry(next_position, entry)))
+    }
+
+    /// Builds an entry from the store's listing. Returns `None` if its key would exceed the length
+    /// limit.
+    fn entry(&self, next_position: u64, listed: &DirectoryEntry) -> Option<ReaddirEntry> {
+        let path = match &self.directory {
+            Some(directory) => directory::child(directory, &listed.name, &listed.node).ok()?,
+            None => directory::root(larder_core::MountName::from_user_input(&listed.name).ok()?),
+        };
+        let inode = match &listed.node {
+            Node::Directory => Inode::Directory(path),
+            Node::File(status) => Inode::File(path, status.clone()),
+        };
+        let ttl = match &inode {
+            // Listings carry no permissions or times, so force a lookup to get them.
+            Inode::File(path, _) if self.vfs.shows_posix(path) => Duration::ZERO,
+            // Only a lookup tells a directory from an object that is being removed.
+            Inode::Directory(path) if self.vfs.is_writable(path) => Duration::ZERO,
+            _ if self.directory.is_none() => Duration::ZERO,
+            inode => self.vfs.namespace.listed_ttl(inode, self.age),
+        };
+        let (name, ttl) = (listed.name.clone(), self.vfs.shared_ttl(ttl));
+        Some(ReaddirEntry { name, next_position, inode, ttl })
+    }
+}
+
+/// Returns the parent of the directory `path`.
+fn parent(path: &Path) -> Inode {
+    let Some(bare) = path.key.as_str().strip_suffix('/') else { return Inode::Root };
+    let above = bare.rfind('/').map_or("", |slash| &bare[..=slash]);
+    let key = Key::new(above).expect("a prefix of a valid key that ends at a slash is valid");
+    Inode::Directory(Path::new(path.mount.clone(), key))
+}

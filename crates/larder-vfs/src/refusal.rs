@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The errors that only a POSIX program tells apart, and that therefore have no error kind.
+
+use std::{error::Error as StdError, fmt, io};
+
+use larder_core::{Error, ErrorKind};
+use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
+
+/// The cause of an error, where it is more specific than the error's kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// The mount is not writable.
+    ReadOnly,
+    /// A name or a key is too long.
+    NameTooLong,
+    /// A name is not valid UTF-8.
+    InvalidName,
+    /// Source and destination are on different mounts.
+    CrossDevice,
+    /// The store can't hold such a file or link.
+    NotPermitted,
+    /// An open file has reached its limit of links.
+    TooManyLinks,
+    /// The file would become too large.
+    TooLarge,
+    /// The staging disk is full.
+    NoSpace,
+    /// The calling program was killed.
+    Interrupted,
+}
+
+impl Refusal {
+    /// Returns the cause of `error`, if it is one of these.
+    #[must_use]
+    pub fn of(error: &Error) -> Option<Self> {
+        let source = error.source()?;
+        match source.downcast_ref::<io::Error>().map(io::Error::kind) {
+            Some(io::ErrorKind::FileTooLarge) => Some(Self::TooLarge),
+            Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Some(Self::NoSpace),
+            _ if source.is::<ChangeCancelled>() => Some(Self::Interrupted),
+            _ => source.downcast_ref().copied(),
+        }
+    }
+
+    /// Creates an error with this cause.
+    pub fn error(self, message: impl Into<String>) -> Error {
+        Error::invalid(message).with_source(self)
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+impl StdError for Refusal {}
+
+/// Records that a write, resize or allocation of `draft` has failed with `error`.
+pub(crate) fn record_refusal(draft: &Draft, error: &Error) {
+    draft.record_refusal(match (Refusal::of(error), error.kind()) {
+        (Some(Refusal::NoSpace), _) => WriteRefusal::NoSpace,
+        (Some(Refusal::TooLarge), _) => WriteRefusal::TooLarge,
+        // The program was killed, the draft has lost its name, or the program has only learned that
+        // it must write zeros itself.
+        (Some(Refusal::Interrupted), _)
+        | (_, ErrorKind::AlreadyExists | ErrorKind::Unsupported) => return,
+        (_, ErrorKind::Denied) => WriteRefusal::Denied,
+        _ => WriteRefusal::Failed,
+    });
+}

@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps the bytes of small files in memory while they are open.
+//!
+//! A version that is replaced leaves the store and the caches, so a later read of it would fail as
+//! stale. An open can be retried and a read cannot, so a small file is read when it is opened. On a
+//! read-only mount that is skipped if the kernel has read it before, although the kernel may have
+//! evicted the pages. A draft is copied to the staging disk instead.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Poll,
+};
+
+use bytes::Bytes;
+use futures::poll;
+use larder_core::{
+    Error, FileStatus, MemoryBudget, Result,
+    page::SMALL_FILE_MAX,
+    request::{Wait, waiting},
+};
+use larder_staging::{DataSource, Draft};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::{open_file::OpenFile, vfs::Vfs};
+
+/// The bytes of all open files are limited to the memory budget divided by this.
+const BUDGET_DIVISOR: u64 = 4;
+
+/// The memory for the bytes of open files. Beyond it, they are read like large files.
+#[derive(Debug)]
+pub(crate) struct SmallFileMemory(Arc<Semaphore>);
+
+/// The content of an open file.
+#[derive(Debug)]
+pub(crate) struct HeldBytes {
+    bytes: Bytes,
+    /// How many of them the kernel has read into its page cache.
+    cached: AtomicU64,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl SmallFileMemory {
+    pub(crate) fn new(budget: &MemoryBudget) -> Self {
+        let bytes = usize::try_from(budget.total() / BUDGET_DIVISOR).unwrap_or(usize::MAX);
+        Self(Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))))
+    }
+}
+
+/// Returns the stored version that `draft` still reads from, if that is a small file.
+pub(crate) fn small_base(draft: &Draft) -> Option<FileStatus> {
+    let DataSource::Stored(file) = draft.source() else { return None };
+    Some(file.handle.status().clone()).filter(|it| (1..=SMALL_FILE_MAX).contains(&it.length))
+}
+
+impl Vfs {
+    /// Reads `file` into memory, if it is small.
+    pub(crate) async fn hold_if_small(&self, file: &OpenFile) -> Result<()> {
+        let Some(length) = self.length_to_hold(file) else { return Ok(()) };
+        let (filesystem, stored) =
+            (Arc::clone(self.namespace.filesystem()), Arc::clone(&file.stored));
+        let (permits, mut bytes) = (Arc::clone(&stored.read_permits), vec![0; length]);
+        // Cached data is served even while all permits wait for the store.
+        if permits.available_permits() == 0
+            && let Poll::Ready(Some(_)) =
+                poll!(Box::pin(filesystem.read_resident(&stored.handle, 0, &mut bytes)))
+        {
+            self.hold(file, bytes.into());
+            return Ok(());
+        }
+        let permit = waiting(Wait::Threads, permits.acquire_owned()).await;
+        let mut read = Box::pin(async move {
+            let _permit = permit;
+            filesystem.read_into(&stored.handle, 0, &mut bytes).await.map(|_| bytes)
+        });
+        // Every later poll may block on a disk.
+        let bytes = match poll!(&mut read) {
+            Poll::Ready(bytes) => bytes?,
+            Poll::Pending => {
+                let runtime = self.runtime.clone();
+                let reading = self.runtime.spawn_blocking(move || runtime.block_on(read));
+                let join_error = |error| Error::internal("read task failed").with_source(error);
+                waiting(Wait::Store, reading).await.map_err(join_error)??
+            }
+        };
+        self.hold(file, bytes.into());
+        Ok(())
+    }
+
+    fn length_to_hold(&self, file: &OpenFile) -> Option<usize> {
+        let length = file.handle().status().length;
+        let is_wanted = (1..=SMALL_FILE_MAX).contains(&length)
+            && file.held.get().is_none()
+            && file.copy.get().is_none()
+            && (self.namespace.filesystem().is_writable(&file.handle().path().mount)
+                || !self.inodes.has_pages(file.inode));
+        usize::try_from(length).ok().filter(|_| is_wanted)
+    }
+
+    /// Keeps the content of `file` until it is closed.
+    pub(crate) fn hold(&self, file: &OpenFile, bytes: Bytes) {
+        let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        if let Ok(memory) = Arc::clone(&self.small_files.0).try_acquire_many_owned(length) {
+            file.held.get_or_init(|| HeldBytes { bytes, cached: 0.into(), _memory: memory });
+        }
+    }
+
+    /// Returns a range of `file` if its content is held. `is_buffered` says whether the kernel will
+    /// cache it.
+    pub(crate) fn read_held(
+        &self,
+        file: &OpenFile,
+        (offset, size): (u64, usize),
+        is_buffered: bool,
+    ) -> Option<Bytes> {
+        let HeldBytes { bytes, cached, .. } = file.held.get()?;
+        let rest = usize::try_from(offset).ok().and_then(|it| bytes.get(it..)).unwrap_or_default();
+        let part = &rest[..rest.len().min(size)];
+        let length = if is_buffered { part.len() as u64 } else { 0 };
+        if cached.fetch_add(length, Ordering::Relaxed) + length >= bytes.len() as u64 {
+            self.inodes.set_has_pages(file.inode);
+        }
+        Some(bytes.slice_ref(part))
+    }
+}

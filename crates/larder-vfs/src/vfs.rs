@@ -1,0 +1,253 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state of a mounted file system, and what all of its operations share.
+
+use std::{
+    ffi::OsString,
+    path::PathBuf,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    time::SystemTime,
+};
+
+use larder_client::Filesystem;
+use larder_core::{Error, Path, Result};
+use larder_staging::{Drafts, Staging, mount_journal::MountJournal};
+use rustix::fs::StatVfs;
+use tokio::{runtime, sync::SetOnce};
+
+use crate::{
+    attribute::AttributeDefaults,
+    faults::DeclinedInodes,
+    inode::{Inode, InodeTable, ROOT},
+    io_modes::IoModes,
+    kernel::Kernel,
+    listing::OpenDirectory,
+    mount_changes::CachedMounts,
+    namespace::Namespace,
+    open_file::{DraftHandle, OpenFile},
+    open_retry::OpenRetries,
+    open_table::OpenTable,
+    pending_requests::PendingRequests,
+    read_permits::ReadPermits,
+    reopen::DormantFiles,
+    request::{Callers, Request, with_grant, with_request},
+    small_files::SmallFileMemory,
+    write_state::{
+        DirectoryTimes, EmptiedDirectories, OpenLinks, PendingChanges, RecentContentTypes,
+        ScanDetector, WritePermissionCache,
+    },
+};
+
+/// Maximum length of a file name on Linux.
+pub const NAME_LENGTH_MAX: usize = 255;
+
+/// The bit that marks the handle of a draft. Request numbers never reach it.
+pub(crate) const DRAFT_HANDLE_BASE: u64 = 1 << 62;
+
+/// All state of the mounted file system.
+#[derive(Debug)]
+pub struct Vfs {
+    pub(crate) namespace: Namespace,
+    pub(crate) callers: Callers,
+    pub(crate) journal: MountJournal,
+    /// The file system's device, as `major:minor`.
+    pub(crate) device: String,
+    /// Whether a previous process mounted the file system.
+    pub(crate) is_adopted: bool,
+    pub(crate) requests: PendingRequests,
+    /// Set once the directory renames of a previous process are completed or rolled back.
+    pub(crate) renames_recovered: SetOnce<()>,
+    pub(crate) defaults: AttributeDefaults,
+    pub(crate) read_permits: ReadPermits,
+    pub(crate) small_files: SmallFileMemory,
+    pub(crate) declined_inodes: DeclinedInodes,
+    pub(crate) inodes: InodeTable,
+    pub(crate) cached_mounts: CachedMounts,
+    pub(crate) kernel: Arc<dyn Kernel>,
+    pub(crate) files: OpenTable<OpenFile>,
+    pub(crate) open_retries: OpenRetries,
+    pub(crate) dormant: DormantFiles,
+    pub(crate) io_modes: IoModes,
+    pub(crate) listings: OpenTable<OpenDirectory>,
+    /// Files that are being written; `None` if no mount is writable.
+    pub(crate) drafts: Option<Arc<Drafts>>,
+    pub(crate) draft_handles: OpenTable<DraftHandle>,
+    pub(crate) runtime: runtime::Handle,
+    pub(crate) pending_changes: PendingChanges,
+    pub(crate) emptied: EmptiedDirectories,
+    pub(crate) open_links: OpenLinks,
+    pub(crate) write_permissions: WritePermissionCache,
+    pub(crate) directory_times: DirectoryTimes,
+    pub(crate) scan_detector: ScanDetector,
+    pub(crate) content_types: RecentContentTypes,
+    /// Whether read-only mounts also show symlinks, permissions and times.
+    pub(crate) always_show_posix: bool,
+    /// The mount that holds the trash, if configured.
+    pub(crate) trash: Option<String>,
+}
+
+/// What a file system is built from.
+#[derive(Debug)]
+pub struct VfsParts {
+    /// Larder's namespace.
+    pub filesystem: Arc<Filesystem>,
+    /// Runs the background work.
+    pub runtime: runtime::Handle,
+    /// The kernel's side of the mount.
+    pub kernel: Arc<dyn Kernel>,
+    /// Records what the next process needs to adopt the mount.
+    pub journal: MountJournal,
+    /// The mount's device, as `major:minor`.
+    pub device: String,
+    /// Whether the kernel's mount is `rw`.
+    pub is_writable: bool,
+    /// The mount time, if a previous process mounted the file system.
+    pub mounted: Option<SystemTime>,
+    /// The directory for written files. Without it, no mount is writable.
+    pub staging: Option<PathBuf>,
+    /// The access key whose rights apply to every program, whatever its user.
+    pub key: Option<Arc<str>>,
+    /// Whether read-only mounts also show symlinks, permissions and times.
+    pub always_show_posix: bool,
+    /// The mount that holds the trash, if configured.
+    pub trash: Option<String>,
+}
+
+/// A directory entry as the kernel identifies it.
+#[derive(Debug, Clone)]
+pub struct EntryName {
+    /// The inode number of the directory.
+    pub parent: u64,
+    /// The name in that directory.
+    pub name: OsString,
+}
+
+impl Vfs {
+    /// Creates a file system in which the kernel knows only the root. Call [`Vfs::recover`] or
+    /// [`Vfs::adopt`] next, and then [`Vfs::start`].
+    ///
+    /// # Errors
+    /// If the staging directory cannot be created.
+    pub fn new(parts: VfsParts) -> Result<Arc<Self>> {
+        let VfsParts { filesystem, runtime, kernel, journal, key, mounted, .. } = parts;
+        let open = |directory| Staging::open(directory, Arc::clone(&filesystem), runtime.clone());
+        let staging = parts.staging.map(open).transpose()?;
+        let staging = staging.map(|it| it.with_key(key.clone()).with_journal(journal.clone()));
+        let defaults = AttributeDefaults {
+            mounted: mounted.unwrap_or_else(|| filesystem.clock().now().to_system_time()),
+            uid: rustix::process::geteuid().as_raw(),
+            gid: rustix::process::getegid().as_raw(),
+            is_writable: parts.is_writable.into(),
+        };
+        Ok(Arc::new(Self {
+            namespace: Namespace::new(Arc::clone(&filesystem)),
+            device: parts.device,
+            is_adopted: mounted.is_some(),
+            requests: PendingRequests::new(journal.clone()),
+            renames_recovered: Default::default(),
+            defaults,
+            read_permits: Default::default(),
+            small_files: SmallFileMemory::new(filesystem.budget()),
+            declined_inodes: Default::default(),
+            inodes: InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune()),
+            cached_mounts: Default::default(),
+            files: Default::default(),
+            open_retries: OpenRetries::new(runtime.clone()),
+            dormant: DormantFiles::new(runtime.clone()),
+            io_modes: IoModes::new(Arc::clone(&kernel), journal.clone()),
+            listings: Default::default(),
+            drafts: staging.map(|it| Arc::new(Drafts::new(it))),
+            draft_handles: Default::default(),
+            pending_changes: Default::default(),
+            emptied: EmptiedDirectories::new(journal.clone()),
+            open_links: OpenLinks::new(journal.clone()),
+            write_permissions: Default::default(),
+            directory_times: DirectoryTimes::new(journal.clone()),
+            scan_detector: Default::default(),
+            content_types: Default::default(),
+            always_show_posix: parts.always_show_posix,
+            trash: parts.trash,
+            callers: Callers { filesystem, key },
+            kernel,
+            journal,
+            runtime,
+        }))
+    }
+
+    /// Returns when the file system was mounted.
+    pub fn mounted(&self) -> SystemTime {
+        self.defaults.mounted
+    }
+
+    /// Returns whether a previous process mounted the file system.
+    pub fn is_adopted(&self) -> bool {
+        self.is_adopted
+    }
+
+    /// Returns the files that are being written, or `None` without a staging directory.
+    pub fn drafts(&self) -> Option<&Arc<Drafts>> {
+        self.drafts.as_ref()
+    }
+
+    /// Returns whether the kernel's mount is `rw`.
+    pub fn is_mounted_writable(&self) -> bool {
+        self.defaults.is_writable()
+    }
+
+    /// Records that the kernel's mount has become `rw`, which changes all permissions.
+    pub fn set_mounted_writable(&self) {
+        self.defaults.is_writable.store(true, Ordering::Relaxed);
+        let numbers = self.inodes.find(|_| true).into_iter().map(|(number, _)| number);
+        numbers.chain([ROOT]).for_each(|number| self.kernel.expire_attributes(number));
+    }
+
+    /// Returns the space on the staging disk, if the file system is writable. A store's capacity is
+    /// unknown, but programs check for free space before they write.
+    pub fn space(&self) -> Option<StatVfs> {
+        self.drafts.as_ref().filter(|_| self.defaults.is_writable())?.staging.space().ok()
+    }
+
+    /// Records that the kernel has the reply to a mutation, and will not resend it.
+    pub fn answered(&self, request: Request) {
+        self.requests.end(request.id);
+    }
+
+    /// Runs `work` with the rights of the calling user.
+    pub(crate) async fn serve<T>(
+        &self,
+        request: Request,
+        work: Pin<&mut impl Future<Output = Result<T>>>,
+    ) -> Result<T> {
+        let work = with_request(request.id, with_grant(self.callers.grant(request.user), work));
+        match request.id.is_resent() {
+            true => Box::pin(self.requests.supervise(request.id, work)).await,
+            false => work.await,
+        }
+    }
+
+    /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.
+    pub(crate) fn is_writable(&self, path: &Path) -> bool {
+        self.drafts.is_some() && self.namespace.filesystem().is_writable(&path.mount)
+    }
+
+    /// Returns whether the mount of `path` shows symlinks, permissions and times.
+    pub(crate) fn shows_posix(&self, path: &Path) -> bool {
+        self.always_show_posix || self.is_writable(path)
+    }
+
+    /// Returns the directory path of an inode, or `None` for the root.
+    pub(crate) fn directory(&self, number: u64) -> Result<Option<Path>> {
+        match &*self.inode(number)? {
+            Inode::Root => Ok(None),
+            Inode::Directory(path) => Ok(Some(path.clone())),
+            Inode::File(..) | Inode::Draft(_) => Err(Error::not_a_directory("not a directory")),
+        }
+    }
+
+    pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
+        let inode = self.inodes.get(number);
+        inode.ok_or_else(|| {
+            Error::stale("the kernel requested an inode that it has already forgotten")
+        })
+    }
+}
