@@ -22,12 +22,14 @@ use crate::{
     drafts::Drafts,
     journal_field,
     mount_journal::{JournalField, Record, RecordKind},
+    phase::{Phase, PhaseRecord},
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
     staging::{Completeness, StagedFile, Staging},
 };
 
-/// A draft's state as the journal holds it. The fields are those of [`DraftState`].
+/// A draft's state as the journal holds it. The fields are those of [`DraftState`] and of its
+/// [`PhaseRecord`].
 #[derive(Debug)]
 struct DraftSnapshot {
     number: u64,
@@ -45,6 +47,7 @@ struct DraftSnapshot {
     metadata: ChangeCounter,
     recorded: Option<Completeness>,
     rewrite: RewriteMarks,
+    abandoned: Option<u64>,
     user: Option<u32>,
     since: SystemTime,
     is_linked: bool,
@@ -80,8 +83,8 @@ impl JournalField for Failures {
 
 journal_field!(struct DraftSnapshot {
     number, claim, path, staged, stat, attributes, stored, replaces, attempt, bytes, metadata,
-    recorded, rewrite, user, since, is_linked, is_retired, is_reserved, is_stored_uncertain,
-    is_being_created, location, failures,
+    recorded, rewrite, abandoned, user, since, is_linked, is_retired, is_reserved,
+    is_stored_uncertain, is_being_created, location, failures,
 });
 journal_field!(struct StatFields { length, permissions, modified });
 journal_field!(struct ChangeCounter { made, saved });
@@ -167,8 +170,9 @@ impl Drafts {
         let mut state = draft.lock();
         (state.stored, state.replaces, state.user) = (it.stored, it.replaces, it.user);
         (state.bytes, state.metadata, state.rewrite) = (it.bytes, it.metadata, it.rewrite);
-        (state.is_linked, state.is_retired) = (it.is_linked, it.is_retired);
-        (state.is_reserved, state.is_being_created) = (it.is_reserved, it.is_being_created);
+        let DraftSnapshot { abandoned, is_linked, is_retired, is_being_created, .. } = it;
+        state.phase = PhaseRecord { abandoned, is_linked, is_retired, is_being_created }.into();
+        state.is_reserved = it.is_reserved;
         (state.refusal, state.is_late) = (it.failures.refusal, it.failures.is_late);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
@@ -196,14 +200,14 @@ impl Draft {
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         let state = self.lock();
-        state.is_being_created && state.opens == 0 && !state.is_saved()
+        state.phase == Phase::Creating && state.opens == 0 && !state.is_saved()
     }
 
     /// Returns the path and the stored version that took the place of a retired draft.
     #[must_use]
     pub fn retired_version(&self) -> Option<(Path, FileStatus)> {
         let state = self.lock();
-        let status = state.stored.clone().filter(|_| state.is_retired && state.is_linked)?;
+        let status = state.stored.clone().filter(|_| state.phase == Phase::Stored)?;
         Some((state.path.clone(), status))
     }
 
@@ -220,6 +224,7 @@ impl Draft {
     }
 
     fn snapshot(&self, state: &DraftState) -> DraftSnapshot {
+        let PhaseRecord { abandoned, is_linked, is_retired, is_being_created } = state.phase.into();
         DraftSnapshot {
             number: self.number,
             claim: self.claim.get(),
@@ -240,11 +245,12 @@ impl Draft {
             rewrite: state.rewrite,
             user: state.user,
             since: state.progress.since,
-            is_linked: state.is_linked,
-            is_retired: state.is_retired,
+            abandoned,
+            is_linked,
+            is_retired,
             is_reserved: state.is_reserved,
             is_stored_uncertain: state.is_stored_uncertain,
-            is_being_created: state.is_being_created,
+            is_being_created,
             failures: Failures { refusal: state.refusal, is_late: state.is_late },
         }
     }
@@ -284,7 +290,7 @@ impl Staging {
             draft.recorded = None;
             if let Some(kept) = self.reopen(name, &self.kept_path(name, &draft.path))? {
                 draft.is_linked = false;
-                draft.rewrite.record_abandonment(draft.bytes.made);
+                draft.abandoned.get_or_insert(draft.bytes.made);
                 return Ok(DataSource::Staged(Arc::new(kept)));
             }
         }

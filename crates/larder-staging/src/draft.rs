@@ -24,6 +24,7 @@ use crate::{
     adoption::StateGuard,
     claim::Claim,
     mount_journal::Slot,
+    phase::{Event, Phase},
     progress::UploadProgress,
     refusal::WriteRefusal,
     rewrite::RewriteMarks,
@@ -116,10 +117,7 @@ impl ChangeCounter {
 #[derive(Debug)]
 pub(crate) struct DraftState {
     pub(crate) path: Path,
-    /// Whether `path` still resolves to this draft.
-    pub(crate) is_linked: bool,
-    /// Whether the draft has been retired, and is now a stored version.
-    pub(crate) is_retired: bool,
+    pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,
     /// The other attributes stored with the object.
@@ -155,8 +153,6 @@ pub(crate) struct DraftState {
     /// Whether the draft is reserved for an upcoming open.
     pub(crate) is_reserved: bool,
     is_saving_in_background: bool,
-    /// Whether the draft is a new file that no writer has closed yet.
-    pub(crate) is_being_created: bool,
     /// What the last save sent to the store, unless it is known to have succeeded.
     pub(crate) attempt: Option<StatFields>,
     /// The `attempt` of a previous process, until the store has been asked about it.
@@ -180,7 +176,7 @@ impl Draft {
         let source = DataSource::Staged(Arc::clone(&staged));
         let draft = Self::new(staging, path, source, stat, Attributes::default());
         let mut state = draft.lock();
-        (state.bytes.made, state.user, state.is_being_created) = (1, user_of(writer), true);
+        (state.bytes.made, state.user, state.phase) = (1, user_of(writer), Phase::Creating);
         if let Err(error) = draft.prepare_write(&mut state, 0..0) {
             staged.remove();
             return Err(error);
@@ -219,8 +215,7 @@ impl Draft {
         let location = staging.location_of(&path);
         let state = DraftState {
             path,
-            is_linked: true,
-            is_retired: false,
+            phase: Phase::Linked,
             source,
             stat,
             attributes,
@@ -242,7 +237,6 @@ impl Draft {
             writers: 0,
             is_reserved: false,
             is_saving_in_background: false,
-            is_being_created: false,
             attempt: None,
             inherited_attempt: None,
             slot: None,
@@ -266,7 +260,7 @@ impl Draft {
     /// Returns whether the draft has been retired, and is now an ordinary stored version.
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        self.lock().is_retired
+        self.lock().phase.is_retired()
     }
 
     /// Returns the draft's current path.
@@ -361,7 +355,7 @@ impl Draft {
     /// to something else.
     pub fn open(&self, access: OpenMode) -> Result<()> {
         let mut state = self.lock();
-        if state.is_retired || state.is_abandoned() {
+        if state.phase.is_retired() || state.phase.is_abandoned() {
             return Err(Error::stale("the file is no longer being written"));
         }
         state.is_reserved = false;
@@ -374,8 +368,8 @@ impl Draft {
     /// read mode. Returns `false` if the draft has already ended ([`Draft::retire`]).
     pub fn hold(&self) -> bool {
         let mut state = self.lock();
-        state.opens += u32::from(!state.is_retired);
-        !state.is_retired
+        state.opens += u32::from(!state.phase.is_retired());
+        !state.phase.is_retired()
     }
 
     /// Unregisters an open, and returns whether it was the last one.
@@ -383,7 +377,9 @@ impl Draft {
         let mut state = self.lock();
         state.opens = state.opens.saturating_sub(1);
         state.writers = state.writers.saturating_sub(u32::from(access == OpenMode::Write));
-        state.is_being_created &= access == OpenMode::Read;
+        if access == OpenMode::Write {
+            state.phase.apply(Event::Close);
+        }
         if state.writers == 0 && !state.is_incomplete() {
             state.refusal = None;
         }
@@ -420,20 +416,19 @@ impl Draft {
     pub fn retire(&self) -> Option<Option<(Path, FileStatus)>> {
         let mut state = self.lock();
         let is_over = state.opens == 0 && !state.is_reserved && state.is_saved();
-        if !is_over || state.is_retired {
+        if !is_over || state.phase.is_retired() {
             return None;
         }
-        state.is_retired = true;
+        state.phase.apply(Event::Retire);
         state.remove_staged();
-        let version = state.stored.clone().filter(|_| state.is_linked);
+        let version = state.stored.clone().filter(|_| state.phase.is_linked());
         Some(version.map(|status| (state.path.clone(), status)))
     }
 
     /// Unlinks the draft from its path. Programs that have it open can keep using it.
     pub fn detach(&self) {
         let mut state = self.lock();
-        state.is_linked = false;
-        state.remove_staged();
+        state.unlink();
     }
 
     /// Detaches the draft, unless it is active. Returns whether it did.
@@ -442,8 +437,7 @@ impl Draft {
         if state.is_active() {
             return false;
         }
-        state.is_linked = false;
-        state.remove_staged();
+        state.unlink();
         true
     }
 
@@ -460,8 +454,7 @@ impl Draft {
         if state.opens > 0 || state.is_saved() || !put_aside(staged, &state.path) {
             return false;
         }
-        state.is_linked = false;
-        state.remove_staged();
+        state.unlink();
         true
     }
 }
@@ -472,7 +465,7 @@ impl DraftState {
     }
 
     pub(crate) fn is_saved(&self) -> bool {
-        !self.is_linked || (self.bytes.are_saved() && self.metadata.are_saved())
+        !self.phase.is_linked() || (self.bytes.are_saved() && self.metadata.are_saved())
     }
 
     /// Returns the attributes to store, including permissions and modification time.
@@ -484,9 +477,15 @@ impl DraftState {
         attributes
     }
 
+    /// Takes the draft's name, and discards its staged data once no program has it open.
+    pub(crate) fn unlink(&mut self) {
+        self.phase.apply(Event::Unlink);
+        self.remove_staged();
+    }
+
     /// Removes the staged file's record. The data is removed too, unless the draft is open: a
     /// process that adopts the mount must be able to reopen it.
-    pub(crate) fn remove_staged(&mut self) {
+    fn remove_staged(&mut self) {
         self.recorded = None;
         self.streaming.disable();
         match &self.source {

@@ -153,7 +153,7 @@ impl Draft {
         }
         let staged = Arc::clone(staged);
         self.record_change(state);
-        if state.is_linked && state.recorded != Some(Completeness::Part) {
+        if state.phase.is_linked() && state.recorded != Some(Completeness::Part) {
             staged.put_record(&self.record(state, Completeness::Part))?;
             state.recorded = Some(Completeness::Part);
         }

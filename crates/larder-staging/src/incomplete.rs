@@ -42,7 +42,7 @@ impl DraftState {
     /// refusal alone leaves the previous content, which is whole. A removed file has no record of
     /// that, and may still be written to its hard links.
     pub(crate) fn is_incomplete(&self) -> bool {
-        let is_partial = self.recorded == Some(Completeness::Part) || !self.is_linked;
+        let is_partial = self.recorded == Some(Completeness::Part) || !self.phase.is_linked();
         self.refusal.is_some() && is_partial && !self.bytes.are_saved()
     }
 

@@ -25,7 +25,7 @@ impl Draft {
     /// Returns the precondition of a late upload, or `None` if the next upload is not one. A claim
     /// to an unused name has a precondition of its own.
     pub(crate) fn late_precondition(&self, state: &DraftState) -> Option<Precondition> {
-        let has_data = state.is_linked && !state.bytes.are_saved();
+        let has_data = state.phase.is_linked() && !state.bytes.are_saved();
         (state.is_late && has_data && self.claim.get() == ClaimState::Overwrite)
             .then(|| state.base().cloned().map_or(Precondition::Absent, Precondition::Matches))
     }

@@ -14,8 +14,9 @@
 //! one new version on `fsync` and `close`. Until then, lookups on this mount return the draft, with
 //! its data and locks, and all other clients see the stored version.
 //!
-//! `staging` manages the directory on local disk. `draft` represents one file, and `drafts` indexes
-//! the drafts by path. `claim` creates a draft exclusively, `edit` modifies it and `save` stores it
+//! `staging` manages the directory on local disk. `draft` represents one file, `phase` its life
+//! cycle, and `drafts` indexes the drafts by path.
+//! `claim` creates a draft exclusively, `edit` modifies it and `save` stores it
 //! with an `upload`. `download` stages a stored version. A draft that has refused a write is
 //! `incomplete`, and one whose save has failed is `late`; neither replaces a newer or whole file.
 //! `directory_rename` renames directories, and `journal` makes those renames crash-safe. `kept`
@@ -51,6 +52,7 @@ mod key_directories;
 mod late;
 pub mod mount_journal;
 mod own_upload;
+mod phase;
 mod progress;
 mod purge;
 mod recover;

@@ -15,11 +15,11 @@ use larder_core::{Attributes, Error, Result};
 use crate::{
     draft::{DataSource, Draft, DraftState},
     journal_field,
+    phase::{Event, Phase},
     staging::Completeness,
 };
 
-/// Records when a draft was last truncated, interrupted and abandoned, as values of its data change
-/// counter.
+/// Records when a draft was last truncated and interrupted, as values of its data change counter.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RewriteMarks {
     /// When the draft was last truncated below its stored length.
@@ -27,17 +27,9 @@ pub(crate) struct RewriteMarks {
     /// When the writer was killed. A later write shows that another program is still writing the
     /// file.
     interrupted: Option<u64>,
-    abandoned: Option<u64>,
 }
 
-journal_field!(struct RewriteMarks { truncated, interrupted, abandoned });
-
-impl RewriteMarks {
-    /// Records that the draft was abandoned after `made` changes, unless that is known already.
-    pub(crate) fn record_abandonment(&mut self, made: u64) {
-        self.abandoned.get_or_insert(made);
-    }
-}
+journal_field!(struct RewriteMarks { truncated, interrupted });
 
 impl Draft {
     /// Returns whether the draft discards stored data and has not been closed or synced since.
@@ -79,7 +71,7 @@ impl Draft {
         let DataSource::Staged(staged) = &state.source else { return false };
         let reason = match state.is_interrupted() {
             true => "the program that was rewriting it was killed",
-            false if state.is_linked && state.is_incomplete() => "a write to it failed",
+            false if state.phase.is_linked() && state.is_incomplete() => "a write to it failed",
             false => return false,
         };
         // A failed move is logged. The draft must not be uploaded either way.
@@ -96,16 +88,16 @@ impl Draft {
         if state.writers > 0 || state.is_saved() || !state.progress.is_refused() {
             return false;
         }
-        state.is_linked = false;
-        state.remove_staged();
-        state.rewrite.abandoned = Some(state.bytes.made);
+        let made = state.bytes.made;
+        state.unlink();
+        state.mark_abandoned(made);
         true
     }
 
     /// Returns whether the draft was discarded or kept aside.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
-        self.lock().is_abandoned()
+        self.lock().phase.is_abandoned()
     }
 }
 
@@ -120,18 +112,14 @@ impl DraftState {
 
     /// Unlinks a draft that was kept aside. Saves fail if it has had more than `made` changes.
     pub(crate) fn mark_abandoned(&mut self, made: u64) {
-        (self.is_linked, self.recorded) = (false, None);
+        self.phase.apply(Event::Abandon(made));
+        self.recorded = None;
         self.streaming.disable();
-        self.rewrite.abandoned = Some(made);
-    }
-
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.rewrite.abandoned.is_some()
     }
 
     /// Fails if data was written after the draft was abandoned, since it will never be uploaded.
     pub(crate) fn check_not_abandoned(&self) -> Result<()> {
-        if self.rewrite.abandoned.is_some_and(|made| made < self.bytes.made) {
+        if matches!(self.phase, Phase::Abandoned(made) if made < self.bytes.made) {
             return Err(Error::unavailable(format!(
                 "{} was kept aside instead of being uploaded; `larder status` shows why and where",
                 self.path

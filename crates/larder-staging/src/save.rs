@@ -89,14 +89,14 @@ impl Draft {
     /// Returns whether the draft has data that the store lacks.
     pub fn has_unsaved_data(&self) -> bool {
         let state = self.lock();
-        state.is_linked && !state.bytes.are_saved()
+        state.phase.is_linked() && !state.bytes.are_saved()
     }
 
     /// Returns whether the draft has been closed or synced, but the store still lacks its data.
     pub fn is_pending(&self) -> bool {
         let state = self.lock();
         let is_finished = state.writers == 0 || state.recorded == Some(Completeness::Whole);
-        is_finished && state.is_linked && !state.bytes.are_saved()
+        is_finished && state.phase.is_linked() && !state.bytes.are_saved()
     }
 
     /// Returns whether the only unsaved changes are permissions or the modification time.

@@ -37,7 +37,7 @@ impl Draft {
     pub(crate) fn stream_written(&self, state: &mut DraftState, bytes: &Range<u64>) {
         let streaming = &mut state.streaming;
         let is_small = bytes.end <= PART_SIZE && streaming.parts.is_none();
-        if is_small || streaming.is_disabled || !state.is_linked {
+        if is_small || streaming.is_disabled || !state.phase.is_linked() {
             return;
         }
         let new = || SharedParts::new(PartTable::new(Layout::Growing));
