@@ -41,11 +41,13 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::CrossDevice => (Errno::EXDEV, "EXDEV"),
         Refusal::NotPermitted => (Errno::EPERM, "EPERM"),
         Refusal::TooManyLinks => (Errno::EMLINK, "EMLINK"),
+        Refusal::Busy => (Errno::ETXTBSY, "ETXTBSY"),
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
         Refusal::Interrupted => (INTERRUPTED.errno, INTERRUPTED.name),
     };
-    let logging = if refusal == Refusal::NoSpace { ErrorLogging::Log } else { ErrorLogging::Skip };
+    let is_logged = matches!(refusal, Refusal::NoSpace | Refusal::Busy);
+    let logging = if is_logged { ErrorLogging::Log } else { ErrorLogging::Skip };
     (ErrnoCode { errno, name }, logging)
 }
 

@@ -52,6 +52,7 @@ struct DraftSnapshot {
     since: SystemTime,
     is_linked: bool,
     is_retired: bool,
+    /// Ignored, and written as `false`.
     is_reserved: bool,
     is_stored_uncertain: bool,
     is_being_created: bool,
@@ -172,7 +173,6 @@ impl Drafts {
         (state.bytes, state.metadata, state.rewrite) = (it.bytes, it.metadata, it.rewrite);
         let DraftSnapshot { abandoned, is_linked, is_retired, is_being_created, .. } = it;
         state.phase = PhaseRecord { abandoned, is_linked, is_retired, is_being_created }.into();
-        state.is_reserved = it.is_reserved;
         (state.refusal, state.is_late) = (it.failures.refusal, it.failures.is_late);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
@@ -200,7 +200,7 @@ impl Draft {
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         let state = self.lock();
-        state.phase == Phase::Creating && state.opens == 0 && !state.is_saved()
+        state.phase == Phase::Creating && state.writers == 0 && !state.is_saved()
     }
 
     /// Returns the path and the stored version that took the place of a retired draft.
@@ -248,7 +248,7 @@ impl Draft {
             abandoned,
             is_linked,
             is_retired,
-            is_reserved: state.is_reserved,
+            is_reserved: false,
             is_stored_uncertain: state.is_stored_uncertain,
             is_being_created,
             failures: Failures { refusal: state.refusal, is_late: state.is_late },

@@ -67,7 +67,7 @@ pub enum OpenMode {
 pub enum SaveTrigger {
     /// A program closed or synced the file, so its content is complete.
     Program,
-    /// A background save of a closed file. It is skipped if the file has been reopened, because a
+    /// A background save of a closed file. It is skipped if the file has a writer again, because a
     /// write may be in progress.
     Background,
 }
@@ -150,8 +150,6 @@ pub(crate) struct DraftState {
     pub(crate) user: Option<u32>,
     pub(crate) opens: u32,
     pub(crate) writers: u32,
-    /// Whether the draft is reserved for an upcoming open.
-    pub(crate) is_reserved: bool,
     is_saving_in_background: bool,
     /// What the last save sent to the store, unless it is known to have succeeded.
     pub(crate) attempt: Option<StatFields>,
@@ -185,11 +183,11 @@ impl Draft {
         Ok(draft)
     }
 
-    /// Creates a draft from a stored version that is about to be written. `number` is the version's
-    /// inode number, if the draft takes it over.
+    /// Creates a draft from a stored version that is about to be written. It takes over the
+    /// version's inode `number`, and starts out [held](Draft::hold).
     pub fn from_stored(
         staging: &Arc<Staging>,
-        number: Option<u64>,
+        number: u64,
         file: StoredFile,
         status: FileStatus,
         stat: StatFields,
@@ -198,9 +196,9 @@ impl Draft {
         let attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         let source = DataSource::Stored(Arc::new(file));
         let mut draft = Self::new(staging, path, source, stat, attributes);
-        draft.number = number.unwrap_or(draft.number);
+        draft.number = number;
         let mut state = draft.lock();
-        (state.stored, state.is_reserved) = (Some(status), true);
+        (state.stored, state.opens) = (Some(status), 1);
         drop(state);
         draft
     }
@@ -235,7 +233,6 @@ impl Draft {
             user: None,
             opens: 0,
             writers: 0,
-            is_reserved: false,
             is_saving_in_background: false,
             attempt: None,
             inherited_attempt: None,
@@ -263,6 +260,11 @@ impl Draft {
         self.lock().phase.is_retired()
     }
 
+    /// Returns whether the draft's path is still its own, because it was not removed or abandoned.
+    pub fn is_linked(&self) -> bool {
+        self.lock().phase.is_linked()
+    }
+
     /// Returns the draft's current path.
     #[must_use]
     pub fn path(&self) -> Path {
@@ -286,10 +288,10 @@ impl Draft {
         self.lock().stored.as_ref().map(|status| status.version.clone())
     }
 
-    /// Returns the stored version if it has the draft's bytes, and no open for writing is expected.
+    /// Returns the stored version if it has the draft's bytes.
     pub fn saved_version(&self) -> Option<FileStatus> {
         let state = self.lock();
-        let is_saved = state.bytes.are_saved() && !state.is_stored_uncertain && !state.is_reserved;
+        let is_saved = state.bytes.are_saved() && !state.is_stored_uncertain;
         is_saved.then(|| state.stored.clone()).flatten()
     }
 
@@ -325,8 +327,8 @@ impl Draft {
         self.update_record(&mut state)
     }
 
-    /// Returns whether the draft takes precedence over the stored version, because it has a writer,
-    /// a reservation or unsaved changes.
+    /// Returns whether the draft takes precedence over the stored version, because it has a writer
+    /// or unsaved changes.
     pub fn is_active(&self) -> bool {
         self.lock().is_active()
     }
@@ -358,7 +360,6 @@ impl Draft {
         if state.phase.is_retired() || state.phase.is_abandoned() {
             return Err(Error::stale("the file is no longer being written"));
         }
-        state.is_reserved = false;
         state.opens += 1;
         state.writers += u32::from(access == OpenMode::Write);
         Ok(())
@@ -372,7 +373,7 @@ impl Draft {
         !state.phase.is_retired()
     }
 
-    /// Unregisters an open, and returns whether it was the last one.
+    /// Unregisters an open, and returns whether the draft may now need to be saved or retired.
     pub fn close(&self, access: OpenMode) -> bool {
         let mut state = self.lock();
         state.opens = state.opens.saturating_sub(1);
@@ -383,13 +384,13 @@ impl Draft {
         if state.writers == 0 && !state.is_incomplete() {
             state.refusal = None;
         }
-        state.opens == 0
+        state.writers == 0 && (state.opens == 0 || access == OpenMode::Write || !state.is_saved())
     }
 
-    /// Returns whether the draft is closed and has unsaved changes.
+    /// Returns whether the draft has no writer and has unsaved changes.
     pub(crate) fn is_closed_unsaved(&self) -> bool {
         let state = self.lock();
-        state.opens == 0 && !state.is_saved()
+        state.writers == 0 && !state.is_saved()
     }
 
     /// Marks a background save as running. Returns `false` if one is already running.
@@ -402,20 +403,15 @@ impl Draft {
         self.lock().is_saving_in_background = false;
     }
 
-    /// Cancels the reservation for an upcoming open.
-    pub fn cancel_reservation(&self) {
-        self.lock().is_reserved = false;
-    }
-
     /// Ends a draft that is no longer needed: deletes its staged data and rejects further opens.
     ///
     /// Returns:
-    /// - `None`, without any effect, if the draft is open, reserved, unsaved or has already ended.
+    /// - `None`, without any effect, if the draft is open, unsaved or has already ended.
     /// - `Some(Some(_))` with the path and stored version that take the draft's place.
     /// - `Some(None)` if the file was removed.
     pub fn retire(&self) -> Option<Option<(Path, FileStatus)>> {
         let mut state = self.lock();
-        let is_over = state.opens == 0 && !state.is_reserved && state.is_saved();
+        let is_over = state.opens == 0 && state.is_saved();
         if !is_over || state.phase.is_retired() {
             return None;
         }
@@ -431,18 +427,8 @@ impl Draft {
         state.unlink();
     }
 
-    /// Detaches the draft, unless it is active. Returns whether it did.
-    pub fn detach_unless_active(&self) -> bool {
-        let mut state = self.lock();
-        if state.is_active() {
-            return false;
-        }
-        state.unlink();
-        true
-    }
-
     /// Keeps the data aside instead of uploading it, and detaches the draft. Returns `false` if the
-    /// draft is open or saved, or its data cannot be moved.
+    /// draft has a writer or is saved, or its data cannot be moved.
     pub fn keep_aside(&self, reason: &str) -> bool {
         self.give_up(|staged, path| staged.keep_aside(path, reason).is_some())
     }
@@ -451,7 +437,7 @@ impl Draft {
     pub(crate) fn give_up(&self, put_aside: impl FnOnce(&StagedFile, &Path) -> bool) -> bool {
         let mut state = self.lock();
         let DataSource::Staged(staged) = &state.source else { return false };
-        if state.opens > 0 || state.is_saved() || !put_aside(staged, &state.path) {
+        if state.writers > 0 || state.is_saved() || !put_aside(staged, &state.path) {
             return false;
         }
         state.unlink();
@@ -461,7 +447,7 @@ impl Draft {
 
 impl DraftState {
     fn is_active(&self) -> bool {
-        self.writers > 0 || self.is_reserved || !self.is_saved()
+        self.writers > 0 || !self.is_saved()
     }
 
     pub(crate) fn is_saved(&self) -> bool {

@@ -200,7 +200,7 @@ impl DraftState {
     /// complete.
     pub(crate) fn is_completed_by(&self, trigger: SaveTrigger) -> bool {
         let is_part = self.recorded.is_some_and(|extent| extent != Completeness::Whole);
-        let is_finished = trigger == SaveTrigger::Program || self.opens == 0;
+        let is_finished = trigger == SaveTrigger::Program || self.writers == 0;
         is_part && is_finished && !self.bytes.are_saved() && !self.is_incomplete()
     }
 

@@ -77,7 +77,7 @@ impl Draft {
         let waits_for = match next_try {
             _ if progress.upload_length.is_some() => WaitingState::Sending,
             Some(_) => WaitingState::Refused,
-            None if state.opens > 0 => WaitingState::Open,
+            None if state.writers > 0 => WaitingState::Open,
             None if progress.next_attempt.is_none() => WaitingState::Refused,
             None => WaitingState::Queued,
         };

@@ -136,7 +136,7 @@ impl Drafts {
         // Programs may have renamed or saved the draft since it was recovered.
         let record = draft.record(&draft.lock(), Completeness::Whole);
         let path = &record.path;
-        if !draft.is_open() && !draft.is_closed_unsaved() {
+        if draft.has_no_writer() && !draft.is_closed_unsaved() {
             // A program has already saved the file.
             draft.end_background_save();
             return RecoveryAction::Upload;

@@ -300,11 +300,11 @@ impl Draft {
 }
 
 impl DraftState {
-    /// Returns whether there is something to upload. A background save skips a file that has been
-    /// reopened, because a write may be in progress.
+    /// Returns whether there is something to upload. A background save skips a file that has a
+    /// writer again, because a write may be in progress.
     fn is_due(&self, purpose: Purpose<'_>) -> bool {
         let is_background = matches!(purpose, Purpose::Save(SaveTrigger::Background));
-        !(self.is_saved() || (is_background && self.opens > 0))
+        !(self.is_saved() || (is_background && self.writers > 0))
     }
 }
 

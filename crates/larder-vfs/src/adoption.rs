@@ -20,9 +20,9 @@ use rustix::fs::Access;
 use tokio::runtime;
 
 use crate::{
+    handles::{DraftHandle, DraftHandleRecord},
     inode::{Inode, RestoredDrafts},
     listing::OpenDirectory,
-    open_file::{DraftHandle, DraftHandleRecord},
     request::Request,
     vfs::Vfs,
 };
@@ -63,7 +63,7 @@ impl Vfs {
         self.inodes.restore(records, &drafts)?;
         self.discover_snapshots(runtime);
         crate::mount_changes::restore(self, records.take(RecordKind::Location))?;
-        self.restore_files(records)?;
+        self.files.restore(records)?;
         for record in records.take(RecordKind::DraftHandle) {
             self.restore_draft_handle(record, &drafts)?;
         }
@@ -83,7 +83,6 @@ impl Vfs {
         let recovery = recovery.transpose()?;
         emptied.into_iter().for_each(|directory| self.schedule_marker(directory));
         for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
-            self.expire_reservation(&draft);
             if draft.has_no_writer() {
                 runtime.spawn(Arc::clone(self).finalize(draft));
             }
@@ -98,7 +97,7 @@ impl Vfs {
 
     fn restore_drafts(&self, records: Vec<Record>) -> Result<RestoredDrafts> {
         let Some(drafts) = &self.drafts else { return Ok(HashMap::new()) };
-        let restore = |record| drafts.restore(record, |mount| self.read_permits.for_mount(mount));
+        let restore = |record| drafts.restore(record, |mount| self.files.permits.for_mount(mount));
         records.into_iter().map(|record| Ok((record.key, restore(record)?))).collect()
     }
 
@@ -123,11 +122,10 @@ impl Vfs {
 
     /// Makes the inode of a restored draft refer to it, and completes the step that the previous
     /// process was taking.
-    fn reattach(&self, draft: &Arc<Draft>) {
+    fn reattach(self: &Arc<Self>, draft: &Arc<Draft>) {
         if draft.is_retired() {
             return;
         }
-        self.io_modes.begin_writing(draft.number);
         if draft.is_unconfirmed() {
             self.discard_draft(draft);
         } else if draft.has_no_writer() {
@@ -136,6 +134,9 @@ impl Vfs {
         let at_path = self.drafts.as_ref().and_then(|drafts| drafts.get(&draft.path()));
         if at_path.is_some_and(|it| Arc::ptr_eq(&it, draft)) {
             self.inodes.rebind(draft.number, Inode::Draft(Arc::clone(draft)));
+        }
+        if self.inodes.is_current(draft.number, &Inode::Draft(Arc::clone(draft))) {
+            self.files.share(self, draft);
         }
     }
 

@@ -166,6 +166,19 @@ pub(crate) struct InodeTable {
     prune_cursor: Mutex<PruneCursor>,
 }
 
+/// Keeps the number of an inode from changing before the kernel knows it.
+#[derive(Debug)]
+pub(crate) struct InodeReference {
+    table: Arc<InodeTable>,
+    pub(crate) number: u64,
+}
+
+impl Drop for InodeReference {
+    fn drop(&mut self) {
+        self.table.forget(self.number, 1);
+    }
+}
+
 #[derive(Debug)]
 struct InodeEntry {
     // Drop order matters: the record must not outlive that of a draft which it refers to.
@@ -282,6 +295,16 @@ impl InodeTable {
             self.set_alias(inode.number(), number);
         }
         number
+    }
+
+    /// Like [`Self::remember`], until the result is dropped.
+    pub(crate) fn reference(self: &Arc<Self>, inode: &Inode) -> InodeReference {
+        InodeReference { table: Arc::clone(self), number: self.remember(inode) }
+    }
+
+    /// Returns whether `number` refers to `inode`, and is the number that its lookup returns.
+    pub(crate) fn is_current(&self, number: u64, inode: &Inode) -> bool {
+        self.number(inode) == number && self.get(number).is_some_and(|it| it.is_same(inode))
     }
 
     /// Returns the number that the kernel uses, or would use, for `inode`.
@@ -401,6 +424,14 @@ impl InodeTable {
         if matches!(inode, Inode::Draft(draft) if draft.number == number && draft.is_retired()) {
             entry.set_lookups(entry.lookups + 1);
             return true;
+        }
+        // A lookup that overlapped with the start of the draft has added its stored version.
+        if let (Inode::File(path, status), Inode::Draft(draft)) = (&*entry.inode, inode)
+            && draft.number == number
+            && (draft.path(), draft.stored().as_ref()) == (path.clone(), Some(&status.version))
+        {
+            entry.inode = Arc::new(inode.clone());
+            entry.write(&self.journal, number);
         }
         if !entry.inode.is_same(inode) {
             return false;

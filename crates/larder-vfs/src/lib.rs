@@ -17,9 +17,9 @@
 //! - **Every open applies the mount's freshness rule** (a local lookup if the cache is warm). If
 //!   the file has changed since its name was looked up, the open returns `ESTALE` and the kernel
 //!   transparently repeats the lookup and opens the new inode.
-//! - **A file that is being written is also one inode**, from the first open for writing to the
-//!   last close. Its data is staged on local disk and uploaded on `fsync` and `close`, which wait
-//!   for the upload. The inode then refers to the new version.
+//! - **A file that is written on this mount keeps its inode**, so all descriptors share its data,
+//!   mappings and locks. Its data is staged on local disk and uploaded on `fsync` and `close`.
+//!   After the last close, the inode refers to the new version.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
 //!   caches no files, and directories for a second, because it prunes no name that is in use.
@@ -35,39 +35,33 @@ mod adoption;
 mod attribute;
 mod authorization;
 mod changes;
-mod faults;
+mod handles;
 mod inode;
-mod io_modes;
 mod kernel;
 mod listing;
 mod lookup;
 mod mount_changes;
 mod namespace;
 mod open;
-mod open_file;
 mod open_retry;
-mod open_table;
 mod pending_requests;
 mod process;
 mod read;
-mod read_permits;
 mod readdir;
 mod refusal;
-mod reopen;
 mod request;
-mod small_files;
 mod vfs;
 mod write_state;
 mod xattr;
 
 pub use attribute::{Entry, InodeKind, Stat};
 pub use changes::{AttributeChanges, WriteArgs};
+pub use handles::WAITING_READS_MAX;
 pub use inode::ROOT;
 pub use kernel::Kernel;
 pub use open::Opened;
 pub use pending_requests::RequestId;
 pub use read::{ReadArgs, ReadSource, StoredRead};
-pub use read_permits::WAITING_READS_MAX;
 pub use readdir::ReaddirPage;
 pub use refusal::Refusal;
 pub use request::{Request, ignores_modes, with_cancellation};

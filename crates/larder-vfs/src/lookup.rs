@@ -10,8 +10,8 @@ use crate::{
     attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
     changes::too_long,
     inode::{Inode, abandoned},
-    mount_changes::unmounted,
     namespace::ResolvedEntry,
+    refusal::unmounted,
     request::Request,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };

@@ -15,7 +15,7 @@ use std::{
 };
 
 use larder_client::{MountChange, MountListener, MountRecord, directory};
-use larder_core::{Error, MountName, Result};
+use larder_core::{MountName, Result};
 use larder_staging::{
     journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
@@ -99,11 +99,6 @@ impl MountListener for Vfs {
             Err(_) => cached.remove(mount),
         };
     }
-}
-
-/// Returns the error for a file of a mount that is gone. It makes the kernel repeat the lookup.
-pub(crate) fn unmounted() -> Error {
-    Error::stale("the mount was removed or points to another store")
 }
 
 impl Vfs {

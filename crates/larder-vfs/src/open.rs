@@ -4,25 +4,24 @@
 //! A handle's number is the number of the request that opened it. So it is unique across all the
 //! processes that serve a mount, and a resent request finds the handle that it has opened already.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use larder_client::{FileHandle, ReadMedium};
-use larder_core::{ErrorKind, Result};
-use larder_staging::OpenMode;
+use larder_client::ReadMedium;
+use larder_core::{Error, Result};
+use larder_staging::{Draft, OpenMode};
 use rustix::fs::OFlags;
 
 use crate::{
     attribute::Entry,
     authorization::EntryAction,
     changes::IfExists,
+    handles::{
+        ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, DraftHold, PendingOpen, has_small_base,
+    },
     inode::Inode,
-    io_modes,
-    open_file::{DraftHandle, DraftHold, OpenFile, PendingOpen},
-    open_retry::is_read_only,
+    open_retry::{is_outdated, is_read_only},
     request::{Request, with_grant},
-    small_files::small_base,
-    vfs::{DRAFT_HANDLE_BASE, EntryName, Vfs},
-    write_state::ChangeCount,
+    vfs::{EntryName, Vfs},
 };
 
 /// An open file.
@@ -55,10 +54,7 @@ impl Vfs {
         }
         let opened = self.serve(request, pin!(self.open_inode(request, number, flags))).await;
         self.finish_retry(request, number);
-        if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
-            self.expect_retry(request, number, flags);
-        }
-        opened
+        opened.map_err(|error| self.retry_if_stale(error, request, (number, flags)))
     }
 
     /// Creates a file with the permissions `mode`, and opens it for writing.
@@ -88,20 +84,16 @@ impl Vfs {
         });
         let (handle, draft) = self.serve(request, create).await?;
         let opened = opened_draft(handle, OpenMode::Write, self.keeps_cache(draft.number));
-        let entry = self.new_entry(request, &Inode::Draft(draft));
+        let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&draft)));
         self.finish_retry(request, entry.stat.inode);
         Ok((entry, opened))
     }
 
     /// Closes a handle, after its last descriptor and mapping are gone.
     pub fn release(self: &Arc<Self>, handle: u64) {
-        if let Some(file) = self.files.remove(handle) {
-            file.record.remove();
-            self.io_modes.release(file.inode);
-        } else if let Some(inode) = self.dormant.remove(handle) {
-            self.io_modes.release(inode);
-        } else if let Some(settling) = self.close_draft(handle) {
-            self.runtime.spawn(settling);
+        match handle < DRAFT_HANDLE_BASE {
+            true => self.files.release(handle),
+            false => self.release_draft(handle),
         }
     }
 
@@ -112,8 +104,8 @@ impl Vfs {
         if let Some(handle) = self.repeated_draft_handle(request) {
             return Some(opened_draft(handle.number, handle.access, false));
         }
-        let backing = self.io_modes.backing(inode).map(|backing| backing.id);
-        (self.dormant.contains(handle) || self.files.get(handle).is_ok()).then_some(Opened {
+        let backing = self.files.io_modes.backing(inode).map(|backing| backing.id);
+        self.files.get(handle).is_ok().then_some(Opened {
             handle,
             needs_flush: false,
             keeps_cache: false,
@@ -133,27 +125,33 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<Opened> {
         let grant = self.authorize_open(request, number, flags)?;
-        let access = if is_read_only(flags) { OpenMode::Read } else { OpenMode::Write };
+        if !is_read_only(flags) {
+            let draft = Box::pin(with_grant(grant.clone(), self.draft_of(number))).await?;
+            let handle = self.open_draft(&draft, OpenMode::Write, request, grant)?;
+            return Ok(opened_draft(handle, OpenMode::Write, self.keeps_cache(number)));
+        }
         if let Inode::Draft(draft) = &*self.inode(number)? {
-            if let Some(_hold) = DraftHold::new(self, draft) {
-                if access == OpenMode::Read && small_base(draft).is_some() {
-                    // After any other error, such as a full disk, reads still go to the store.
-                    let staged = Box::pin(draft.preserve()).await;
-                    staged.or_else(
-                        |it| if it.kind() == ErrorKind::Stale { Err(it) } else { Ok(()) },
-                    )?;
-                }
-                let handle = self.open_draft(draft, access, request, grant)?;
-                return Ok(opened_draft(handle, access, self.keeps_cache(number)));
+            if let Some(draft) = Box::pin(self.hold_to_read(draft)).await? {
+                let handle = self.open_draft(&draft, OpenMode::Read, request, grant)?;
+                return Ok(opened_draft(handle, OpenMode::Read, self.keeps_cache(number)));
             }
             self.release_inode(draft);
         }
-        if access == OpenMode::Read {
-            return self.open_stored(request, number, flags).await;
+        self.open_stored(request, number, flags).await
+    }
+
+    /// Holds a draft for a reader, unless it is retired. A small one is staged, so that it cannot
+    /// go stale.
+    pub(crate) async fn hold_to_read(
+        self: &Arc<Self>,
+        draft: &Arc<Draft>,
+    ) -> Result<Option<DraftHold>> {
+        let hold = DraftHold::new(self, draft);
+        if hold.is_some() && has_small_base(draft) {
+            // After any other error, such as a full disk, reads still go to the store.
+            draft.preserve().await.or_else(|it| if is_outdated(&it) { Err(it) } else { Ok(()) })?;
         }
-        let handle =
-            Box::pin(with_grant(grant, self.open_to_write(number, access, request))).await?;
-        Ok(opened_draft(handle, access, self.keeps_cache(number)))
+        Ok(hold)
     }
 
     /// Opens a stored version for reading.
@@ -163,67 +161,56 @@ impl Vfs {
         number: u64,
         flags: OFlags,
     ) -> Result<Opened> {
-        let mut opening = match self.finish_retry(request, number) {
+        let opening = match self.finish_retry(request, number) {
             Some(pinned) => pinned,
             None => {
-                let (inode, changes) = (&*self.inode(number)?, self.pending_changes.count());
-                let opening = self.begin_open(number, self.namespace.open(inode).await?, request);
-                self.choose_mode(opening, inode, flags, changes).await?
+                let (inode, start) = (&*self.inode(number)?, self.files.changes.count());
+                let opening =
+                    self.files.begin_open(request, number, self.namespace.open(inode).await?);
+                self.admit_reader(opening, inode, flags, start).await?
             }
         };
-        self.hold_if_small(&opening.file).await?;
         let filesystem = self.namespace.filesystem();
-        if opening.mode.as_ref().is_some_and(Option::is_some) {
-            filesystem.count_local(opening.file.handle()).await;
+        if filesystem.is_writable(&opening.stored.handle.path().mount)
+            || !self.inodes.has_pages(number)
+        {
+            self.files.hold_if_small(&opening).await?;
         }
-        let backing = opening.mode.take().flatten().map(|backing| backing.id);
-        opening.file.confirm(&self.journal, backing);
-        opening.is_confirmed = true;
+        let handle = request.id.number();
+        let backing = opening.confirm(handle);
         let keeps_cache = backing.is_none()
             && self.keeps_cache(number)
-                & !self.declined_inodes.take(number, || filesystem.clock().elapsed());
-        Ok(Opened { handle: opening.file.number, needs_flush: false, keeps_cache, backing })
+                & !self.files.declined.take(number, || filesystem.clock().elapsed());
+        Ok(Opened { handle, needs_flush: false, keeps_cache, backing })
     }
 
-    /// Adds a file to the open-file table, so that a replacement or removal sees that it is open.
-    pub(crate) fn begin_open(
-        self: &Arc<Self>,
-        number: u64,
-        handle: FileHandle,
-        request: Request,
-    ) -> PendingOpen {
-        let permits = self.read_permits.for_mount(&handle.path().mount);
-        let numbers = (request.id.number(), number);
-        let file = Arc::new(OpenFile::new(handle, numbers, request.user, permits));
-        self.files.insert(file.number, Arc::clone(&file));
-        PendingOpen { vfs: Arc::clone(self), file, is_confirmed: false, mode: None }
-    }
-
-    /// Decides whether the kernel reads a file directly. Its open began at `changes`.
-    pub(crate) async fn choose_mode(
+    /// Decides whether the kernel reads a file directly, and makes sure that the reader will see
+    /// this mount's writes and survive its other changes. The open of `inode` began at `start`.
+    pub(crate) async fn admit_reader(
         &self,
         mut opening: PendingOpen,
         inode: &Inode,
         flags: OFlags,
-        changes: ChangeCount,
+        start: ChangeCount,
     ) -> Result<PendingOpen> {
-        let is_direct = flags.contains(OFlags::DIRECT);
-        let medium = if is_direct { ReadMedium::Disk } else { ReadMedium::Memory };
-        let number = opening.file.inode;
-        let handle = opening.file.handle();
-        let filesystem = self.namespace.filesystem();
-        let wants_local = io_modes::pays_off(handle.status().length, medium)
-            && self.kernel.supports_passthrough();
-        let mut local = None;
-        if wants_local && self.io_modes.is_undecided(number) {
-            local = Box::pin(filesystem.local_file(handle, medium)).await;
+        let path = opening.stored.handle.path();
+        let drafts = self.drafts.as_ref().filter(|_| self.is_writable(path));
+        // The kernel can't be redirected from a backing file to a draft.
+        let is_fixed = drafts.is_none()
+            || self.namespace.filesystem().lifetime(path, Duration::ZERO) == Duration::MAX;
+        let medium =
+            if flags.contains(OFlags::DIRECT) { ReadMedium::Disk } else { ReadMedium::Memory };
+        let medium = (is_fixed && self.kernel.supports_passthrough()).then_some(medium);
+        let is_passthrough = opening.choose_mode(medium).await;
+        let Some(drafts) = drafts else { return Ok(opening) };
+        // A later writer finds this reader in the table. An earlier one is found here.
+        if drafts.get(opening.stored.handle.path()).is_some()
+            || !self.inodes.is_current(opening.file.inode, inode)
+        {
+            return Err(Error::stale("the file was written since its name was looked up"));
         }
-        // Only the final mode tells whether the file survives a change without a copy.
-        if opening.mode.insert(self.io_modes.acquire(number, local)?).is_none() {
-            self.preserve_if_changing(&opening.file, inode, changes).await?;
-            if wants_local {
-                filesystem.record_regular_open(handle);
-            }
+        if !is_passthrough && !self.files.preserve_if_changing(&opening.file, start).await? {
+            Box::pin(self.namespace.open(inode)).await?;
         }
         Ok(opening)
     }

@@ -20,18 +20,17 @@ use futures::TryStreamExt;
 use larder_client::{FileHandle, ReadOptions};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX};
 use larder_staging::{
-    Draft, journal_field,
+    journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
 use rustix::fs::OFlags;
 use tokio::runtime;
 
 use crate::{
-    inode::{Inode, RestoredDrafts},
+    handles::{DraftHold, PendingOpen},
+    inode::{Inode, InodeReference, RestoredDrafts},
     namespace::ResolvedEntry,
-    open_file::{DraftHold, PendingOpen},
     request::{Request, current_grant, with_grant},
-    small_files::small_base,
     vfs::{EntryName, Vfs},
 };
 
@@ -80,16 +79,6 @@ enum Pin {
     Draft(DraftHold),
 }
 
-/// Keeps the number of an inode from changing before the kernel knows it.
-#[derive(Debug)]
-struct InodeReference(Arc<Vfs>, u64);
-
-impl Drop for InodeReference {
-    fn drop(&mut self) {
-        self.0.forget(self.1, 1);
-    }
-}
-
 impl Retry {
     /// All programs outside this PID namespace have the same thread id, so the path counts too.
     fn is_of(&self, request: Request, path: &Path) -> bool {
@@ -100,7 +89,7 @@ impl Retry {
     fn pinned_inode(&self) -> Option<u64> {
         self.pin.as_ref().map(|pin| match pin {
             Pin::Version(opening, _) => opening.file.inode,
-            Pin::Draft(hold) => hold.draft.number,
+            Pin::Draft(hold) => hold.number,
         })
     }
 }
@@ -141,8 +130,22 @@ impl Vfs {
         self.open_retries.includes(request)
     }
 
-    /// Records that the open of the inode `number` is about to return `ESTALE`.
-    pub(crate) fn expect_retry(self: &Arc<Self>, request: Request, number: u64, flags: OFlags) {
+    /// Returns the error for a failed open of an inode. If the inode is outdated, that is `Stale`,
+    /// and a retry is expected. It finds the new file, or with `O_CREAT` creates one that is gone.
+    pub(crate) fn retry_if_stale(
+        self: &Arc<Self>,
+        error: Error,
+        request: Request,
+        (number, flags): (u64, OFlags),
+    ) -> Error {
+        if !is_outdated(&error) {
+            return error;
+        }
+        self.expect_retry(request, number, flags);
+        Error::stale(error.message())
+    }
+
+    fn expect_retry(self: &Arc<Self>, request: Request, number: u64, flags: OFlags) {
         let Some(path) = self.inodes.get(number).and_then(|it| it.file_path()) else { return };
         let (Request { thread, user, .. }, number) = (request, request.id.number());
         let open = StaleOpen { thread, user, flags: flags.bits(), path };
@@ -190,7 +193,12 @@ impl Vfs {
         // A pinned file may have been renamed.
         let has_pin =
             |it: &Retry| it.open.thread == request.thread && it.pinned_inode() == Some(number);
-        match self.open_retries.remove(|it| it.is_of(request, &path) || has_pin(it))?.pin? {
+        let retries = &self.open_retries;
+        match retries
+            .remove(has_pin)
+            .or_else(|| retries.remove(|it| it.is_of(request, &path)))?
+            .pin?
+        {
             Pin::Version(opening, _) if opening.file.inode == number => Some(opening),
             _ => None,
         }
@@ -206,9 +214,7 @@ impl Vfs {
             let resolved = self.lookup_visible(name).await?;
             match self.pin(request, &resolved.inode).await {
                 Ok(Some(inode)) => Ok(ResolvedEntry { inode, ttl: Duration::ZERO }),
-                Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
-                    Err(error)
-                }
+                Err(error) if is_outdated(&error) => Err(error),
                 // Any other error is for the open to report.
                 _ => Ok(resolved),
             }
@@ -247,33 +253,28 @@ impl Vfs {
         let Some(flags) = flags else { return Ok(None) };
         let is_read = is_read_only(flags);
         let (inode, pin) = match found {
-            Inode::Draft(draft) => match small_base(draft).filter(|_| is_read) {
-                Some(base) => self.pin_version((request, flags), &path, &base).await?,
-                None => self.pin_draft(Arc::clone(draft))?,
-            },
-            Inode::File(_, status) if !status.is_link() && is_read => {
+            Inode::Draft(draft) if is_read => pin_draft(
+                self.hold_to_read(draft)
+                    .await?
+                    .ok_or_else(|| Error::stale("the draft has ended"))?,
+            ),
+            Inode::File(_, status) if status.is_link() => return Ok(None),
+            Inode::File(_, status) if is_read => {
                 self.pin_version((request, flags), &path, status).await?
             }
-            Inode::File(_, status) if !status.is_link() => {
+            _ => {
                 let grant = self.authorize_write(request, &path)?;
-                self.pin_draft(with_grant(grant, self.begin_writing(&path, None)).await?)?
+                pin_draft(with_grant(grant, self.begin_writing(&path)).await?)
             }
-            _ => return Ok(None),
         };
         let mut pin = Some(pin);
         self.open_retries.update(|all| {
-            let Some(retry) = all.iter_mut().find(|it| it.is_of(request, &path)) else { return };
-            retry.slot.set_counter(if let Some(Pin::Draft(it)) = &pin { it.draft.id } else { 0 });
+            let retries = all.iter_mut().filter(|it| it.is_of(request, &path));
+            let Some(retry) = retries.min_by_key(|it| it.pin.is_some()) else { return };
+            retry.slot.set_counter(if let Some(Pin::Draft(it)) = &pin { it.id } else { 0 });
             std::mem::swap(&mut retry.pin, &mut pin);
         });
         Ok(Some(inode))
-    }
-
-    fn pin_draft(self: &Arc<Self>, draft: Arc<Draft>) -> Result<(Inode, Pin)> {
-        let hold =
-            DraftHold::new(self, &draft).ok_or_else(|| Error::stale("the draft has ended"))?;
-        draft.cancel_reservation();
-        Ok((Inode::Draft(draft), Pin::Draft(hold)))
     }
 
     async fn pin_version(
@@ -282,15 +283,15 @@ impl Vfs {
         path: &Path,
         found: &FileStatus,
     ) -> Result<(Inode, Pin)> {
-        let changes = self.pending_changes.count();
+        let changes = self.files.changes.count();
         let (handle, bytes) = self.open_latest(path, found).await?;
         // A lookup has the attributes, which a read may lack.
         let status = if handle.status().version == found.version { found } else { handle.status() };
         let inode = Inode::File(path.clone(), status.clone());
-        let reference = InodeReference(Arc::clone(self), self.inodes.remember(&inode));
-        let opening = self.begin_open(reference.1, handle, request);
-        bytes.into_iter().for_each(|bytes| self.hold(&opening.file, bytes));
-        let opening = self.choose_mode(opening, &inode, flags, changes).await?;
+        let reference = self.inodes.reference(&inode);
+        let opening = self.files.begin_open(request, reference.number, handle);
+        bytes.into_iter().for_each(|bytes| self.files.hold(&opening.file, bytes));
+        let opening = self.admit_reader(opening, &inode, flags, changes).await?;
         Ok((inode, Pin::Version(opening, reference)))
     }
 
@@ -316,4 +317,13 @@ impl Vfs {
 
 pub(crate) fn is_read_only(flags: OFlags) -> bool {
     flags & OFlags::ACCMODE == OFlags::RDONLY
+}
+
+/// Returns whether `error` means that a file was replaced or removed.
+pub(crate) fn is_outdated(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound)
+}
+
+fn pin_draft(hold: DraftHold) -> (Inode, Pin) {
+    (Inode::Draft(Arc::clone(&hold)), Pin::Draft(hold))
 }

@@ -9,10 +9,9 @@ use larder_staging::{DataSource, StagedFile, StoredFile};
 use tokio::sync::Semaphore;
 
 use crate::{
-    faults::ReadDecision,
-    open_file::OpenFile,
+    handles::{DRAFT_HANDLE_BASE, OpenFile, ReadDecision},
     request::Request,
-    vfs::{DRAFT_HANDLE_BASE, Vfs},
+    vfs::Vfs,
 };
 
 /// A read request.
@@ -54,28 +53,25 @@ impl Vfs {
     /// Finds the data of a read.
     pub fn read(self: &Arc<Self>, request: Request, args: ReadArgs) -> Result<ReadSource> {
         let ReadArgs { handle, offset, length, is_buffered } = args;
-        let (file, open) = match self.source(handle)? {
-            (DataSource::Staged(staged), _) => return Ok(ReadSource::Staged(staged)),
-            (DataSource::Stored(file), open) => (file, open),
+        let open = (handle < DRAFT_HANDLE_BASE).then(|| self.files.get(handle)).transpose()?;
+        let source = match &open {
+            Some(open) => self.files.source(open)?,
+            None => self.draft_handles.get(handle)?.draft.source(),
+        };
+        let file = match source {
+            DataSource::Staged(staged) => return Ok(ReadSource::Staged(staged)),
+            DataSource::Stored(file) => file,
         };
         if let Some(open) = &open
-            && let Some(bytes) = self.read_held(open, (offset, length), is_buffered)
+            && let Some((bytes, is_cached)) = open.read_held((offset, length), is_buffered)
         {
+            if is_cached {
+                self.inodes.set_has_pages(open.inode);
+            }
             return Ok(ReadSource::Memory(bytes));
         }
         let (vfs, buffered) = (Arc::clone(self), open.filter(|_| is_buffered));
         Ok(ReadSource::Stored(StoredRead { vfs, request, offset, file, buffered }))
-    }
-
-    /// Returns the data source of a handle, and its open file unless it is a draft.
-    fn source(&self, number: u64) -> Result<(DataSource, Option<Arc<OpenFile>>)> {
-        if number >= DRAFT_HANDLE_BASE {
-            return Ok((self.draft_handles.get(number)?.draft.source(), None));
-        }
-        let file = self.files.get(number).or_else(|_| self.wake(number))?;
-        let copy = file.copy.get().cloned();
-        let stored = || DataSource::Stored(Arc::clone(&file.stored));
-        Ok((copy.map_or_else(stored, DataSource::Staged), Some(file)))
     }
 }
 
@@ -100,13 +96,13 @@ impl StoredRead {
         let read = pin!(async {
             let mut ahead = None;
             if let Some(open) = buffered.as_ref().filter(|it| it.faults.applies_to(range)) {
-                let file = (filesystem, open.handle());
+                let file = (filesystem, &file.handle);
                 match Box::pin(open.faults.decide(file, request.task(), range)).await {
                     ReadDecision::Serve => {}
                     ReadDecision::ServeWithAhead(bytes) => ahead = Some(bytes),
                     ReadDecision::Decline => {
                         let now = filesystem.clock().elapsed();
-                        vfs.declined_inodes.record(open.inode, range.length(), now);
+                        vfs.files.declined.record(open.inode, range.length(), now);
                         return Ok(None);
                     }
                 }

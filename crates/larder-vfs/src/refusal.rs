@@ -21,6 +21,8 @@ pub enum Refusal {
     NotPermitted,
     /// An open file has reached its limit of links.
     TooManyLinks,
+    /// The kernel reads the file directly, so a write would not reach its readers.
+    Busy,
     /// The file would become too large.
     TooLarge,
     /// The staging disk is full.
@@ -55,6 +57,11 @@ impl fmt::Display for Refusal {
 }
 
 impl StdError for Refusal {}
+
+/// Returns the error for a file of a mount that is gone. It makes the kernel repeat the lookup.
+pub(crate) fn unmounted() -> Error {
+    Error::stale("the mount was removed or points to another store")
+}
 
 /// Records that a write, resize or allocation of `draft` has failed with `error`.
 pub(crate) fn record_refusal(draft: &Draft, error: &Error) {

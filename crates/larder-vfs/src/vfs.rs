@@ -17,32 +17,23 @@ use tokio::{runtime, sync::SetOnce};
 
 use crate::{
     attribute::AttributeDefaults,
-    faults::DeclinedInodes,
+    handles::{DraftHandle, OpenFiles, OpenTable},
     inode::{Inode, InodeTable, ROOT},
-    io_modes::IoModes,
     kernel::Kernel,
     listing::OpenDirectory,
     mount_changes::CachedMounts,
     namespace::Namespace,
-    open_file::{DraftHandle, OpenFile},
     open_retry::OpenRetries,
-    open_table::OpenTable,
     pending_requests::PendingRequests,
-    read_permits::ReadPermits,
-    reopen::DormantFiles,
     request::{Callers, Request, with_grant, with_request},
-    small_files::SmallFileMemory,
     write_state::{
-        DirectoryTimes, EmptiedDirectories, OpenLinks, PendingChanges, RecentContentTypes,
-        ScanDetector, WritePermissionCache,
+        DirectoryTimes, EmptiedDirectories, OpenLinks, RecentContentTypes, ScanDetector,
+        WritePermissionCache,
     },
 };
 
 /// Maximum length of a file name on Linux.
 pub const NAME_LENGTH_MAX: usize = 255;
-
-/// The bit that marks the handle of a draft. Request numbers never reach it.
-pub(crate) const DRAFT_HANDLE_BASE: u64 = 1 << 62;
 
 /// All state of the mounted file system.
 #[derive(Debug)]
@@ -58,22 +49,16 @@ pub struct Vfs {
     /// Set once the directory renames of a previous process are completed or rolled back.
     pub(crate) renames_recovered: SetOnce<()>,
     pub(crate) defaults: AttributeDefaults,
-    pub(crate) read_permits: ReadPermits,
-    pub(crate) small_files: SmallFileMemory,
-    pub(crate) declined_inodes: DeclinedInodes,
-    pub(crate) inodes: InodeTable,
+    pub(crate) inodes: Arc<InodeTable>,
     pub(crate) cached_mounts: CachedMounts,
     pub(crate) kernel: Arc<dyn Kernel>,
-    pub(crate) files: OpenTable<OpenFile>,
+    pub(crate) files: Arc<OpenFiles>,
     pub(crate) open_retries: OpenRetries,
-    pub(crate) dormant: DormantFiles,
-    pub(crate) io_modes: IoModes,
     pub(crate) listings: OpenTable<OpenDirectory>,
     /// Files that are being written; `None` if no mount is writable.
     pub(crate) drafts: Option<Arc<Drafts>>,
     pub(crate) draft_handles: OpenTable<DraftHandle>,
     pub(crate) runtime: runtime::Handle,
-    pub(crate) pending_changes: PendingChanges,
     pub(crate) emptied: EmptiedDirectories,
     pub(crate) open_links: OpenLinks,
     pub(crate) write_permissions: WritePermissionCache,
@@ -133,6 +118,16 @@ impl Vfs {
         let open = |directory| Staging::open(directory, Arc::clone(&filesystem), runtime.clone());
         let staging = parts.staging.map(open).transpose()?;
         let staging = staging.map(|it| it.with_key(key.clone()).with_journal(journal.clone()));
+        let drafts = staging.map(|it| Arc::new(Drafts::new(it)));
+        let callers = Callers { filesystem: Arc::clone(&filesystem), key };
+        let staging = drafts.as_ref().map(|drafts| Arc::clone(&drafts.staging));
+        let files = OpenFiles::new(
+            callers.clone(),
+            Arc::clone(&kernel),
+            journal.clone(),
+            runtime.clone(),
+            staging,
+        );
         let defaults = AttributeDefaults {
             mounted: mounted.unwrap_or_else(|| filesystem.clock().now().to_system_time()),
             uid: rustix::process::geteuid().as_raw(),
@@ -146,19 +141,17 @@ impl Vfs {
             requests: PendingRequests::new(journal.clone()),
             renames_recovered: Default::default(),
             defaults,
-            read_permits: Default::default(),
-            small_files: SmallFileMemory::new(filesystem.budget()),
-            declined_inodes: Default::default(),
-            inodes: InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune()),
+            inodes: Arc::new(InodeTable::new(
+                filesystem.budget(),
+                journal.clone(),
+                kernel.supports_prune(),
+            )),
             cached_mounts: Default::default(),
-            files: Default::default(),
+            files: Arc::new(files),
             open_retries: OpenRetries::new(runtime.clone()),
-            dormant: DormantFiles::new(runtime.clone()),
-            io_modes: IoModes::new(Arc::clone(&kernel), journal.clone()),
             listings: Default::default(),
-            drafts: staging.map(|it| Arc::new(Drafts::new(it))),
+            drafts,
             draft_handles: Default::default(),
-            pending_changes: Default::default(),
             emptied: EmptiedDirectories::new(journal.clone()),
             open_links: OpenLinks::new(journal.clone()),
             write_permissions: Default::default(),
@@ -167,7 +160,7 @@ impl Vfs {
             content_types: Default::default(),
             always_show_posix: parts.always_show_posix,
             trash: parts.trash,
-            callers: Callers { filesystem, key },
+            callers,
             kernel,
             journal,
             runtime,

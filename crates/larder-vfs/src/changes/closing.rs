@@ -22,7 +22,7 @@ use larder_staging::{Draft, OpenMode, SaveTrigger};
 use tokio::task::spawn_blocking;
 
 use crate::{
-    open_file::{DraftHandle, DraftHold},
+    handles::{DraftHandle, DraftHold},
     process::ProcessTask,
     request::{Request, with_grant},
     vfs::Vfs,
@@ -109,14 +109,12 @@ impl Vfs {
     async fn interrupt_if_stored(self: &Arc<Self>, draft: &Arc<Draft>) {
         // Hold the draft open during this check, so that a release cannot upload it. The release
         // may arrive early, because a killed program gets its reply without waiting for the store.
-        let Some(_hold) = DraftHold::new(self, draft) else { return };
+        let Ok(()) = draft.open(OpenMode::Write) else { return };
+        let _hold = DraftHold::own(self, Arc::clone(draft), OpenMode::Write);
         let request = StatRequest { now: true, ..StatRequest::new(draft.path()) };
         let found = self.namespace.filesystem().stat(&Caller::larder(), request).await;
         if found.is_ok_and(|reply| reply.status.length > 0) {
             draft.interrupt();
-            if draft.has_no_writer() {
-                self.abandon(draft);
-            }
         }
     }
 

@@ -7,8 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use larder_client::{Caller, message::StatRequest};
-use larder_core::{ErrorKind, FileStatus, Path};
+use larder_client::{
+    Caller,
+    message::{CacheOutcome, StatRequest},
+};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
 use larder_staging::{Draft, Drafts};
 
 use crate::vfs::Vfs;
@@ -23,18 +26,32 @@ impl Vfs {
         let Some(saved) = draft.saved_version() else { return Some(draft) };
         let is_replaced = tokio::select! {
             biased;
-            is_replaced = Box::pin(self.is_replaced(path, &saved)) => is_replaced,
+            is_replaced = Box::pin(self.is_replaced(StatRequest::new(path.clone()), &saved)) => is_replaced.unwrap_or(false),
             () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => false,
         };
-        // The draft's own upload, copy or rename changes the store too.
-        if is_replaced
-            && let Ok(_idle) = draft.operation_lock.try_lock()
-            && draft.saved_version() == Some(saved)
-            && draft.path() == *path
-        {
-            drafts.displace(&draft);
+        if is_replaced && let Ok(_idle) = draft.operation_lock.try_lock() {
+            displace_if_at(drafts, &draft, path, saved);
         }
         drafts.get(path)
+    }
+
+    /// Like [`Self::current_draft`], for a writer. Unless the draft is being written, this asks the
+    /// store.
+    pub(super) async fn revalidated_draft(
+        &self,
+        drafts: &Drafts,
+        path: &Path,
+    ) -> Result<Option<Arc<Draft>>> {
+        if let Some(draft) = drafts.get(path).filter(|draft| !draft.is_active())
+            && let Some(saved) = draft.saved_version()
+            && self
+                .is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, &saved)
+                .await?
+        {
+            let _idle = draft.operation_lock.lock().await;
+            displace_if_at(drafts, &draft, path, saved);
+        }
+        Ok(drafts.get(path))
     }
 
     /// Displaces the drafts in `directory` that other writers have replaced or removed.
@@ -45,15 +62,26 @@ impl Vfs {
         join_all(files.map(|(path, _)| self.current_draft(drafts, path))).await;
     }
 
-    async fn is_replaced(&self, path: &Path, saved: &FileStatus) -> bool {
-        let request = StatRequest::new(path.clone());
+    async fn is_replaced(&self, request: StatRequest, saved: &FileStatus) -> Result<bool> {
+        let is_object = self.is_object_store(&request.path);
         match self.namespace.filesystem().stat(&Caller::larder(), request).await {
-            // In a directory, a new mode or link changes the version too.
-            Ok(found) if !self.is_object_store(path) => {
-                (found.status.length, found.status.modified) != (saved.length, saved.modified)
+            Ok(found) if found.outcome == CacheOutcome::StaleIfError => {
+                Err(Error::unavailable("cannot modify a file while its store is unreachable"))
             }
-            Ok(found) => found.status.version != saved.version,
-            Err(error) => error.kind() == ErrorKind::NotFound,
+            Ok(found) if is_object => Ok(found.status.version != saved.version),
+            // In a directory, a new mode or link changes the version too.
+            Ok(found) => {
+                Ok((found.status.length, found.status.modified) != (saved.length, saved.modified))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            Err(error) => Err(error),
         }
+    }
+}
+
+/// Displaces `draft`, unless its own upload, copy or rename is what has changed the store.
+fn displace_if_at(drafts: &Drafts, draft: &Arc<Draft>, path: &Path, saved: FileStatus) {
+    if draft.saved_version() == Some(saved) && draft.path() == *path {
+        drafts.displace(draft);
     }
 }

@@ -5,8 +5,8 @@
 //! drafts, and `closing` decides whether a close uploads. `setattr` changes length, permissions and
 //! times. `remove`, `rename` and `move_directory` remove and rename files and directories, and
 //! `publish` uploads a draft as part of its rename.
-//! `readers` protects programs that read a version while it is replaced, `write_probe` checks write
-//! permission at the store, and `prefetch` prefetches metadata during directory scans.
+//! `write_probe` checks write permission at the store, and
+//! `prefetch` prefetches metadata during directory scans.
 //! `links` creates symbolic and hard links, and `object_links` emulates hard links with copies.
 //! `placeholders` reserves the names of temporary files that machines could share.
 //! `displace` keeps a saved draft from hiding the changes of other writers.
@@ -21,7 +21,6 @@ mod object_links;
 mod placeholders;
 mod prefetch;
 mod publish;
-mod readers;
 mod remove;
 mod rename;
 mod repeats;

@@ -48,7 +48,7 @@ impl Vfs {
                 self.save_metadata_now(&draft).await;
             })
             .await;
-        let _guard = self.preserve_for_readers(vec![from.clone()]).await?;
+        let _guard = self.files.preserve_for_readers(vec![from.clone()]).await;
         let mut rename = DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false };
         if !self.is_object_store(from) {
             let renaming = async { self.rename_native(from, to, None).await.map(drop) };

@@ -25,6 +25,7 @@ use crate::{
     attribute::Entry,
     authorization::EntryAction,
     changes::prefetch::ENTRY_BYTES,
+    handles::DraftHold,
     inode::{Inode, ROOT},
     namespace::ResolvedEntry,
     refusal::Refusal,
@@ -172,13 +173,13 @@ impl Vfs {
         name: &EntryName,
         permissions: u16,
         if_exists: IfExists,
-    ) -> Result<Arc<Draft>> {
+    ) -> Result<DraftHold> {
         let location = self.locate(name)?;
         let reserves = if_exists == IfExists::Fail && self.needs_placeholder(&location.file);
         let claim = match if_exists {
             IfExists::Fail if reserves => ClaimState::Overwrite,
             IfExists::Replace => ClaimState::Overwrite,
-            IfExists::Open => match self.begin_writing(&location.file, None).await {
+            IfExists::Open => match self.begin_writing(&location.file).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
                 opened => return opened,
             },
@@ -190,18 +191,6 @@ impl Vfs {
                 ClaimState::Exclusive
             }
         };
-        let existing_draft = |draft: Arc<Draft>| match if_exists {
-            IfExists::Fail => Err(name_conflict(&location.file)),
-            IfExists::Replace | IfExists::Open => Ok(draft),
-        };
-        if let Some(draft) = location.drafts.get(&location.file) {
-            // An existing draft that is inactive belongs to a file that was removed from the store
-            // while open for reading here. Detach it, so that the name can be reused.
-            if !draft.detach_unless_active() {
-                return existing_draft(draft);
-            }
-            location.drafts.remove(&draft);
-        }
         self.check_write_permission(&location.directory, &location.file).await?;
         let stat = StatFields { length: 0, permissions: permissions & 0o777, modified: self.now() };
         let draft =
@@ -218,7 +207,14 @@ impl Vfs {
             if reserves {
                 self.remove_placeholder(&location.file, duplicate.id).await;
             }
-            return existing_draft(draft);
+            if if_exists == IfExists::Fail {
+                return Err(name_conflict(&location.file));
+            }
+        }
+        let draft =
+            DraftHold::new(self, &draft).ok_or_else(|| Error::stale("the draft has ended"))?;
+        if if_exists == IfExists::Replace && draft.stat().length > 0 {
+            self.set_length(&draft, 0).await?;
         }
         Ok(draft)
     }
@@ -293,7 +289,9 @@ impl Vfs {
                 self.discard_draft(&draft);
                 return Err(error);
             }
-            self.retire(&draft);
+            let saved = Arc::clone(&draft);
+            drop(draft);
+            self.retire(&saved);
             Ok(self.resolve(name).await?.inode)
         });
         let create = pin!(self.create_once(name, creation));

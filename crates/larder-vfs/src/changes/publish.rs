@@ -32,7 +32,7 @@ impl Vfs {
         draft: &Arc<Draft>,
         (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
         only_if: Option<Precondition>,
-        renamer: Option<ProcessTask>,
+        renamer: ProcessTask,
     ) -> Result<bool> {
         draft.check_complete()?;
         // The rename removes the old name, which may have a newer file. But a store that rejects
@@ -44,7 +44,7 @@ impl Vfs {
         }
         if !draft.is_pending() {
             let has_data = draft.has_unsaved_data() && draft.stat().length > 0;
-            if !has_data || !renamer.is_some_and(|it| self.is_written_by(draft, it.process())) {
+            if !has_data || !self.is_written_by(draft, renamer.process()) {
                 return Ok(false);
             }
             let may_go_on = draft.stored().is_none() && !draft.claim.is_exclusive();

@@ -43,7 +43,7 @@ impl Vfs {
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.locate(name)?;
-        let _guard = self.preserve_for_readers(vec![location.file.clone()]).await?;
+        let _guard = self.files.preserve_for_readers(vec![location.file.clone()]).await;
         let draft = location.drafts.get(&location.file);
         match &draft {
             Some(draft) => {

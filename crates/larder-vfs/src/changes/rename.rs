@@ -59,8 +59,9 @@ impl Vfs {
         if only_if.is_some() && to.drafts.get(&to.file).is_some() {
             return Err(name_conflict(&to.file));
         }
+        // Until the guard is dropped, neither file can become a draft.
         let paths = vec![from.file.clone(), to.file.clone()];
-        let _guard = self.preserve_for_readers(paths).await?;
+        let _guard = self.files.preserve_for_readers(paths).await;
         let inode = self.lookup_writable(old).await?.inode;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
@@ -87,7 +88,7 @@ impl Vfs {
             Inode::Draft(draft) => {
                 self.remove_destination_symlink(&to, only_if.as_ref()).await?;
                 draft.preserve().await?;
-                let renamed = self.rename_draft(draft, (&from, &to), only_if, Some(renamer)).await;
+                let renamed = self.rename_draft(draft, (&from, &to), only_if, renamer).await;
                 if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
                     // The kernel will retry the rename. Save the batched metadata now, so that the
                     // retry does not find this draft again.
@@ -149,12 +150,6 @@ impl Vfs {
         let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
         let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
         let copied = self.replacing(to, Box::pin(self.copy_file(request))).await?;
-        // If the file was opened for writing during the copy, it is now a draft, so rename the
-        // draft instead.
-        if let Some(draft) = from.drafts.get(&from.file) {
-            draft.preserve().await?;
-            return self.rename_draft(&draft, (from, to), None, None).await;
-        }
         // If the source was overwritten during the copy, fail with `Stale` so that the kernel
         // retries the rename with the current version.
         self.check_version(
@@ -202,16 +197,7 @@ impl Vfs {
             |it: &FileStatus| (it.length, it.modified) == (status.length, status.modified);
         let moved =
             found.ok().map(|it| it.status).filter(is_same).unwrap_or_else(|| status.clone());
-        // If the file was opened for writing during the rename, move its draft to the new path too.
-        if let Some(draft) = from.drafts.get(&from.file) {
-            let _lock = draft.operation_lock.lock().await;
-            from.drafts.remove(&draft);
-            draft.rename(&current_grant(), to.file.clone(), Some(moved), None)?;
-            to.drafts.insert(&draft);
-            draft.reopen(&current_grant()).await?;
-        } else {
-            self.inodes.rebind(number, Inode::File(to.file.clone(), moved));
-        }
+        self.inodes.rebind(number, Inode::File(to.file.clone(), moved));
         Ok(true)
     }
 
@@ -221,7 +207,7 @@ impl Vfs {
         draft: &Arc<Draft>,
         (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
         only_if: Option<Precondition>,
-        renamer: Option<ProcessTask>,
+        renamer: ProcessTask,
     ) -> Result<()> {
         let _lock = draft.operation_lock.lock().await;
         let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));

@@ -18,11 +18,12 @@ use larder_client::{Caller, message::StatRequest, write::CopyRequest};
 use larder_core::{
     Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, Version, link::EntryOperation,
 };
-use larder_staging::{Draft, OpenMode, SaveTrigger, StatFields, StoredFile};
-use rustix::fs::Access;
+use larder_staging::{Draft, SaveTrigger, StatFields};
+use rustix::fs::{Access, OFlags};
 
 use crate::{
     attribute::{DRAFT_TTL, Stat, UsePosixMetadata},
+    handles::DraftHold,
     inode::{Inode, abandoned},
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
@@ -51,56 +52,44 @@ impl Vfs {
         changes: AttributeChanges,
     ) -> Result<Stat> {
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
-        self.serve(request, pin!(with_grant(grant, Box::pin(self.apply(number, changes))))).await?;
+        let apply = pin!(with_grant(grant, Box::pin(self.apply(number, changes))));
+        let applied = self.serve(request, apply).await;
+        self.finish_retry(request, number);
+        applied.map_err(|error| match changes.length {
+            Some(_) => self.retry_if_stale(error, request, (number, OFlags::WRONLY)),
+            None => error,
+        })?;
+        self.touch_ctime(number);
         Ok(Stat { ttl: DRAFT_TTL, ..self.stat_of(request, number, &*self.inode(number)?) })
     }
 
     async fn apply(self: &Arc<Self>, number: u64, changes: AttributeChanges) -> Result<()> {
-        loop {
-            let inode = self.inode(number)?;
-            match &*inode {
-                Inode::Root => return Err(super::names::read_only()),
-                Inode::Directory(path) => drop(self.drafts_of(path)?),
-                Inode::File(path, _) if changes.length.is_some() => {
-                    let draft = self.begin_writing(path, Some((number, &inode))).await?;
-                    if draft.number != number {
-                        let message =
-                            "the writable file has another inode; the lookup must be repeated";
-                        return Err(Error::stale(message));
-                    }
-                    let set = self.try_set_draft(&draft, changes).await;
-                    draft.cancel_reservation();
-                    self.retire(&draft);
-                    if !set? {
-                        continue;
-                    }
-                }
-                Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
-                    if let Some(time) = changes.modified
-                        && let Some(link) =
-                            self.entry_operation(path, EntryOperation::SetLinkTime(time)).await?
-                    {
-                        self.inodes.rebind(number, Inode::File(path.clone(), link.status));
-                    }
-                }
-                Inode::File(path, status) if self.revert_to_draft(number, path, status).await => {
-                    continue;
-                }
-                Inode::File(path, status) => {
-                    self.set_stored_metadata(number, path, status, changes).await?
-                }
-                Inode::Draft(draft) if draft.is_abandoned() => return Err(abandoned()),
-                // The last close may be retiring the draft concurrently. If so, yield and retry
-                // with the stored version.
-                Inode::Draft(draft) => {
-                    if !self.try_set_draft(draft, changes).await? {
-                        tokio::task::yield_now().await;
-                        continue;
-                    }
-                }
+        if changes.length.is_some() {
+            return self.set_draft(&*self.draft_of(number).await?, changes).await;
+        }
+        if let Inode::Draft(draft) = &*self.inode(number)? {
+            match DraftHold::new(self, draft) {
+                Some(draft) => return self.set_draft(&draft, changes).await,
+                None => self.release_inode(draft),
             }
-            self.touch_ctime(number);
-            return Ok(());
+        }
+        match &*self.inode(number)? {
+            Inode::Root => Err(super::names::read_only()),
+            Inode::Directory(path) => self.drafts_of(path).map(drop),
+            Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
+                if let Some(time) = changes.modified
+                    && let Some(link) =
+                        self.entry_operation(path, EntryOperation::SetLinkTime(time)).await?
+                {
+                    self.inodes.rebind(number, Inode::File(path.clone(), link.status));
+                }
+                Ok(())
+            }
+            Inode::File(path, status) => match self.revert_to_draft(number, path, status).await {
+                Some(draft) => self.set_draft(&draft, changes).await,
+                None => self.set_stored_metadata(number, path, status, changes).await,
+            },
+            Inode::Draft(_) => Err(Error::stale("the file was removed or opened meanwhile")),
         }
     }
 
@@ -133,34 +122,22 @@ impl Vfs {
         age.is_some_and(|age| age < BATCH_WINDOW) && self.is_object_store(path)
     }
 
-    /// Turns a just-uploaded version back into a draft, unless it is open. Returns whether it did.
-    async fn revert_to_draft(&self, number: u64, path: &Path, status: &FileStatus) -> bool {
-        let drafts = self.drafts.as_ref().filter(|_| self.is_just_saved(number, path));
-        let Some(drafts) = drafts.filter(|_| status.attributes.is_some()) else { return false };
-        let Ok(handle) = self.namespace.filesystem().open(&Caller::larder(), path).await else {
-            return false;
-        };
-        if handle.status().version != status.version || !self.io_modes.begin_writing(number) {
-            return false;
+    /// Turns a just-uploaded version back into a draft.
+    async fn revert_to_draft(
+        self: &Arc<Self>,
+        number: u64,
+        path: &Path,
+        status: &FileStatus,
+    ) -> Option<DraftHold> {
+        let is_due =
+            self.is_just_saved(number, path) && status.attributes.is_some() && !status.is_link();
+        if !is_due || self.files.io_modes.backing(number).is_some() {
+            return None;
         }
-        let (file, stat) = (
-            StoredFile { handle, read_permits: self.read_permits.for_mount(&path.mount) },
-            self.defaults.stat(status, UsePosixMetadata::Yes),
-        );
-        let (draft, duplicate) = drafts.get_or_insert(Draft::from_stored(
-            &drafts.staging,
-            Some(number),
-            file,
-            status.clone(),
-            stat,
-        ));
-        if duplicate.is_some() {
-            self.io_modes.end_writing(number);
-            return false;
-        }
-        self.inodes.rebind(number, Inode::Draft(Arc::clone(&draft)));
-        draft.cancel_reservation();
-        true
+        let start = self.files.changes.count();
+        let handle = self.namespace.filesystem().open(&Caller::larder(), path).await.ok();
+        let handle = handle.filter(|handle| handle.status().version == status.version)?;
+        self.start_draft(handle, status.clone(), start).await.ok().filter(|it| it.number == number)
     }
 
     /// Waits for the batch window, then saves permissions and times if they are the only unsaved
@@ -203,23 +180,10 @@ impl Vfs {
         }
     }
 
-    /// Applies `changes` to a draft. Returns `false` if the draft has already been retired.
-    async fn try_set_draft(
-        self: &Arc<Self>,
-        draft: &Arc<Draft>,
-        changes: AttributeChanges,
-    ) -> Result<bool> {
-        if !draft.hold() {
-            return Ok(false);
-        }
-        let set = self.set_draft(draft, changes).await;
-        if draft.close(OpenMode::Read) || draft.has_only_metadata_changes() {
-            tokio::spawn(Arc::clone(self).finalize(Arc::clone(draft)));
-        }
-        set.map(|()| true)
-    }
-
     async fn set_draft(&self, draft: &Arc<Draft>, changes: AttributeChanges) -> Result<()> {
+        if draft.is_abandoned() {
+            return Err(abandoned());
+        }
         draft.authorize_writer(&current_grant())?;
         if let Some(length) = changes.length {
             self.set_length(draft, length).await?;

@@ -2,12 +2,11 @@
 //! Opens files for writing, writes to them, and handles their release.
 //!
 //! Each version has its own inode. Opening that inode for writing turns it into a draft, which all
-//! later opens share. Once the draft is closed and uploaded, the inode refers to the new version,
+//! opens share. Once the draft is closed and uploaded, the inode refers to the new version,
 //! which has the same data.
 //!
-//! An inode that is open for reading cannot become a draft. In that case a draft with a new inode
-//! is created, and the open fails with `ESTALE`. The kernel then repeats the lookup and finds the
-//! draft.
+//! The programs that have the inode open for reading switch to the draft too, and keep it until they
+//! close it. If the kernel reads the inode directly, it can't be written.
 
 use std::{
     ops::Range,
@@ -21,21 +20,22 @@ use larder_client::{
     message::{CacheOutcome, StatReply, StatRequest},
 };
 use larder_core::{Attribute, Error, ErrorKind, FileStatus, Path, Result, attribute::Lookups};
-use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, StoredFile, checked_end};
+use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::FallocateFlags;
 
 use super::{names::read_only, write_probe::parent_directory};
 use crate::{
     attribute::UsePosixMetadata,
+    handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
     inode::Inode,
-    open_file::DraftHandle,
-    refusal::record_refusal,
+    refusal::{Refusal, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
 };
 
-/// How long a new draft stays reserved while the kernel retries the open that created it.
-const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a writer checks whether the kernel has stopped reading a file directly. The release of
+/// a file that was just closed may still be on its way. The pause grows by a millisecond each time.
+const RELEASE_CHECKS_MAX: u64 = 45;
 
 /// A write request.
 #[derive(Debug, Clone, Copy)]
@@ -69,76 +69,78 @@ impl Vfs {
         Ok(number)
     }
 
-    /// Opens a version for writing and returns the handle number.
+    /// Turns the inode `number` into a draft, if it is not one that is being written.
     ///
     /// # Errors
-    /// `Stale` if the draft has another inode, which the kernel finds by repeating the lookup.
-    pub(crate) async fn open_to_write(
-        self: &Arc<Self>,
-        number: u64,
-        access: OpenMode,
-        request: Request,
-    ) -> Result<u64> {
-        let inode = &*self.inode(number)?;
-        let path = match inode {
-            Inode::File(path, _) => path,
-            Inode::Draft(_) => return Err(stale_inode()),
-            Inode::Root | Inode::Directory(_) => {
-                return Err(Error::is_a_directory("cannot open a directory for writing"));
-            }
-        };
-        let draft = match self.begin_writing(path, Some((number, inode))).await {
-            // The kernel must notice that the name is gone, because the program may create it.
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(stale_inode()),
-            draft => draft?,
-        };
-        match draft.number == number {
-            true => self.open_draft(&draft, access, request, current_grant()),
-            false => Err(stale_inode()),
+    /// `Stale` or `NotFound` if its name leads to another file or to none.
+    pub(crate) async fn draft_of(self: &Arc<Self>, number: u64) -> Result<DraftHold> {
+        let inode = self.inode(number)?;
+        if let Inode::Draft(draft) = &*inode
+            && (draft.is_active() || !draft.is_linked())
+            && let Some(hold) = DraftHold::new(self, draft)
+        {
+            return Ok(hold);
         }
+        let path = inode.file_path().ok_or_else(|| Error::is_a_directory("not a file"))?;
+        let draft = Some(self.begin_writing(&path).await?).filter(|it| it.number == number);
+        draft.ok_or_else(|| Error::stale(format!("{path} was replaced since it was looked up")))
     }
 
-    /// Returns the draft for `path`, creating it from the stored version if necessary. A new draft
-    /// takes over the number of `inode` if possible. Otherwise the draft is reserved until the
-    /// kernel repeats the lookup.
-    pub(crate) async fn begin_writing(
-        self: &Arc<Self>,
-        path: &Path,
-        inode: Option<(u64, &Inode)>,
-    ) -> Result<Arc<Draft>> {
+    /// Returns the draft of the current version of `path`, and creates it if necessary.
+    pub(crate) async fn begin_writing(self: &Arc<Self>, path: &Path) -> Result<DraftHold> {
         let drafts = self.drafts_of(path)?;
-        if let Some(draft) = drafts.get(path).filter(|draft| draft.is_active()) {
-            return Ok(draft);
-        }
-        self.check_write_permission(&parent_directory(path), path).await?;
-        let (mut status, handle) = self.open_current(path).await?;
-        Box::pin(self.complete_attributes(path, &mut status)).await?;
-        let stat = self.defaults.stat(&status, UsePosixMetadata::Yes);
-        let is_same = |inode: &Inode| match inode {
-            Inode::File(_, known) => known.version == status.version,
-            _ => false,
+        let attempt = || async {
+            if let Some(draft) = self.revalidated_draft(drafts, path).await? {
+                return DraftHold::new(self, &draft)
+                    .ok_or_else(|| Error::stale("the draft has ended"));
+            }
+            drafts.get_retired(path).inspect(|draft| self.release_inode(draft));
+            self.check_write_permission(&parent_directory(path), path).await?;
+            let start = self.files.changes.settled(path).await;
+            let (mut status, handle) = self.open_current(path).await?;
+            Box::pin(self.complete_attributes(path, &mut status)).await?;
+            self.start_draft(handle, status, start).await
         };
-        let number = inode.filter(|(_, inode)| is_same(inode)).map(|(number, _)| number);
-        let number = number.filter(|number| self.io_modes.begin_writing(*number));
-        let file = StoredFile { handle, read_permits: self.read_permits.for_mount(&path.mount) };
-        let draft = Draft::from_stored(&drafts.staging, number, file, status, stat);
-        let (draft, duplicate) = drafts.get_or_insert(draft);
-        match number {
-            Some(number) if duplicate.is_some() => self.io_modes.end_writing(number),
-            Some(number) => self.inodes.rebind(number, Inode::Draft(Arc::clone(&draft))),
-            None => self.expire_reservation(&draft),
-        }
-        Ok(draft)
+        self.retry_while_stale(attempt).await
     }
 
-    /// Ends the reservation of `draft` once the kernel has had time to retry its open.
-    pub(crate) fn expire_reservation(self: &Arc<Self>, draft: &Arc<Draft>) {
-        let (vfs, reserved) = (Arc::clone(self), Arc::clone(draft));
-        tokio::spawn(async move {
-            vfs.namespace.filesystem().clock().sleep(RESERVATION_TIMEOUT).await;
-            reserved.cancel_reservation();
-            vfs.retire(&reserved);
-        });
+    /// Turns the inode of a version that was current at `start` into a draft, which its readers
+    /// switch to.
+    ///
+    /// # Errors
+    /// `Stale` if this mount has changed the file since, or has another draft of it.
+    pub(super) async fn start_draft(
+        self: &Arc<Self>,
+        handle: FileHandle,
+        status: FileStatus,
+        start: ChangeCount,
+    ) -> Result<DraftHold> {
+        let (path, files) = (handle.path().clone(), &self.files);
+        let drafts = self.drafts_of(&path)?;
+        let inode = self.inodes.reference(&Inode::File(path.clone(), status.clone()));
+        for pause in
+            (0..RELEASE_CHECKS_MAX).take_while(|_| files.io_modes.backing(inode.number).is_some())
+        {
+            self.namespace.filesystem().clock().sleep(Duration::from_millis(pause)).await;
+        }
+        let (stat, file) =
+            (self.defaults.stat(&status, UsePosixMetadata::Yes), files.stored_file(handle));
+        let insert = || {
+            let draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);
+            let (draft, None) = drafts.get_or_insert(draft) else { return None };
+            self.inodes.rebind(inode.number, Inode::Draft(Arc::clone(&draft)));
+            Some(draft)
+        };
+        let insert = || files.changes.unless_changed(&path, start, insert).flatten();
+        let Some(inserted) = files.io_modes.unless_passthrough(inode.number, insert) else {
+            return Err(Refusal::Busy.error(format!(
+                "cannot write to {path} while the kernel reads it directly for another program; \
+                 replace it with a rename, or set fuse.passthrough = \"off\""
+            )));
+        };
+        let draft = inserted.ok_or_else(|| Error::stale(format!("{path} has just changed")))?;
+        files.share(self, &draft);
+        Ok(DraftHold::own(self, draft, OpenMode::Read))
     }
 
     /// Revalidates `path`, and returns its current metadata and a handle to that same version.
@@ -278,7 +280,7 @@ impl Vfs {
     ) -> Result<()> {
         let path = draft.path();
         let _guard = match draft.is_active() {
-            true => Some(self.preserve_for_readers(vec![path.clone()]).await?),
+            true => Some(self.files.preserve_for_readers(vec![path.clone()]).await),
             false => None,
         };
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
@@ -327,33 +329,37 @@ impl Vfs {
         }
     }
 
-    /// Closes a draft handle that the kernel has released. For the last handle, returns the
-    /// background work that finalizes the draft.
-    pub(crate) fn close_draft(
-        self: &Arc<Self>,
-        number: u64,
-    ) -> Option<impl Future<Output = ()> + use<>> {
-        let handle = self.draft_handles.remove(number)?;
+    /// Closes a draft handle that the kernel has released.
+    pub(crate) fn release_draft(self: &Arc<Self>, number: u64) {
+        let Some(handle) = self.draft_handles.remove(number) else { return };
         if handle.was_killed_while_mapped() {
             handle.draft.interrupt();
         }
-        // Abandon a partial file before closing it, because a closed draft can be uploaded at any
-        // time.
-        if handle.access == OpenMode::Write && handle.draft.unsaved_with_single_writer().is_some() {
-            self.abandon(&handle.draft);
-        }
-        let is_last = handle.draft.close(handle.access);
-        // Check again after the close. If two writers are released concurrently, neither may have
-        // seen itself as the only writer above.
-        if handle.draft.has_no_writer() {
-            self.abandon(&handle.draft);
-        }
+        let needs_finalizing = self.close_draft(&handle.draft, handle.access);
         handle.record.remove();
-        is_last.then(|| Arc::clone(self).finalize(Arc::clone(&handle.draft)))
+        if needs_finalizing {
+            self.runtime.spawn(Arc::clone(self).finalize(Arc::clone(&handle.draft)));
+        }
     }
 
-    /// Uploads a closed draft, retrying indefinitely, and then replaces it with the stored version.
-    /// Usually the draft has been uploaded already.
+    /// Counts a close of `draft`, and returns whether it must be finalized.
+    fn close_draft(&self, draft: &Arc<Draft>, access: OpenMode) -> bool {
+        // Abandon a partial file before closing it, because a closed draft can be uploaded at any
+        // time.
+        if access == OpenMode::Write && draft.unsaved_with_single_writer().is_some() {
+            self.abandon(draft);
+        }
+        let needs_finalizing = draft.close(access);
+        // Check again after the close. If two writers are released concurrently, neither may have
+        // seen itself as the only writer above.
+        if draft.has_no_writer() {
+            self.abandon(draft);
+        }
+        needs_finalizing
+    }
+
+    /// Uploads a draft that has no writer, retrying indefinitely. Usually it is uploaded already. If
+    /// it has no reader either, the stored version then takes its place.
     pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
         self.finish_links(&draft).await;
         self.save_metadata(&draft).await;
@@ -386,12 +392,6 @@ impl Vfs {
     /// Rebinds the inode of a retired draft to the stored version. Whoever needs that to be done
     /// calls this, because the thread that has retired the draft may not have come that far.
     pub(crate) fn release_inode(&self, draft: &Arc<Draft>) {
-        let is_other = |it: &Inode| matches!(it, Inode::Draft(it) if !Arc::ptr_eq(it, draft));
-        if !draft.is_retired() || self.inodes.get(draft.number).is_some_and(|it| is_other(&it)) {
-            return;
-        }
-        // In this order, so that an open which finds the version can also use it.
-        self.io_modes.end_writing(draft.number);
         if let Some((path, status)) = draft.retired_version() {
             let is_same = |it: &Inode| matches!(it, Inode::Draft(it) if Arc::ptr_eq(it, draft));
             self.inodes.rebind_if(draft.number, Inode::File(path, status), is_same);
@@ -399,6 +399,10 @@ impl Vfs {
     }
 }
 
-fn stale_inode() -> Error {
-    Error::stale("the writable file has another inode; the lookup must be repeated")
+impl DraftCloser for Vfs {
+    fn close(self: Arc<Self>, draft: &Arc<Draft>, access: OpenMode) {
+        if self.close_draft(draft, access) {
+            self.runtime.clone().spawn(self.finalize(Arc::clone(draft)));
+        }
+    }
 }

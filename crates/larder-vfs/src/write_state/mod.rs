@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In-memory state of writable mounts: emptied directories, content types of renamed files, pending
-//! changes, write permissions, directory modification times, links to open files and scan
+//! In-memory state of writable mounts: emptied directories, content types of renamed files,
+//! write permissions, directory modification times, links to open files and scan
 //! detection.
 
 mod content_types;
 mod directory_times;
 mod emptied;
 mod open_links;
-mod pending_changes;
 mod scan_detector;
 mod write_permissions;
 
@@ -15,7 +14,6 @@ pub(crate) use content_types::RecentContentTypes;
 pub(crate) use directory_times::DirectoryTimes;
 pub(crate) use emptied::EmptiedDirectories;
 pub(crate) use open_links::{OpenLink, OpenLinks};
-pub(crate) use pending_changes::{ChangeCount, ChangeGuard, PendingChanges};
 pub(crate) use scan_detector::ScanDetector;
 pub(crate) use write_permissions::WritePermissionCache;
 

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tables of open files and directories, indexed by FUSE file handle.
+//! Tables of open files and directories, indexed by handle number.
 //!
 //! Locking: one read-write lock guards each table, and is held only for a single lookup or update.
 
 use std::{
     collections::HashMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
 use larder_core::{Error, Result};
+use larder_staging::mount_journal::Slot;
 
 /// Open files or directories by handle number. A handle has the number of the request that opened
 /// it, so numbers are never reused.
@@ -48,5 +49,38 @@ impl<T> OpenTable<T> {
     pub(crate) fn remove(&self, number: u64) -> Option<Arc<T>> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         open.remove(&number)
+    }
+}
+
+/// The journal record of a handle. It exists from just before the open is answered until the
+/// release, although tasks may refer to the handle for longer.
+#[derive(Debug, Default)]
+pub(crate) struct HandleSlot(Mutex<Option<Slot>>);
+
+impl HandleSlot {
+    pub(super) fn create(&self, write: impl FnOnce() -> Slot) {
+        let mut slot = self.lock();
+        *slot = Some(write());
+    }
+
+    /// Replaces the record, if there is one.
+    pub(super) fn update(&self, write: impl FnOnce() -> Slot) {
+        if let Some(slot) = &mut *self.lock() {
+            *slot = write();
+        }
+    }
+
+    pub(crate) fn remove(&self) {
+        *self.lock() = None;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Slot>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl From<Slot> for HandleSlot {
+    fn from(slot: Slot) -> Self {
+        Self(Mutex::new(Some(slot)))
     }
 }

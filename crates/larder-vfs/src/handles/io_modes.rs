@@ -10,18 +10,18 @@
 //! that overlap with it. This module counts an open from before its reply is sent until its
 //! release. By the time of the release, the kernel has stopped using the mode for that open.
 //!
-//! An inode that is being written has no I/O mode and cannot get one; its readers use the draft.
+//! A backing file can't be exchanged, so an inode that has one can't be written.
 //!
 //! Locking: one mutex guards the table of open inodes. It is held for a single lookup or update,
-//! and while a backing file is registered with the kernel.
+//! while a backing file is registered with the kernel, and while an inode becomes a draft.
 
 use std::{
-    collections::{HashMap, HashSet, hash_map::Entry},
+    collections::{HashMap, hash_map::Entry},
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
 };
 
 use larder_client::{LocalFile, LocalHold, ReadMedium};
-use larder_core::{Error, Result, page::SMALL_FILE_MAX};
+use larder_core::page::SMALL_FILE_MAX;
 use larder_staging::mount_journal::{MountJournal, Record, RecordKind, Slot};
 
 use crate::kernel::Kernel;
@@ -105,17 +105,8 @@ impl IoModes {
 
     /// Registers an open of `inode` and returns its backing file, if any. An inode that is already
     /// open keeps its mode. Otherwise `local` becomes the backing file if the kernel accepts it.
-    ///
-    /// # Errors
-    /// `Stale` if the inode is being written. The kernel then repeats the lookup.
-    pub(crate) fn acquire(&self, inode: u64, local: Option<LocalFile>) -> Result<IoMode> {
-        let mut open = self.lock();
-        if open.written.contains(&inode) {
-            return Err(Error::stale(
-                "the file was opened for writing since its name was looked up",
-            ));
-        }
-        Ok(open.acquire(inode, || self.register(local?)))
+    pub(crate) fn acquire(&self, inode: u64, local: Option<LocalFile>) -> IoMode {
+        self.lock().acquire(inode, || self.register(local?))
     }
 
     /// Registers a backing file. Its descriptor can then be closed, because the kernel holds its
@@ -130,15 +121,10 @@ impl IoModes {
         Some(Arc::new(BackingFile { id, kernel, _slot: slot, _hold: Some(local.hold) }))
     }
 
-    /// Marks `inode` as being written. Returns `false` if it is open or already being written.
-    pub(crate) fn begin_writing(&self, inode: u64) -> bool {
-        let mut open = self.lock();
-        !open.contains(inode) && open.written.insert(inode)
-    }
-
-    /// Clears the mark set by `begin_writing`, once `inode` refers to a stored version again.
-    pub(crate) fn end_writing(&self, inode: u64) {
-        self.lock().written.remove(&inode);
+    /// Runs `work` unless `inode` has a backing file. It gets none meanwhile.
+    pub(crate) fn unless_passthrough<T>(&self, inode: u64, work: impl FnOnce() -> T) -> Option<T> {
+        let open = self.lock();
+        open.modes.get(&inode).is_none_or(|(_, backing)| backing.is_none()).then(work)
     }
 
     /// Unregisters one open of `inode`. The last one releases the backing file.
@@ -152,16 +138,15 @@ impl IoModes {
     }
 }
 
-/// The open count and optional backing file of each open inode, and the inodes being written.
+/// The open count and optional backing file of each open inode.
 #[derive(Debug)]
 struct OpenInodes<B> {
     modes: HashMap<u64, (u64, Option<B>)>,
-    written: HashSet<u64>,
 }
 
 impl<B> Default for OpenInodes<B> {
     fn default() -> Self {
-        Self { modes: HashMap::new(), written: HashSet::new() }
+        Self { modes: HashMap::new() }
     }
 }
 

@@ -1,156 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-//! State of open files, stored versions and drafts, and their records in the mount journal.
+//! An open handle to a draft, and the processes that write through it.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+    Arc, Mutex, PoisonError,
     atomic::{AtomicBool, Ordering},
 };
 
-use larder_client::{FileHandle, Grant};
-use larder_core::{ContentId, FileStatus, Path};
+use larder_client::Grant;
 use larder_staging::{
-    Draft, OpenMode, StagedFile, StoredFile, journal_field,
+    Draft, OpenMode, journal_field,
     mount_journal::{JournalField, MountJournal, RecordKind, Slot},
 };
-use tokio::{runtime, sync::Semaphore};
 
-use crate::{
-    faults::FaultFilter,
-    io_modes::IoMode,
-    process::ProcessTask,
-    request::Request,
-    small_files::HeldBytes,
-    vfs::{DRAFT_HANDLE_BASE, Vfs},
-};
+use super::table::HandleSlot;
+use crate::{process::ProcessTask, request::Request};
 
-/// The journal record of a handle. It exists from just before the open is answered until the
-/// release, although tasks may refer to the handle for longer.
-#[derive(Debug, Default)]
-pub(crate) struct HandleSlot(Mutex<Option<Slot>>);
-
-impl HandleSlot {
-    fn create(&self, write: impl FnOnce() -> Slot) {
-        let mut slot = self.lock();
-        *slot = Some(write());
-    }
-
-    /// Replaces the record, if there is one.
-    fn update(&self, write: impl FnOnce() -> Slot) {
-        if let Some(slot) = &mut *self.lock() {
-            *slot = write();
-        }
-    }
-
-    pub(crate) fn remove(&self) {
-        *self.lock() = None;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl From<Slot> for HandleSlot {
-    fn from(slot: Slot) -> Self {
-        Self(Mutex::new(Some(slot)))
-    }
-}
-
-/// An open version of a stored file.
-#[derive(Debug)]
-pub(crate) struct OpenFile {
-    pub(crate) record: HandleSlot,
-    pub(crate) stored: Arc<StoredFile>,
-    /// The handle number.
-    pub(crate) number: u64,
-    /// The inode number.
-    pub(crate) inode: u64,
-    /// The user who opened the file.
-    user: u32,
-    /// A local copy of the data, made before the version is replaced or removed in the store.
-    pub(crate) copy: OnceLock<Arc<StagedFile>>,
-    pub(crate) held: OnceLock<HeldBytes>,
-    pub(crate) faults: FaultFilter,
-}
-
-/// An [`OpenFile`] as the journal holds it.
-#[derive(Debug)]
-pub(crate) struct FileRecord {
-    pub(crate) inode: u64,
-    pub(crate) user: u32,
-    pub(crate) path: Path,
-    pub(crate) status: FileStatus,
-    /// Ties the file to the store location that its mount had.
-    pub(crate) content: ContentId,
-    /// The backing id, if the kernel reads the file directly.
-    pub(crate) backing: Option<u32>,
-    /// The name of the local copy in the staging directory.
-    pub(crate) copy: Option<String>,
-}
-
-journal_field!(struct FileRecord { inode, user, path, status, content, backing, copy });
-
-impl OpenFile {
-    pub(crate) fn new(
-        handle: FileHandle,
-        (number, inode): (u64, u64),
-        user: u32,
-        permits: Arc<Semaphore>,
-    ) -> Self {
-        let stored = Arc::new(StoredFile { handle, read_permits: permits });
-        let (record, copy, held, faults) = Default::default();
-        Self { record, stored, number, inode, user, copy, held, faults }
-    }
-
-    /// Journals the file. Call this before the open is answered.
-    pub(crate) fn confirm(&self, journal: &MountJournal, backing: Option<u32>) {
-        self.record.create(|| self.write(journal, backing));
-    }
-
-    /// Makes all further reads use `copy`, unless there is a copy already. Both have the same data.
-    pub(crate) fn set_copy(&self, vfs: &Vfs, copy: Arc<StagedFile>) {
-        if self.copy.set(copy).is_ok() {
-            let backing = || vfs.io_modes.backing(self.inode).map(|backing| backing.id);
-            self.record.update(|| self.write(&vfs.journal, backing()));
-        }
-    }
-
-    fn write(&self, journal: &MountJournal, backing: Option<u32>) -> Slot {
-        journal.put((RecordKind::OpenFile, self.number), 0, |out| {
-            // The fields of `FileRecord`, without cloning them for each open.
-            (self.inode, self.user).encode(out);
-            self.handle().path().encode(out);
-            self.handle().status().encode(out);
-            self.handle().content_id().encode(out);
-            (backing, self.copy.get().map(|copy| copy.name())).encode(out);
-        })
-    }
-
-    pub(crate) fn handle(&self) -> &FileHandle {
-        &self.stored.handle
-    }
-}
-
-/// An open that has not been confirmed to the kernel yet. Dropping it rolls the open back.
-#[derive(Debug)]
-pub(crate) struct PendingOpen {
-    pub(crate) vfs: Arc<Vfs>,
-    pub(crate) file: Arc<OpenFile>,
-    pub(crate) is_confirmed: bool,
-    /// Set once the open has joined the I/O mode of its inode; holds the backing file, if any.
-    pub(crate) mode: Option<IoMode>,
-}
-
-impl Drop for PendingOpen {
-    fn drop(&mut self) {
-        if !self.is_confirmed {
-            self.vfs.files.remove(self.file.number);
-            if self.mode.is_some() {
-                self.vfs.io_modes.release(self.file.inode);
-            }
-        }
-    }
-}
+/// The bit that marks the handle of a draft. Request numbers never reach it.
+pub(crate) const DRAFT_HANDLE_BASE: u64 = 1 << 62;
 
 /// An open handle to a draft.
 #[derive(Debug)]
@@ -300,29 +166,5 @@ impl DraftHandle {
     /// Returns the process that last called write(2).
     pub(crate) fn last_writer(&self) -> Option<ProcessTask> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner).map(|(_, process)| process)
-    }
-}
-
-/// Keeps a draft from ending, as a program does that has it open for reading.
-#[derive(Debug)]
-pub(crate) struct DraftHold {
-    vfs: Arc<Vfs>,
-    pub(crate) draft: Arc<Draft>,
-    runtime: runtime::Handle,
-}
-
-impl DraftHold {
-    /// Returns `None` if the draft has ended.
-    pub(crate) fn new(vfs: &Arc<Vfs>, draft: &Arc<Draft>) -> Option<Self> {
-        let (vfs, runtime) = (Arc::clone(vfs), runtime::Handle::current());
-        draft.hold().then(|| Self { vfs, draft: Arc::clone(draft), runtime })
-    }
-}
-
-impl Drop for DraftHold {
-    fn drop(&mut self) {
-        if self.draft.close(OpenMode::Read) {
-            self.runtime.spawn(Arc::clone(&self.vfs).finalize(Arc::clone(&self.draft)));
-        }
     }
 }

@@ -2,7 +2,8 @@
 //! The replacements, renames and removals that this mount is making, for the opens that race with
 //! them.
 //!
-//! Locking: one mutex guards the state, and is held only to search or update a few paths.
+//! Locking: one mutex guards the state, and is held to search or update a few paths, and while
+//! an inode becomes a draft.
 
 use std::{
     collections::VecDeque,
@@ -13,6 +14,7 @@ use std::{
 };
 
 use larder_core::Path;
+use tokio::sync::Notify;
 
 /// How many changed paths are remembered for the opens that overlap with their change.
 const RECENT_MAX: usize = 256;
@@ -23,6 +25,7 @@ pub(crate) struct PendingChanges {
     state: Mutex<PendingState>,
     /// How many paths have been added to `recent`. It changes only under the lock.
     finished: AtomicU64,
+    has_finished: Notify,
 }
 
 /// A point in the sequence of finished changes.
@@ -58,10 +61,33 @@ impl PendingChanges {
 
     /// Returns whether a change to `path` may have finished since `start`.
     pub(crate) fn may_have_changed(&self, path: &Path, start: ChangeCount) -> bool {
-        if self.count().0 == start.0 {
-            return false;
+        self.count().0 != start.0 && self.is_recent(&self.lock(), path, start)
+    }
+
+    /// Waits until no change to the file `path` itself is pending.
+    pub(crate) async fn settled(&self, path: &Path) -> ChangeCount {
+        loop {
+            let (finished, count) = (self.has_finished.notified(), self.count());
+            if !self.lock().paths.contains(path) {
+                return count;
+            }
+            finished.await;
         }
+    }
+
+    /// Runs `work` unless the file `path` is changing, or may have changed since `start`. No change
+    /// begins meanwhile.
+    pub(crate) fn unless_changed<T>(
+        &self,
+        path: &Path,
+        start: ChangeCount,
+        work: impl FnOnce() -> T,
+    ) -> Option<T> {
         let state = self.lock();
+        (!state.paths.contains(path) && !self.is_recent(&state, path, start)).then(work)
+    }
+
+    fn is_recent(&self, state: &PendingState, path: &Path, start: ChangeCount) -> bool {
         let since = usize::try_from(self.count().0 - start.0).unwrap_or(usize::MAX);
         since > RECENT_MAX || state.recent.iter().take(since).any(|changed| covers(changed, path))
     }
@@ -88,6 +114,7 @@ impl Drop for ChangeGuard<'_> {
             state.recent.push_front(path);
             self.0.finished.fetch_add(1, Ordering::Release);
         }
+        self.0.has_finished.notify_waiters();
     }
 }
 

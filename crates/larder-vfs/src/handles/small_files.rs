@@ -17,14 +17,17 @@ use std::{
 use bytes::Bytes;
 use futures::poll;
 use larder_core::{
-    Error, FileStatus, MemoryBudget, Result,
+    Error, MemoryBudget, Result,
     page::SMALL_FILE_MAX,
     request::{Wait, waiting},
 };
 use larder_staging::{DataSource, Draft};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{open_file::OpenFile, vfs::Vfs};
+use super::{
+    open_file::OpenFile,
+    open_files::{OpenFiles, PendingOpen},
+};
 
 /// The bytes of all open files are limited to the memory budget divided by this.
 const BUDGET_DIVISOR: u64 = 4;
@@ -49,19 +52,24 @@ impl SmallFileMemory {
     }
 }
 
-/// Returns the stored version that `draft` still reads from, if that is a small file.
-pub(crate) fn small_base(draft: &Draft) -> Option<FileStatus> {
-    let DataSource::Stored(file) = draft.source() else { return None };
-    Some(file.handle.status().clone()).filter(|it| (1..=SMALL_FILE_MAX).contains(&it.length))
+/// Returns whether `draft` still reads from a stored version that is a small file.
+pub(crate) fn has_small_base(draft: &Draft) -> bool {
+    matches!(draft.source(), DataSource::Stored(it) if is_small(it.handle.status().length))
 }
 
-impl Vfs {
-    /// Reads `file` into memory, if it is small.
-    pub(crate) async fn hold_if_small(&self, file: &OpenFile) -> Result<()> {
-        let Some(length) = self.length_to_hold(file) else { return Ok(()) };
-        let (filesystem, stored) =
-            (Arc::clone(self.namespace.filesystem()), Arc::clone(&file.stored));
-        let (permits, mut bytes) = (Arc::clone(&stored.read_permits), vec![0; length]);
+fn is_small(length: u64) -> bool {
+    (1..=SMALL_FILE_MAX).contains(&length)
+}
+
+impl OpenFiles {
+    /// Reads a file into memory, if it is small.
+    pub(crate) async fn hold_if_small(&self, opening: &PendingOpen) -> Result<()> {
+        let (file, length) = (&opening.file, opening.stored.handle.status().length);
+        if !is_small(length) || file.held.get().is_some() || file.copy.get().is_some() {
+            return Ok(());
+        }
+        let (filesystem, stored) = (Arc::clone(self.filesystem()), Arc::clone(&opening.stored));
+        let (permits, mut bytes) = (Arc::clone(&stored.read_permits), vec![0; length as usize]);
         // Cached data is served even while all permits wait for the store.
         if permits.available_permits() == 0
             && let Poll::Ready(Some(_)) =
@@ -89,39 +97,28 @@ impl Vfs {
         Ok(())
     }
 
-    fn length_to_hold(&self, file: &OpenFile) -> Option<usize> {
-        let length = file.handle().status().length;
-        let is_wanted = (1..=SMALL_FILE_MAX).contains(&length)
-            && file.held.get().is_none()
-            && file.copy.get().is_none()
-            && (self.namespace.filesystem().is_writable(&file.handle().path().mount)
-                || !self.inodes.has_pages(file.inode));
-        usize::try_from(length).ok().filter(|_| is_wanted)
-    }
-
     /// Keeps the content of `file` until it is closed.
     pub(crate) fn hold(&self, file: &OpenFile, bytes: Bytes) {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        if let Ok(memory) = Arc::clone(&self.small_files.0).try_acquire_many_owned(length) {
+        if let Ok(memory) = Arc::clone(&self.memory.0).try_acquire_many_owned(length) {
             file.held.get_or_init(|| HeldBytes { bytes, cached: 0.into(), _memory: memory });
         }
     }
+}
 
-    /// Returns a range of `file` if its content is held. `is_buffered` says whether the kernel will
-    /// cache it.
+impl OpenFile {
+    /// Returns a range of the file if its content is held, and whether the kernel has now cached
+    /// all of it. `is_buffered` says whether it will cache this range.
     pub(crate) fn read_held(
         &self,
-        file: &OpenFile,
         (offset, size): (u64, usize),
         is_buffered: bool,
-    ) -> Option<Bytes> {
-        let HeldBytes { bytes, cached, .. } = file.held.get()?;
+    ) -> Option<(Bytes, bool)> {
+        let HeldBytes { bytes, cached, .. } = self.held.get()?;
         let rest = usize::try_from(offset).ok().and_then(|it| bytes.get(it..)).unwrap_or_default();
         let part = &rest[..rest.len().min(size)];
         let length = if is_buffered { part.len() as u64 } else { 0 };
-        if cached.fetch_add(length, Ordering::Relaxed) + length >= bytes.len() as u64 {
-            self.inodes.set_has_pages(file.inode);
-        }
-        Some(bytes.slice_ref(part))
+        let is_cached = cached.fetch_add(length, Ordering::Relaxed) + length >= bytes.len() as u64;
+        Some((bytes.slice_ref(part), is_cached))
     }
 }

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps a draft open without a handle of the kernel.
+
+use std::{
+    fmt::Debug,
+    ops::Deref,
+    sync::{Arc, Weak},
+};
+
+use larder_staging::{Draft, OpenMode};
+
+/// Saves and retires a draft when it is closed.
+pub(crate) trait DraftCloser: Debug + Send + Sync + 'static {
+    fn close(self: Arc<Self>, draft: &Arc<Draft>, access: OpenMode);
+}
+
+/// Keeps a draft from being retired, as a program does that has it open.
+#[derive(Debug)]
+pub(crate) struct DraftHold {
+    closer: Weak<dyn DraftCloser>,
+    draft: Arc<Draft>,
+    access: OpenMode,
+}
+
+impl DraftHold {
+    /// Holds `draft` like a reader. Returns `None` if it is retired.
+    pub(crate) fn new(closer: &Arc<impl DraftCloser>, draft: &Arc<Draft>) -> Option<Self> {
+        draft.hold().then(|| Self::own(closer, Arc::clone(draft), OpenMode::Read))
+    }
+
+    /// Takes over an open of `draft` that is counted already.
+    pub(crate) fn own(closer: &Arc<impl DraftCloser>, draft: Arc<Draft>, access: OpenMode) -> Self {
+        Self { closer: Arc::downgrade(closer) as _, draft, access }
+    }
+}
+
+impl Deref for DraftHold {
+    type Target = Arc<Draft>;
+
+    fn deref(&self) -> &Arc<Draft> {
+        &self.draft
+    }
+}
+
+impl Drop for DraftHold {
+    fn drop(&mut self) {
+        if let Some(closer) = self.closer.upgrade() {
+            closer.close(&self.draft, self.access);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Open files, and their records in the mount journal.
+//!
+//! A stored version that is open for reading is an `open_file`, and `open_files` manages all of
+//! them: `io_modes` for passthrough, `small_files` in memory, `readers` while their version is
+//! replaced, and `reopen` after a restart. `faults` declines the read-around of page faults.
+//! Every other handle is a `draft_handle`.
+
+mod draft_handle;
+mod draft_hold;
+mod faults;
+mod io_modes;
+mod open_file;
+mod open_files;
+mod pending_changes;
+mod read_permits;
+mod readers;
+mod reopen;
+mod small_files;
+mod table;
+
+pub(crate) use draft_handle::{DRAFT_HANDLE_BASE, DraftHandle, DraftHandleRecord};
+pub(crate) use draft_hold::{DraftCloser, DraftHold};
+pub(crate) use faults::ReadDecision;
+pub(crate) use open_file::OpenFile;
+pub(crate) use open_files::{OpenFiles, PendingOpen};
+pub(crate) use pending_changes::ChangeCount;
+pub use read_permits::WAITING_READS_MAX;
+pub(crate) use small_files::has_small_base;
+pub(crate) use table::OpenTable;

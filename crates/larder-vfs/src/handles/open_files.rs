@@ -1,0 +1,177 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The table of the stored versions that are open for reading.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use larder_client::{FileHandle, Filesystem, ReadMedium};
+use larder_core::Result;
+use larder_staging::{DataSource, Draft, Staging, StoredFile, mount_journal::MountJournal};
+use tokio::runtime;
+
+use super::{
+    draft_hold::{DraftCloser, DraftHold},
+    faults::DeclinedInodes,
+    io_modes::{self, IoMode, IoModes},
+    open_file::{OpenFile, OpenVersion},
+    pending_changes::PendingChanges,
+    read_permits::ReadPermits,
+    small_files::SmallFileMemory,
+    table::OpenTable,
+};
+use crate::{
+    kernel::Kernel,
+    request::{Callers, Request},
+};
+
+/// All stored versions that are open for reading.
+#[derive(Debug)]
+pub(crate) struct OpenFiles {
+    pub(super) table: OpenTable<OpenFile>,
+    pub(crate) io_modes: IoModes,
+    pub(crate) permits: ReadPermits,
+    pub(crate) declined: DeclinedInodes,
+    pub(crate) changes: PendingChanges,
+    pub(super) memory: SmallFileMemory,
+    pub(super) callers: Callers,
+    pub(super) journal: MountJournal,
+    pub(super) runtime: runtime::Handle,
+    /// Holds the copies for readers; `None` if no mount is writable.
+    pub(super) staging: Option<Arc<Staging>>,
+}
+
+/// An open that has not been confirmed to the kernel yet. Dropping it rolls the open back.
+#[derive(Debug)]
+pub(crate) struct PendingOpen {
+    files: Arc<OpenFiles>,
+    pub(crate) file: Arc<OpenFile>,
+    pub(crate) stored: Arc<StoredFile>,
+    is_confirmed: bool,
+    /// Set once the open has joined the I/O mode of its inode; holds the backing file, if any.
+    mode: Option<IoMode>,
+}
+
+impl OpenFiles {
+    pub(crate) fn new(
+        callers: Callers,
+        kernel: Arc<dyn Kernel>,
+        journal: MountJournal,
+        runtime: runtime::Handle,
+        staging: Option<Arc<Staging>>,
+    ) -> Self {
+        let (table, permits, declined, changes) = Default::default();
+        let io_modes = IoModes::new(kernel, journal.clone());
+        let memory = SmallFileMemory::new(callers.filesystem.budget());
+        Self {
+            table,
+            io_modes,
+            permits,
+            declined,
+            changes,
+            memory,
+            callers,
+            journal,
+            runtime,
+            staging,
+        }
+    }
+
+    /// Adds a file to the table, so that a change to its inode or path sees that it is open.
+    pub(crate) fn begin_open(
+        self: &Arc<Self>,
+        request: Request,
+        inode: u64,
+        handle: FileHandle,
+    ) -> PendingOpen {
+        let stored = Arc::new(self.stored_file(handle));
+        let version = OpenVersion::Opened(Arc::clone(&stored));
+        let file = Arc::new(OpenFile::new(version, (request.id.number(), inode), request.user));
+        self.table.insert(file.number(), Arc::clone(&file));
+        PendingOpen { files: Arc::clone(self), file, stored, is_confirmed: false, mode: None }
+    }
+
+    /// Adds the read permits of its mount to `handle`.
+    pub(crate) fn stored_file(&self, handle: FileHandle) -> StoredFile {
+        StoredFile { read_permits: self.permits.for_mount(&handle.path().mount), handle }
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Result<Arc<OpenFile>> {
+        self.table.get(number)
+    }
+
+    /// Returns where the data of `file` is now.
+    pub(crate) fn source(&self, file: &OpenFile) -> Result<DataSource> {
+        match (file.draft.get().map(|draft| draft.source()), file.copy.get()) {
+            (Some(staged @ DataSource::Staged(_)), _) => Ok(staged),
+            (_, Some(copy)) => Ok(DataSource::Staged(Arc::clone(copy))),
+            (Some(stored), None) => Ok(stored),
+            (None, None) => self.reopen(file).map(DataSource::Stored),
+        }
+    }
+
+    /// Makes the files that are open on the inode of `draft` read from it, and keep it open.
+    pub(crate) fn share(&self, closer: &Arc<impl DraftCloser>, draft: &Arc<Draft>) {
+        for file in self.table.find(|file| file.inode == draft.number) {
+            DraftHold::new(closer, draft).map(|hold| file.draft.set(hold));
+        }
+    }
+
+    /// Closes a file, if it is open.
+    pub(crate) fn release(&self, number: u64) {
+        if let Some(file) = self.table.remove(number) {
+            file.slot.remove();
+            self.io_modes.release(file.inode);
+        }
+    }
+
+    pub(super) fn filesystem(&self) -> &Arc<Filesystem> {
+        &self.callers.filesystem
+    }
+}
+
+impl PendingOpen {
+    /// Joins the I/O mode of the inode, and returns whether that is passthrough. If this open
+    /// decides it, `medium` says where the kernel would read from, or is `None` if it must not.
+    pub(crate) async fn choose_mode(&mut self, medium: Option<ReadMedium>) -> bool {
+        let (filesystem, modes) = (self.files.filesystem(), &self.files.io_modes);
+        let (handle, inode) = (&self.stored.handle, self.file.inode);
+        let medium = medium.filter(|it| io_modes::pays_off(handle.status().length, *it));
+        let mut local = None;
+        if let Some(medium) = medium.filter(|_| modes.is_undecided(inode)) {
+            local = Box::pin(filesystem.local_file(handle, medium)).await;
+        }
+        let is_passthrough = self.mode.insert(modes.acquire(inode, local)).is_some();
+        if is_passthrough {
+            filesystem.count_local(handle).await;
+        } else if medium.is_some() {
+            filesystem.record_regular_open(handle);
+        }
+        is_passthrough
+    }
+
+    /// Journals the file as the handle `number`, and returns its backing id, if any. Call this just
+    /// before the open is answered.
+    pub(crate) fn confirm(mut self, number: u64) -> Option<u32> {
+        let (files, file) = (&self.files, &self.file);
+        // A retried open was begun by its lookup.
+        let before = file.number.swap(number, Ordering::Relaxed);
+        if before != number {
+            files.table.insert(number, Arc::clone(file));
+            files.table.remove(before);
+        }
+        let backing = self.mode.take().flatten().map(|backing| backing.id);
+        file.slot.create(|| file.write(&files.journal, backing));
+        self.is_confirmed = true;
+        backing
+    }
+}
+
+impl Drop for PendingOpen {
+    fn drop(&mut self) {
+        if !self.is_confirmed {
+            self.files.table.remove(self.file.number());
+            if self.mode.is_some() {
+                self.files.io_modes.release(self.file.inode);
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Protects programs that have a version open while it is replaced, renamed or removed through this
+//! mount.
+//!
+//! Such programs can keep reading the old version, as on a local disk. A file in passthrough mode
+//! needs no action. Any other file is first copied to local disk. A large one is copied only if it
+//! is cached, and otherwise only its cached parts stay readable. An open that races with the change
+//! makes its own copy.
+//!
+//! If it is too late for a copy, the open fails with `Stale` and the kernel retries it.
+
+use std::sync::Arc;
+
+use larder_core::{ByteRange, Error, Path, Result};
+use larder_staging::StagedFile;
+use tokio::task::spawn_blocking;
+
+use super::{
+    open_file::OpenFile,
+    open_files::OpenFiles,
+    pending_changes::{ChangeCount, ChangeGuard},
+};
+
+/// Maximum size of a file that is downloaded for its readers.
+const DOWNLOADED_MAX: u64 = 256 << 20;
+
+impl OpenFiles {
+    /// Registers a pending change to `paths`, and makes local copies of the open files at or below
+    /// them.
+    pub(crate) async fn preserve_for_readers(&self, paths: Vec<Path>) -> ChangeGuard<'_> {
+        let guard = self.changes.begin(paths);
+        let mut copies: Vec<(u64, Arc<StagedFile>)> = Vec::new();
+        for file in self.table.find(|file| guard.affects(file.version().0)) {
+            if let Some((_, copy)) = copies.iter().find(|(inode, _)| *inode == file.inode) {
+                self.set_copy(&file, Arc::clone(copy));
+            } else if let Err(error) = self.preserve(&file).await {
+                // Readers are left with the cached parts.
+                let path = file.version().0;
+                tracing::debug!(%path, %error, "failed to copy an open file before it changes");
+            }
+            copies.extend(file.copy.get().map(|copy| (file.inode, Arc::clone(copy))));
+        }
+        guard
+    }
+
+    /// Makes a local copy of a file that is opened while it is being replaced or removed. Returns
+    /// `false` if a whole change may have passed since `start`, before the file was in the table.
+    ///
+    /// # Errors
+    /// `Stale` if the version is already gone. The kernel then repeats the lookup.
+    pub(crate) async fn preserve_if_changing(
+        &self,
+        file: &OpenFile,
+        start: ChangeCount,
+    ) -> Result<bool> {
+        let path = file.version().0;
+        if file.held.get().is_some() {
+            return Ok(true);
+        }
+        // Boxed to keep the future of every open small. The change may make a copy meanwhile.
+        if self.changes.affects(path)
+            && Box::pin(self.preserve(file)).await.is_err()
+            && file.copy.get().is_none()
+        {
+            return Err(Error::stale(format!("{path} was replaced while it was being opened")));
+        }
+        Ok(!self.changes.may_have_changed(path, start) || file.copy.get().is_some())
+    }
+
+    /// Gives `file` a local copy, if it needs one to stay readable and is not too large for one.
+    async fn preserve(&self, file: &OpenFile) -> Result<()> {
+        let is_safe = file.copy.get().is_some()
+            || file.draft.get().is_some()
+            || self.io_modes.backing(file.inode).is_some();
+        let Some(staging) = self.staging.clone().filter(|_| !is_safe) else { return Ok(()) };
+        let (stored, length) = (self.reopen(file)?, file.version().1.length);
+        if length > DOWNLOADED_MAX {
+            let fits = staging.space().is_ok_and(|it| length <= it.f_bavail * it.f_frsize / 2);
+            let whole = ByteRange::new(0, length);
+            if !fits || !self.filesystem().is_cached(&stored.handle, whole).await {
+                return Ok(());
+            }
+        }
+        let join_error = |error| Error::internal("copy task failed").with_source(error);
+        self.set_copy(
+            file,
+            spawn_blocking(move || staging.copy_of(&stored)).await.map_err(join_error)??,
+        );
+        Ok(())
+    }
+
+    /// Makes all further reads use `copy`, unless there is a copy already. Both have the same data.
+    fn set_copy(&self, file: &OpenFile, copy: Arc<StagedFile>) {
+        if file.copy.set(copy).is_ok() {
+            let backing = || self.io_modes.backing(file.inode).map(|backing| backing.id);
+            file.slot.update(|| file.write(&self.journal, backing()));
+        }
+    }
+}
