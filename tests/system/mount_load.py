@@ -98,6 +98,7 @@ class Programs:
     def passthrough(self) -> Iterator[dict[str, bytes]]:
         """Its opens overlap most of the time, but now and then the last one is closed."""
         path, content = self._large("passthrough")
+        path = path.parents[2] / "twin/data" / path.name
         held: list[int] = []
         while True:
             held.append(os.open(path, os.O_RDONLY))

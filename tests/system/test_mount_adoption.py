@@ -65,6 +65,13 @@ def take_backing_ids(larder, scratch):
         return found
 
 
+def add_read_only_twin(larder):
+    """Restarts with `lake` also mounted read-only as `twin`, where the kernel reads files directly."""
+    larder.stop()
+    larder.mounts["twin"] = larder.mounts["lake"]
+    larder.start()
+
+
 @pytest.fixture
 def on_disk(make_larder, tmp_path):
     """Like `mounted`, over the directory `disk`."""
@@ -84,6 +91,7 @@ def on_disk_stored(disk):
 @pytest.mark.parametrize("store", rounds(["s3"], ["s3", "file"]))
 def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_path, request):
     mounted = request.getfixturevalue("mounted" if store == "s3" else "on_disk")
+    add_read_only_twin(mounted)
     lake, disk = mounted.fuse / "lake", tmp_path / "disk"
     source, stop = tmp_path / "source", tmp_path / "stop"
     mount_load.fill_source(source)
@@ -93,7 +101,7 @@ def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_
     else:
         for key, content in data.items():
             origin.s3.put_object(Bucket=bucket, Key=key, Body=content)
-    mounted.cli("load", "/lake/data/passthrough")
+    mounted.cli("load", "/twin/data/passthrough")
     has_passthrough = 'passthrough="on"' in mounted.log.read_text()
     programs = {
         name: subprocess.Popen([sys.executable, mount_load.__file__, name, lake, source, stop],
@@ -137,10 +145,11 @@ def test_open_files_keep_their_version(mounted, lake, origin, bucket):
     old, new = os.urandom(2 * MIB), os.urandom(2 * MIB)  # too long to be fetched by a lookup
     for key in ("cached", "uncached", "removed", "path"):
         origin.s3.put_object(Bucket=bucket, Key=key, Body=old)
-    mounted.cli("load", "/lake/cached")
+    add_read_only_twin(mounted)
+    mounted.cli("load", "/twin/cached")
     with contextlib.ExitStack() as stack:
         cached, uncached, removed = (stack.enter_context(open(lake / name, "rb", buffering=0))
-                                     for name in ("cached", "uncached", "removed"))
+                                     for name in ("../twin/cached", "uncached", "removed"))
         only_path = os.open(lake / "path", os.O_PATH)
         stack.callback(os.close, only_path)
         os.unlink(lake / "removed")

@@ -87,27 +87,68 @@ def test_a_reader_follows_its_file_across_restarts(mounted, lake):
     with open(lake / "f", "rb", 0) as reader:
         for line in b"b", b"c":
             append(lake / "f", line)
-            mounted.kill()
+            mounted.crash()
             mounted.start()
             os.posix_fadvise(reader.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         assert reader.read() == b"abc"
 
 
-def test_an_immutable_file_that_the_kernel_reads_directly_is_busy(mounted, lake):
-    mounted.stop()
-    mounted.config = '[[rules]]\npath = "/lake/fixed"\nfreshness = "immutable"\n'
-    mounted.start()
-    (lake / "fixed").mkdir()
-    (lake / "fixed/f").write_bytes(b"a" * MIB)
+def test_an_immutable_file_that_the_kernel_reads_directly_is_busy(make_larder, bucket, tmp_path):
+    config = f'[[mount]]\nname = "lake"\nuri = "s3://{bucket}"\nwritable = true\nfreshness = "immutable"\n'
+    node = make_larder({}, config=config, fuse=tmp_path / "mnt")
+    node.start()
+    if 'passthrough="on"' not in node.log.read_text():
+        pytest.skip("needs passthrough")
+    lake = node.fuse / "lake"
+    (lake / "f").write_bytes(b"a" * MIB)
 
     def is_busy():
-        with open(lake / "fixed/f", "rb"):
+        with open(lake / "f", "rb"):
             try:
-                open(lake / "fixed/f", "r+b").close()
+                open(lake / "f", "r+b").close()
             except OSError as error:
                 return error.errno == errno.ETXTBSY
         return False
 
     until(is_busy)
-    append(lake / "fixed/f", b"b")
-    assert (lake / "fixed/f").stat().st_size == MIB + 1
+    append(lake / "f", b"b")
+    assert (lake / "f").stat().st_size == MIB + 1
+
+
+def test_a_removed_file_is_not_its_successor(lake, stored):
+    (lake / "f").write_bytes(b"same")
+    with open(lake / "f", "rb", 0) as reader:
+        (lake / "f").unlink()
+        (lake / "f").write_bytes(b"same")
+        os.fchmod(reader.fileno(), 0o600)
+        assert (os.fstat(reader.fileno()).st_nlink, (lake / "f").stat().st_mode & 0o777) == (0, 0o644)
+        append(lake / "f", b"!")
+        with open(f"/proc/self/fd/{reader.fileno()}", "rb") as again:
+            assert (reader.read(), again.read(), stored()["f"]) == (b"same", b"same", b"same!")
+
+
+@pytest.mark.parametrize("how", ["restart", "reload"])
+def test_a_directory_belongs_to_the_store_that_it_was_opened_in(
+        how, make_larder, origin, bucket, stored, tmp_path):
+    def config(place):
+        return (f'[[mount]]\nname = "lake"\nuri = "s3://{bucket}/{place}"\n'
+                'writable = true\nfreshness = "immutable"\n')
+
+    for key in "one/d/x", "one/d/only", "two/d/x":
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=key[:3].encode())
+    node = make_larder({}, config=config("one"), fuse=tmp_path / "mnt")
+    node.start()
+    place, before = node.fuse / "lake/d", stored()
+    assert (place / "x").read_bytes() == b"one"
+    directory = os.open(place, os.O_RDONLY)
+    try:
+        (node.directory / "larder.toml").write_text(config("two"))
+        node.cli(how)
+        assert (os.listdir(place), (place / "x").read_bytes()) == (["x"], b"two")
+        for call in (lambda: os.unlink("x", dir_fd=directory), lambda: os.listdir(directory),
+                     lambda: os.open("y", os.O_CREAT | os.O_WRONLY, dir_fd=directory)):
+            with pytest.raises(OSError, match="Stale"):
+                call()
+    finally:
+        os.close(directory)
+    assert stored() == before

@@ -92,7 +92,7 @@ def test_a_file_of_the_store_is_changed_in_the_middle(mounted, lake, origin, buc
         assert (lake / "big").read_bytes()[3 * MIB:][:7] == b"changed", "this mount at once"
     new = body[:3 * MIB] + b"changed" + body[3 * MIB + 7:]
     assert stored()["big"] == new == (lake / "big").read_bytes()
-    assert before.read() == body, "who had it open keeps his version"
+    assert before.read() == new, "also for a program that had it open"
     before.close()
     head = origin.s3.head_object(Bucket=bucket, Key="big")
     assert (head["Metadata"]["colour"], head["ContentType"]) == ("blue", "x/y")

@@ -26,6 +26,9 @@ pub struct DirectoryRename {
     pub to: Path,
     /// Whether all files have been copied to the new directory.
     pub is_copied: bool,
+    /// The id of the store location of the mount. Earlier releases did not record one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
 }
 
 /// The journal file of one directory rename.
@@ -51,6 +54,9 @@ impl Staging {
                 continue;
             }
             match fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()) {
+                // It waits until its mount points to the same store again.
+                Some(DirectoryRename { location: Some(own), from, .. })
+                    if self.location_of(&from).is_some_and(|it| it != own) => {}
                 Some(rename) => unfinished.push((RenameJournal(path), rename)),
                 // The journal was only partly written, so the rename had not started.
                 None => RenameJournal(path).remove(),

@@ -62,7 +62,7 @@ impl Vfs {
         let drafts = self.restore_drafts(records.take(RecordKind::Draft))?;
         self.inodes.restore(records, &drafts)?;
         self.discover_snapshots(runtime);
-        crate::mount_changes::restore(self, records.take(RecordKind::Location))?;
+        self.restore_mounts(records.take(RecordKind::Location))?;
         self.files.restore(records)?;
         for record in records.take(RecordKind::DraftHandle) {
             self.restore_draft_handle(record, &drafts)?;
@@ -78,6 +78,8 @@ impl Vfs {
         let emptied = self.emptied.restore(records.take(RecordKind::EmptiedDirectory))?;
         let drafts: Vec<_> = drafts.into_values().collect();
         drafts.iter().for_each(|draft| self.reattach(draft));
+        // Before any request is served, so that none reaches a store that a mount points to now.
+        self.refresh_mounts();
         let recover = self.drafts.as_ref();
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;

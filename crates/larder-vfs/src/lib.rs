@@ -37,6 +37,7 @@ mod authorization;
 mod changes;
 mod handles;
 mod inode;
+mod inode_table;
 mod kernel;
 mod listing;
 mod lookup;

@@ -10,10 +10,11 @@ use crate::{
     attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
     changes::too_long,
     inode::{Inode, abandoned},
+    inode_table::Link,
     namespace::ResolvedEntry,
     refusal::unmounted,
     request::Request,
-    vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
+    vfs::{EntryName, NAME_LENGTH_MAX, Vfs, forgotten},
 };
 
 impl Vfs {
@@ -39,11 +40,20 @@ impl Vfs {
 
     /// Returns the attributes of an inode. `is_open` says whether they are requested for a handle.
     pub fn stat(&self, request: Request, number: u64, is_open: bool) -> Result<Stat> {
-        match &*self.inode(number)? {
-            Inode::Draft(draft) if !is_open && draft.is_abandoned() => Err(abandoned()),
-            Inode::File(..) if !is_open && self.is_unmounted(number) => Err(unmounted()),
-            inode => Ok(self.stat_of(request, number, inode)),
+        let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
+        // These errors make the kernel repeat a lookup that it has cached.
+        match &*inode {
+            _ if is_open => {}
+            Inode::Draft(draft) if draft.is_abandoned() => return Err(abandoned()),
+            Inode::File(path, _) | Inode::Directory(path)
+                if link == Link::Relocated
+                    || self.namespace.filesystem().mount(&path.mount).is_err() =>
+            {
+                return Err(unmounted());
+            }
+            _ => {}
         }
+        Ok(self.stat_of(request, number, &inode))
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
@@ -106,11 +116,15 @@ impl Vfs {
                 stat.ttl = MOUNT_TTL;
             }
         }
-        if self.drafts.is_some()
-            && let Some(changed) = self.inodes.times(number).changed
-        {
-            stat.changed =
-                if stat.changed <= self.now() { changed.max(stat.changed) } else { changed };
+        if self.drafts.is_some() {
+            let state = self.inodes.state(number);
+            if let Some(changed) = state.changed {
+                stat.changed =
+                    if stat.changed <= self.now() { changed.max(stat.changed) } else { changed };
+            }
+            if state.link == Link::Removed || matches!(inode, Inode::Draft(it) if !it.is_linked()) {
+                stat.links = 0;
+            }
         }
         // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it
         // sets the mode, which the kernel allows only for the owner.

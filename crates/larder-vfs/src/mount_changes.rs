@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Invalidates what the kernel has cached of a mount that is changed or removed.
 //!
-//! The kernel drops the names that no program uses, if it supports pruning. For all other files it
-//! has to ask for the attributes again. If the mount's location has changed, the answer is
-//! `ESTALE`, which makes the kernel repeat the lookup.
+//! The kernel drops the names that no program uses, if it supports pruning. For all other inodes it
+//! has to ask for the attributes again.
+//!
+//! An inode belongs to the store in which it was looked up. If its mount is pointed elsewhere, every
+//! call on it fails with `Stale`. The kernel then resolves the path again, which leads to the new
+//! store unless it starts at a working directory or a descriptor in the old one.
 //!
 //! A mount can also change between two processes, so the journal records what the kernel's caches
 //! were filled from.
@@ -21,12 +24,12 @@ use larder_staging::{
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
 
-use crate::{inode::Inode, vfs::Vfs};
+use crate::{inode::Inode, inode_table::Link, vfs::Vfs};
 
 /// Maximum number of inodes in one prune notification.
 const PRUNE_BATCH: usize = 512;
 
-/// The mounts as the kernel may have cached them.
+/// The mounts as the kernel may have cached them, including removed ones that it still refers to.
 #[derive(Debug, Default)]
 pub(crate) struct CachedMounts(Mutex<HashMap<MountName, (CachedMount, Slot)>>);
 
@@ -34,7 +37,7 @@ pub(crate) struct CachedMounts(Mutex<HashMap<MountName, (CachedMount, Slot)>>);
 struct CachedMount {
     name: MountName,
     location: String,
-    /// The settings that affect attributes and TTLs, or `None` if the caches must be expired.
+    /// The settings that affect attributes and TTLs.
     settings: Option<String>,
 }
 
@@ -45,12 +48,6 @@ impl CachedMount {
         let settings = Some(format!("{} {:?}", mount.is_writable, mount.freshness));
         Self { name: mount.name.clone(), location: mount.location_id(), settings }
     }
-
-    fn write(self, vfs: &Vfs) -> (Self, Slot) {
-        let key = Inode::Directory(directory::root(self.name.clone())).number();
-        let slot = vfs.journal.put((RecordKind::Location, key), 0, |out| self.encode(out));
-        (self, slot)
-    }
 }
 
 impl CachedMounts {
@@ -59,88 +56,73 @@ impl CachedMounts {
     }
 }
 
-/// Restores the mounts of a previous process, and marks the files of those that point elsewhere.
-/// The kernel is told by [`refresh`], once the mount is served.
-pub(crate) fn restore(vfs: &Vfs, records: Vec<Record>) -> Result<()> {
-    for record in records {
-        let mut entry: (CachedMount, _) = (record.read()?, record.slot);
-        let current = vfs.namespace.filesystem().mount(&entry.0.name);
-        if let Some(current) = current.ok().filter(|it| it.location_id() != entry.0.location) {
-            mark_unmounted(vfs, &inodes_of(vfs, &current.name));
-            entry = CachedMount { settings: None, ..CachedMount::of(&current) }.write(vfs);
-        }
-        vfs.cached_mounts.lock().insert(entry.0.name.clone(), entry);
-    }
-    Ok(())
-}
-
-/// Records the mounts that are new, and invalidates those that differ from their record.
-fn refresh(vfs: &Vfs) {
-    let mut cached = vfs.cached_mounts.lock();
-    for current in vfs.namespace.filesystem().mounts().iter().map(CachedMount::of) {
-        match cached.get(&current.name) {
-            Some((known, _)) if *known == current => continue,
-            Some((known, _)) if known.location == current.location => {
-                invalidate(vfs, &current.name, MountChange::Settings);
+impl Vfs {
+    /// Call this after each change of the mount table.
+    pub fn refresh_mounts(&self) {
+        let mut cached = self.cached_mounts.lock();
+        for current in self.namespace.filesystem().mounts().iter().map(CachedMount::of) {
+            match cached.get(&current.name) {
+                Some((known, _)) if *known == current => continue,
+                Some((known, _)) => {
+                    _ = self.invalidate(&current.name, known.location != current.location)
+                }
+                None => {}
             }
-            Some(_) => invalidate(vfs, &current.name, MountChange::Location),
-            None => {}
+            cached.insert(current.name.clone(), self.record_mount(current));
         }
-        cached.insert(current.name.clone(), current.write(vfs));
+    }
+
+    /// Restores the mounts of a previous process. Call [`Self::refresh_mounts`] next.
+    pub(crate) fn restore_mounts(&self, records: Vec<Record>) -> Result<()> {
+        for record in records {
+            let mount: CachedMount = record.read()?;
+            self.cached_mounts.lock().insert(mount.name.clone(), (mount, record.slot));
+        }
+        Ok(())
+    }
+
+    fn record_mount(&self, mount: CachedMount) -> (CachedMount, Slot) {
+        let key = Inode::Directory(directory::root(mount.name.clone())).number();
+        let slot = self.journal.put((RecordKind::Location, key), 0, |out| mount.encode(out));
+        (mount, slot)
+    }
+
+    /// Expires the inodes of `mount`, and returns whether there are any.
+    fn invalidate(&self, mount: &MountName, is_relocated: bool) -> bool {
+        let key_length = |inode: &Inode| match inode {
+            Inode::Directory(path) | Inode::File(path, _) => {
+                (path.mount == *mount).then(|| path.key.as_str().len())
+            }
+            Inode::Root | Inode::Draft(_) => None,
+        };
+        let mut inodes: Vec<(u64, Arc<Inode>)> = self.inodes.find(|it| key_length(it).is_some());
+        // A directory can be pruned only after its entries.
+        inodes.sort_by_key(|(_, inode)| Reverse(key_length(inode)));
+        let numbers: Vec<u64> = inodes.iter().map(|(number, _)| *number).collect();
+        if is_relocated {
+            let root = directory::root(mount.clone());
+            numbers.iter().rev().for_each(|number| self.inodes.detach(*number, Link::Relocated));
+            self.emptied.below(&root).iter().for_each(|it| self.emptied.remove(it));
+            if let Some(drafts) = &self.drafts {
+                drafts.below(&root).iter().for_each(|(_, draft)| drafts.displace(draft));
+            }
+        }
+        numbers.iter().for_each(|number| self.kernel.expire_attributes(*number));
+        numbers.chunks(PRUNE_BATCH).for_each(|batch| self.kernel.prune(batch));
+        self.write_permissions.forget(mount);
+        !numbers.is_empty()
     }
 }
 
 impl MountListener for Vfs {
     fn on_mount_change(&self, mount: &MountName, change: MountChange) {
-        let mut cached = self.cached_mounts.lock();
-        invalidate(self, mount, change);
-        match self.namespace.filesystem().mount(mount) {
-            Ok(current) => cached.insert(mount.clone(), CachedMount::of(&current).write(self)),
-            Err(_) => cached.remove(mount),
-        };
-    }
-}
-
-impl Vfs {
-    /// Call this after each change of the mount table.
-    pub fn refresh_mounts(&self) {
-        refresh(self);
-    }
-
-    /// Returns whether the file's mount was removed or pointed elsewhere since its last lookup.
-    pub(crate) fn is_unmounted(&self, number: u64) -> bool {
-        self.inodes.times(number).is_unmounted
-    }
-}
-
-/// Returns the files and directories of `mount`, each before its parent.
-fn inodes_of(vfs: &Vfs, mount: &MountName) -> Vec<(u64, Arc<Inode>)> {
-    let key_length = |inode: &Inode| match inode {
-        Inode::Directory(path) | Inode::File(path, _) => {
-            (path.mount == *mount).then(|| path.key.as_str().len())
+        let is_removed = self.namespace.filesystem().mount(mount).is_err();
+        if change == MountChange::Location && !is_removed {
+            return self.refresh_mounts();
         }
-        Inode::Root | Inode::Draft(_) => None,
-    };
-    let mut inodes = vfs.inodes.find(|inode| key_length(inode).is_some());
-    // A directory can be pruned only after its entries.
-    inodes.sort_by_key(|(_, inode)| Reverse(key_length(inode)));
-    inodes
-}
-
-fn mark_unmounted(vfs: &Vfs, inodes: &[(u64, Arc<Inode>)]) {
-    for (number, _) in inodes.iter().filter(|(_, inode)| matches!(**inode, Inode::File(..))) {
-        // Another store may have other data under the same path and version.
-        vfs.inodes.update_times(*number, |it| (it.is_unmounted, it.is_copied) = (true, true));
+        let mut cached = self.cached_mounts.lock();
+        if !self.invalidate(mount, false) && is_removed {
+            cached.remove(mount);
+        }
     }
-}
-
-fn invalidate(vfs: &Vfs, mount: &MountName, change: MountChange) {
-    let inodes = inodes_of(vfs, mount);
-    if change == MountChange::Location {
-        mark_unmounted(vfs, &inodes);
-    }
-    let numbers: Vec<u64> = inodes.iter().map(|(number, _)| *number).collect();
-    numbers.iter().for_each(|number| vfs.kernel.expire_attributes(*number));
-    numbers.chunks(PRUNE_BATCH).for_each(|batch| vfs.kernel.prune(batch));
-    vfs.write_permissions.forget(mount);
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
-use larder_core::{Error, ErrorKind, FileStatus, MountName, Path, Result};
+use larder_core::{Error, ErrorKind, FileStatus, Freshness, MountName, Path, Result};
 
 use crate::{
     attribute::{MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
@@ -131,6 +131,15 @@ impl Namespace {
         }
         disputed.insert(path.clone());
         Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
+    }
+
+    /// Returns whether a file never changes: by its mount's setting, or as a table's data file.
+    pub(crate) fn is_immutable(&self, path: &Path) -> bool {
+        self.filesystem.mount(&path.mount).is_ok_and(|mount| match mount.freshness {
+            Freshness::Immutable => true,
+            Freshness::MaxAge(age) => self.filesystem.lifetime(path, Duration::ZERO) > age,
+            Freshness::Always => false,
+        })
     }
 
     /// Returns how long the kernel may cache a name from a listing that is `age` old.

@@ -4,7 +4,7 @@
 //! A handle's number is the number of the request that opened it. So it is unique across all the
 //! processes that serve a mount, and a resent request finds the handle that it has opened already.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use larder_client::ReadMedium;
 use larder_core::{Error, Result};
@@ -20,7 +20,7 @@ use crate::{
     },
     inode::Inode,
     open_retry::{is_outdated, is_read_only},
-    request::{Request, with_grant},
+    request::{Request, current_grant, with_grant},
     vfs::{EntryName, Vfs},
 };
 
@@ -161,16 +161,23 @@ impl Vfs {
         number: u64,
         flags: OFlags,
     ) -> Result<Opened> {
-        let opening = match self.finish_retry(request, number) {
-            Some(pinned) => pinned,
-            None => {
-                let (inode, start) = (&*self.inode(number)?, self.files.changes.count());
+        let (filesystem, start) = (self.namespace.filesystem(), self.files.changes.count());
+        let opening = match (self.finish_retry(request, number), &*self.inode(number)?) {
+            (Some(pinned), _) => pinned,
+            // A path in /proc leads to a removed file.
+            (None, Inode::File(path, status)) if self.is_removed(number) => {
+                let handle = filesystem.reopen(&current_grant(), path, status.clone())?;
+                let mut opening = self.files.begin_open(request, number, handle);
+                opening.choose_mode(None).await;
+                self.files.share_copy(&opening.file);
+                opening
+            }
+            (None, inode) => {
                 let opening =
                     self.files.begin_open(request, number, self.namespace.open(inode).await?);
                 self.admit_reader(opening, inode, flags, start).await?
             }
         };
-        let filesystem = self.namespace.filesystem();
         if filesystem.is_writable(&opening.stored.handle.path().mount)
             || !self.inodes.has_pages(number)
         {
@@ -196,8 +203,7 @@ impl Vfs {
         let path = opening.stored.handle.path();
         let drafts = self.drafts.as_ref().filter(|_| self.is_writable(path));
         // The kernel can't be redirected from a backing file to a draft.
-        let is_fixed = drafts.is_none()
-            || self.namespace.filesystem().lifetime(path, Duration::ZERO) == Duration::MAX;
+        let is_fixed = drafts.is_none() || self.namespace.is_immutable(path);
         let medium =
             if flags.contains(OFlags::DIRECT) { ReadMedium::Disk } else { ReadMedium::Memory };
         let medium = (is_fixed && self.kernel.supports_passthrough()).then_some(medium);

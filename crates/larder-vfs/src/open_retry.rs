@@ -28,7 +28,8 @@ use tokio::runtime;
 
 use crate::{
     handles::{DraftHold, PendingOpen},
-    inode::{Inode, InodeReference, RestoredDrafts},
+    inode::{Inode, RestoredDrafts},
+    inode_table::InodeReference,
     namespace::ResolvedEntry,
     request::{Request, current_grant, with_grant},
     vfs::{EntryName, Vfs},

@@ -63,8 +63,8 @@ impl Vfs {
     /// Returns an open directory. If it was renamed, its listing restarts under the new name.
     fn current_listing(&self, inode: u64, handle: u64) -> Result<Arc<OpenDirectory>> {
         let listing = self.listings.get(handle)?;
-        match self.inodes.get(inode).as_deref() {
-            Some(Inode::Directory(path)) if listing.directory() != Some(path) => {
+        match &*self.inode(inode)? {
+            Inode::Directory(path) if listing.directory() != Some(path) => {
                 let moved = Arc::new(OpenDirectory::new(&self.journal, handle, Some(path.clone())));
                 self.listings.insert(handle, Arc::clone(&moved));
                 Ok(moved)

@@ -18,13 +18,15 @@ use tokio::{runtime, sync::SetOnce};
 use crate::{
     attribute::AttributeDefaults,
     handles::{DraftHandle, OpenFiles, OpenTable},
-    inode::{Inode, InodeTable, ROOT},
+    inode::{Inode, ROOT},
+    inode_table::{InodeTable, Link},
     kernel::Kernel,
     listing::OpenDirectory,
     mount_changes::CachedMounts,
     namespace::Namespace,
     open_retry::OpenRetries,
     pending_requests::PendingRequests,
+    refusal::unmounted,
     request::{Callers, Request, with_grant, with_request},
     write_state::{
         DirectoryTimes, EmptiedDirectories, OpenLinks, RecentContentTypes, ScanDetector,
@@ -237,10 +239,25 @@ impl Vfs {
         }
     }
 
-    pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
-        let inode = self.inodes.get(number);
-        inode.ok_or_else(|| {
-            Error::stale("the kernel requested an inode that it has already forgotten")
-        })
+    pub(crate) fn is_removed(&self, number: u64) -> bool {
+        self.drafts.is_some() && self.inodes.state(number).link == Link::Removed
     }
+
+    /// Returns an inode for an operation that uses its path.
+    ///
+    /// # Errors
+    /// If that path is in another store now, or is that of a removed directory.
+    pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
+        match self.inodes.get_with_link(number).ok_or_else(forgotten)? {
+            (_, Link::Relocated) => Err(unmounted()),
+            (inode, Link::Removed) if matches!(*inode, Inode::Directory(_)) => {
+                Err(Error::not_found("the directory was removed"))
+            }
+            (inode, _) => Ok(inode),
+        }
+    }
+}
+
+pub(crate) fn forgotten() -> Error {
+    Error::stale("the kernel requested an inode that it has already forgotten")
 }

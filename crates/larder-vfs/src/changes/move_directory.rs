@@ -49,7 +49,9 @@ impl Vfs {
             })
             .await;
         let _guard = self.files.preserve_for_readers(vec![from.clone()]).await;
-        let mut rename = DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false };
+        let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
+        let mut rename =
+            DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         if !self.is_object_store(from) {
             let renaming = async { self.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
@@ -144,6 +146,9 @@ impl Vfs {
             Inode::Directory(path) | Inode::File(path, _) => is_below(path),
             Inode::Root | Inode::Draft(_) => false,
         });
+        if !known.is_empty() {
+            self.detach_directory(&rename.to);
+        }
         // Of several inodes for one file, the one that lookups return must get the new alias.
         known.sort_by_cached_key(|(number, inode)| self.inodes.number(inode) == *number);
         for (number, inode) in known {

@@ -59,7 +59,7 @@ impl Vfs {
         from.drafts.remove(draft);
         draft.finish_rename(&grant, to.file.clone(), uploaded);
         to.drafts.insert(draft);
-        self.inodes.update_times(draft.number, |times| times.saved = Some(self.now()));
+        self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
         if was_stored {
             self.namespace.filesystem().remove(&grant, from.file.clone()).await?;
         }

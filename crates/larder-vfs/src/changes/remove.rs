@@ -9,12 +9,13 @@ use larder_client::{
     message::{ListRequest, ListStart},
     rights::{AccessRequest, Scope, action::DELETE},
 };
-use larder_core::{Error, ErrorKind, Key, Path, Result, link::EntryOperation};
+use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
 use larder_staging::Draft;
 
 use crate::{
     authorization::EntryAction,
     inode::Inode,
+    inode_table::Link,
     request::{Request, current_grant},
     vfs::{EntryName, Vfs},
 };
@@ -62,6 +63,7 @@ impl Vfs {
             }
             None => self.remove_once(&location.file).await?,
         }
+        self.detach_file(&location.file);
         self.on_entry_removed(&location.directory);
         Ok(())
     }
@@ -117,7 +119,7 @@ impl Vfs {
             tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
         }
         removed?;
-        self.retire_directory(&directory);
+        self.detach_directory(&directory);
         self.on_entry_removed(&location.directory);
         Ok(())
     }
@@ -125,13 +127,25 @@ impl Vfs {
     /// Detaches the inode of a removed directory from its path. The kernel refuses to use that
     /// inode for as long as a program or a bind mount holds it, so a directory made again needs
     /// another one.
-    fn retire_directory(&self, directory: &Path) {
-        // No name on the mount leads to a key with an empty component.
-        let Ok(key) = Key::new(&format!("{}/", directory.key)) else { return };
-        let retired = Inode::Directory(Path::new(directory.mount.clone(), key));
-        let number = self.inodes.number(&Inode::Directory(directory.clone()));
-        let is_removed = |it: &Inode| matches!(it, Inode::Directory(path) if path == directory);
-        self.inodes.rebind_if(number, retired, is_removed);
+    pub(super) fn detach_directory(&self, directory: &Path) {
+        let inode = Inode::Directory(directory.clone());
+        let number = self.inodes.number(&inode);
+        if self.inodes.is_current(number, &inode) {
+            self.inodes.detach(number, Link::Removed);
+        }
+    }
+
+    /// Detaches the open versions of a removed or replaced file from its path.
+    pub(super) fn detach_file(&self, file: &Path) {
+        for number in self.files.inodes() {
+            if self
+                .inodes
+                .get(number)
+                .is_some_and(|it| matches!(&*it, Inode::File(path, _) if path == file))
+            {
+                self.inodes.detach(number, Link::Removed);
+            }
+        }
     }
 
     /// Records that an entry of `directory` was removed, and schedules a marker so that the

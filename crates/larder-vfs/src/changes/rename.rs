@@ -331,6 +331,7 @@ impl Vfs {
         location: &EntryLocation<'_>,
         change: impl Future<Output = Result<T>>,
     ) -> Result<T> {
+        let change = async { change.await.inspect(|_| self.detach_file(&location.file)) };
         let Some(replaced) = location.drafts.get(&location.file) else { return change.await };
         replaced.preserve().await?;
         let _lock = replaced.operation_lock.lock().await;

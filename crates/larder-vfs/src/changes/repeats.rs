@@ -131,7 +131,7 @@ impl Vfs {
         if !self.is_gone(old).await? {
             return Ok(false);
         }
-        let rename = DirectoryRename { from, to, is_copied: false };
+        let rename = DirectoryRename { from, to, is_copied: false, location: None };
         self.move_native(&rename, async { Ok(()) }).await.map(|()| true)
     }
 

@@ -76,6 +76,14 @@ impl Vfs {
         match &*self.inode(number)? {
             Inode::Root => Err(super::names::read_only()),
             Inode::Directory(path) => self.drafts_of(path).map(drop),
+            Inode::File(path, status) if self.is_removed(number) => {
+                let (mut status, AttributeChanges { permissions, modified, .. }) =
+                    (status.clone(), changes);
+                PosixMetadata { permissions, modified }
+                    .apply_to(status.attributes.get_or_insert_default());
+                self.inodes.rebind(number, Inode::File(path.clone(), status));
+                Ok(())
+            }
             Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
                 if let Some(time) = changes.modified
                     && let Some(link) =
@@ -95,7 +103,7 @@ impl Vfs {
 
     /// Sets the change time (ctime) of an inode to now.
     pub(super) fn touch_ctime(&self, number: u64) {
-        self.inodes.update_times(number, |times| times.changed = Some(self.now()));
+        self.inodes.update_state(number, |state| state.changed = Some(self.now()));
     }
 
     /// Records that an inode now refers to a copy of version `source`. If the copy has a different
@@ -103,22 +111,22 @@ impl Vfs {
     /// same, but some stores copy their current version regardless of the one requested.
     pub(super) fn record_copy(&self, number: u64, source: &Version, copy: &Version) {
         if source != copy {
-            self.inodes.update_times(number, |times| times.is_copied = true);
+            self.inodes.update_state(number, |state| state.is_copied = true);
         }
     }
 
     /// Returns whether an open may keep the pages that the kernel has cached of an inode.
     pub(crate) fn keeps_cache(&self, number: u64) -> bool {
-        if self.drafts.is_none() || !self.inodes.times(number).is_copied {
+        if self.drafts.is_none() || !self.inodes.state(number).is_copied {
             return true;
         }
-        self.inodes.update_times(number, |times| times.is_copied = false);
+        self.inodes.update_state(number, |state| state.is_copied = false);
         false
     }
 
     /// Returns whether this mount uploaded the inode to an object store within the batch window.
     pub(super) fn is_just_saved(&self, number: u64, path: &Path) -> bool {
-        let age = self.inodes.times(number).saved.and_then(|it| self.now().duration_since(it).ok());
+        let age = self.inodes.state(number).saved.and_then(|it| self.now().duration_since(it).ok());
         age.is_some_and(|age| age < BATCH_WINDOW) && self.is_object_store(path)
     }
 

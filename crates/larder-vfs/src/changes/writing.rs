@@ -294,7 +294,7 @@ impl Vfs {
             self.kernel.expire_attributes(draft.number);
         }
         if saved.is_ok() && draft.stored() != before {
-            self.inodes.update_times(draft.number, |times| times.saved = Some(self.now()));
+            self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
             self.write_permissions.allow(&parent_directory(&path));
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {

@@ -98,6 +98,11 @@ impl OpenFiles {
         self.table.get(number)
     }
 
+    /// Returns the inodes that are open.
+    pub(crate) fn inodes(&self) -> Vec<u64> {
+        self.table.find(|_| true).iter().map(|file| file.inode).collect()
+    }
+
     /// Returns where the data of `file` is now.
     pub(crate) fn source(&self, file: &OpenFile) -> Result<DataSource> {
         match (file.draft.get().map(|draft| draft.source()), file.copy.get()) {

@@ -67,6 +67,15 @@ impl OpenFiles {
         Ok(!self.changes.may_have_changed(path, start) || file.copy.get().is_some())
     }
 
+    /// Gives `file` the copy that another reader of its inode has, if any.
+    pub(crate) fn share_copy(&self, file: &OpenFile) {
+        let others = self.table.find(|other| other.inode == file.inode);
+        others
+            .iter()
+            .find_map(|other| other.copy.get())
+            .inspect(|it| self.set_copy(file, Arc::clone(it)));
+    }
+
     /// Gives `file` a local copy, if it needs one to stay readable and is not too large for one.
     async fn preserve(&self, file: &OpenFile) -> Result<()> {
         let is_safe = file.copy.get().is_some()
