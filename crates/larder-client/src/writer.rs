@@ -115,9 +115,11 @@ impl Writer {
             self.authorizer.admit_source(grant, &Path::new(path.mount.clone(), key.clone()), &path)
         };
         let (action, source) = match &call {
-            EntryOperation::ReadLink | EntryOperation::ListLinks => (Action::Stat, None),
+            EntryOperation::ReadLink
+            | EntryOperation::ListLinks
+            | EntryOperation::StatDirectory => (Action::Stat, None),
             EntryOperation::CreateLink(_)
-            | EntryOperation::SetLinkTime(_)
+            | EntryOperation::SetTime(_)
             | EntryOperation::SetDirectory(_) => (Action::Write, None),
             EntryOperation::RemoveLink => (Action::Remove, None),
             EntryOperation::HardLink(from) => may_read(from).map(|()| (Action::Copy, None))?,

@@ -12,10 +12,12 @@ pub enum EntryOperation {
     ReadLink,
     /// Returns the symbolic links in this directory.
     ListLinks,
+    /// Returns this directory, whose key is empty or ends with a slash, with an empty target.
+    StatDirectory,
     /// Creates a symbolic link to this target and returns the link.
     CreateLink(OsString),
-    /// Sets the modification time of a symbolic link and returns the link.
-    SetLinkTime(SystemTime),
+    /// Sets the modification time of a directory, or of a symbolic link, which is returned.
+    SetTime(SystemTime),
     /// Removes a symbolic link.
     RemoveLink,
     /// Creates the entry as a directory if it is missing, and sets its owner, mode, ACLs and
@@ -48,6 +50,6 @@ impl EntryOperation {
     /// Returns whether the operation requires a writable mount.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        !matches!(self, Self::ReadLink | Self::ListLinks)
+        !matches!(self, Self::ReadLink | Self::ListLinks | Self::StatDirectory)
     }
 }

@@ -315,7 +315,7 @@ impl FuseFrontEnd {
         self.journal.mark_unusable();
         // Give deferred permission and time changes a chance to reach the store.
         for _ in 0..IDLE_WAIT_MAX.as_millis() / IDLE_WAIT_STEP.as_millis() {
-            if self.drafts().is_some_and(|drafts| drafts.has_unsaved_metadata()) {
+            if self.server.vfs.has_unsaved_metadata() {
                 thread::park_timeout(IDLE_WAIT_STEP);
             }
         }

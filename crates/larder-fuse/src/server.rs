@@ -87,8 +87,14 @@ impl Filesystem for FuseServer {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let stat = self.vfs.stat(request(req), ino.0, fh.is_some());
-        reply_stat(reply)(self.executor.finish(FuseOperation("getattr"), stat));
+        let (vfs, request) = self.begin(req);
+        let work = async move { vfs.stat(request, ino.0, fh.is_some()).await };
+        self.executor.run(
+            FuseOperation("getattr").by(request),
+            METADATA_TIMEOUT,
+            work,
+            reply_stat(reply),
+        );
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {

@@ -74,8 +74,7 @@ impl Vfs {
         self.restore_retries(records.take(RecordKind::OpenRetry), &drafts)?;
         let is_open = |id| drafts.get(&id).is_some_and(|draft| !draft.is_retired());
         self.open_links.restore(records.take(RecordKind::OpenLinks), is_open)?;
-        self.directory_times.restore(records.take(RecordKind::DirectoryTime))?;
-        let emptied = self.emptied.restore(records.take(RecordKind::EmptiedDirectory))?;
+        self.directories.restore(records)?;
         let drafts: Vec<_> = drafts.into_values().collect();
         drafts.iter().for_each(|draft| self.reattach(draft));
         // Before any request is served, so that none reaches a store that a mount points to now.
@@ -83,7 +82,6 @@ impl Vfs {
         let recover = self.drafts.as_ref();
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;
-        emptied.into_iter().for_each(|directory| self.schedule_marker(directory));
         for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
             if draft.has_no_writer() {
                 runtime.spawn(Arc::clone(self).finalize(draft));

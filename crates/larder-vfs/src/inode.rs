@@ -4,7 +4,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use larder_client::directory;
-use larder_core::{Attributes, Error, FileId, FileStatus, Path, UnixMillis};
+use larder_core::{Attributes, Error, FileId, FileStatus, Key, Path, UnixMillis};
 use larder_staging::{Draft, mount_journal::JournalField};
 
 /// The inode number of the root, fixed by the FUSE protocol.
@@ -111,4 +111,14 @@ impl Inode {
 /// Returns the error for an inode whose draft was abandoned. It makes the kernel repeat the lookup.
 pub(crate) fn abandoned() -> Error {
     Error::stale("the file was kept aside instead of being uploaded")
+}
+
+/// Returns the directory that contains a file or directory, or `None` for the root of a mount.
+pub(crate) fn parent_directory(path: &Path) -> Option<Path> {
+    let key = path.key.as_str();
+    let end = key.strip_suffix('/').unwrap_or(key).rfind('/').map_or(0, |slash| slash + 1);
+    Key::new(&key[..end])
+        .ok()
+        .filter(|_| !key.is_empty())
+        .map(|it| Path::new(path.mount.clone(), it))
 }

@@ -23,8 +23,7 @@
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
 //!   caches no files, and directories for a second, because it prunes no name that is in use.
-//! - Stores have no directory timestamps, so a directory reports the mount time, or the time of the
-//!   last change to its entries made through this mount.
+//! - Stores have no directory timestamps; `directories/` derives and saves them.
 //! - The `user.larder.*` extended attributes expose a file's cache state.
 //!
 //! # Modules
@@ -35,6 +34,7 @@ mod adoption;
 mod attribute;
 mod authorization;
 mod changes;
+mod directories;
 mod handles;
 mod inode;
 mod inode_table;
@@ -51,6 +51,7 @@ mod read;
 mod readdir;
 mod refusal;
 mod request;
+mod small_objects;
 mod vfs;
 mod write_state;
 mod xattr;

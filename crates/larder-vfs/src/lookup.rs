@@ -3,13 +3,15 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::poll;
 use larder_client::ChangeListener;
 use larder_core::{Error, FileStatus, Path, Result};
 
 use crate::{
     attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
     changes::too_long,
-    inode::{Inode, abandoned},
+    directories::TimeSource,
+    inode::{Inode, abandoned, parent_directory},
     inode_table::Link,
     namespace::ResolvedEntry,
     refusal::unmounted,
@@ -24,10 +26,14 @@ impl Vfs {
             return Err(too_long());
         }
         let resolve = pin!(async {
-            match self.is_retrying(request) {
-                true => Box::pin(self.lookup_in_retry(request, name)).await,
-                false => self.lookup_visible(name).await,
+            let resolved = match self.is_retrying(request) {
+                true => Box::pin(self.lookup_in_retry(request, name)).await?,
+                false => self.lookup_visible(name).await?,
+            };
+            if let Inode::Directory(path) = &resolved.inode {
+                Box::pin(self.refresh_time(path)).await;
             }
+            Ok(resolved)
         });
         let ResolvedEntry { inode, ttl } = self.serve(request, resolve).await?;
         Ok(Entry { stat: self.remember(request, &inode), ttl })
@@ -39,7 +45,12 @@ impl Vfs {
     }
 
     /// Returns the attributes of an inode. `is_open` says whether they are requested for a handle.
-    pub fn stat(&self, request: Request, number: u64, is_open: bool) -> Result<Stat> {
+    pub async fn stat(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        is_open: bool,
+    ) -> Result<Stat> {
         let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
@@ -51,9 +62,36 @@ impl Vfs {
             {
                 return Err(unmounted());
             }
+            Inode::Directory(path) if link == Link::Named => {
+                Box::pin(self.refresh_time(path)).await
+            }
             _ => {}
         }
         Ok(self.stat_of(request, number, &inode))
+    }
+
+    /// Gets the time of a directory from the store, unless a valid one is known.
+    pub(crate) async fn refresh_time(self: &Arc<Self>, directory: &Path) {
+        if !self.directories.time(directory).1.is_zero() {
+            return;
+        }
+        let mut refresh = pin!(self.fetch_time(directory));
+        if poll!(&mut refresh).is_pending() {
+            if let Some(parent) = parent_directory(directory).filter(|it| self.shows_posix(it)) {
+                self.prefetch_metadata(
+                    &parent,
+                    &directory.key.as_str()[parent.key.as_str().len()..],
+                );
+            }
+            refresh.await;
+        }
+    }
+
+    pub(crate) async fn fetch_time(&self, directory: &Path) {
+        let source =
+            if self.shows_posix(directory) { TimeSource::Markers } else { TimeSource::Listings };
+        let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
+        self.directories.refresh(directory, source, ttl).await;
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
@@ -108,12 +146,11 @@ impl Vfs {
         };
         let mut stat = self.defaults.attributes(number, inode, posix);
         if let Inode::Directory(path) = inode {
-            if let Some(time) = self.directory_times.get(path) {
-                (stat.modified, stat.changed) = (time, time);
-            }
+            (stat.modified, stat.ttl) = self.directories.time(path);
+            stat.changed = stat.modified;
             // No lookup refreshes the owner of a directory that is the root of a bind mount.
             if self.callers.key.is_some() {
-                stat.ttl = MOUNT_TTL;
+                stat.ttl = stat.ttl.min(MOUNT_TTL);
             }
         }
         if self.drafts.is_some() {

@@ -102,7 +102,7 @@ impl Vfs {
         if is_relocated {
             let root = directory::root(mount.clone());
             numbers.iter().rev().for_each(|number| self.inodes.detach(*number, Link::Relocated));
-            self.emptied.below(&root).iter().for_each(|it| self.emptied.remove(it));
+            self.directories.forget_below(&root);
             if let Some(drafts) = &self.drafts {
                 drafts.below(&root).iter().for_each(|(_, draft)| drafts.displace(draft));
             }

@@ -4,11 +4,12 @@
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{DirectoryEntry, Node, directory};
-use larder_core::{Key, Path, Result};
+use larder_core::{Path, Result};
 
 use crate::{
     attribute::{Entry, IMMUTABLE_TTL, Stat},
-    inode::Inode,
+    directories::SUBDIRECTORIES_MAX,
+    inode::{Inode, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
     request::Request,
     vfs::Vfs,
@@ -38,7 +39,17 @@ impl Vfs {
         let window = self.serve(request, pin!(listing.window(self, position.max(DOTS)))).await?;
         let age = window.age(self.namespace.filesystem().clock());
         let directory = listing.directory().cloned();
-        Ok(ReaddirPage { vfs: Arc::clone(self), request, directory, window, age, position })
+        let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);
+        let has_fixed_times = directories.count() > SUBDIRECTORIES_MAX;
+        Ok(ReaddirPage {
+            has_fixed_times,
+            vfs: Arc::clone(self),
+            request,
+            directory,
+            window,
+            age,
+            position,
+        })
     }
 
     /// Returns the entries of `directory` that the store may not list: drafts and emptied
@@ -52,7 +63,7 @@ impl Vfs {
             let name = &path.key.as_str()[start..];
             (!name.contains('/')).then(|| (name.to_owned(), Inode::Draft(draft)))
         });
-        let names: BTreeSet<String> = self.emptied.child_names(directory);
+        let names: BTreeSet<String> = self.directories.emptied.child_names(directory);
         let directories = names.into_iter().filter_map(|name| {
             let path = directory::child(directory, &name, &Node::Directory).ok()?;
             Some((name, Inode::Directory(path)))
@@ -84,6 +95,8 @@ pub struct ReaddirPage {
     directory: Option<Path>,
     window: Arc<ListingWindow>,
     age: Duration,
+    /// Whether the page has so many directories that they may all get the fixed time.
+    has_fixed_times: bool,
 }
 
 /// One directory entry in a readdir reply.
@@ -123,7 +136,11 @@ impl ReaddirPage {
         let position = self.position;
         let this =
             self.directory.as_ref().map_or(Inode::Root, |path| Inode::Directory(path.clone()));
-        let parent = self.directory.as_ref().map_or(Inode::Root, parent);
+        let parent = self
+            .directory
+            .as_ref()
+            .and_then(parent_directory)
+            .map_or(Inode::Root, Inode::Directory);
         let dots = [(".", this), ("..", parent)].into_iter().zip(1..);
         let dots = dots.skip(usize::try_from(position).unwrap_or(usize::MAX));
         let dots = dots.map(|((name, inode), next_position)| ReaddirEntry {
@@ -156,20 +173,14 @@ impl ReaddirPage {
         let ttl = match &inode {
             // Listings carry no permissions or times, so force a lookup to get them.
             Inode::File(path, _) if self.vfs.shows_posix(path) => Duration::ZERO,
-            // Only a lookup tells a directory from an object that is being removed.
-            Inode::Directory(path) if self.vfs.is_writable(path) => Duration::ZERO,
+            // A lookup gets the time, and tells a directory from an object that is being removed.
+            Inode::Directory(path) if self.vfs.shows_posix(path) || !self.has_fixed_times => {
+                Duration::ZERO
+            }
             _ if self.directory.is_none() => Duration::ZERO,
             inode => self.vfs.namespace.listed_ttl(inode, self.age),
         };
         let (name, ttl) = (listed.name.clone(), self.vfs.shared_ttl(ttl));
         Some(ReaddirEntry { name, next_position, inode, ttl })
     }
-}
-
-/// Returns the parent of the directory `path`.
-fn parent(path: &Path) -> Inode {
-    let Some(bare) = path.key.as_str().strip_suffix('/') else { return Inode::Root };
-    let above = bare.rfind('/').map_or("", |slash| &bare[..=slash]);
-    let key = Key::new(above).expect("a prefix of a valid key that ends at a slash is valid");
-    Inode::Directory(Path::new(path.mount.clone(), key))
 }

@@ -17,6 +17,7 @@ use tokio::{runtime, sync::SetOnce};
 
 use crate::{
     attribute::AttributeDefaults,
+    directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenTable},
     inode::{Inode, ROOT},
     inode_table::{InodeTable, Link},
@@ -28,10 +29,7 @@ use crate::{
     pending_requests::PendingRequests,
     refusal::unmounted,
     request::{Callers, Request, with_grant, with_request},
-    write_state::{
-        DirectoryTimes, EmptiedDirectories, OpenLinks, RecentContentTypes, ScanDetector,
-        WritePermissionCache,
-    },
+    write_state::{OpenLinks, RecentContentTypes, ScanDetector, WritePermissionCache},
 };
 
 /// Maximum length of a file name on Linux.
@@ -61,10 +59,9 @@ pub struct Vfs {
     pub(crate) drafts: Option<Arc<Drafts>>,
     pub(crate) draft_handles: OpenTable<DraftHandle>,
     pub(crate) runtime: runtime::Handle,
-    pub(crate) emptied: EmptiedDirectories,
     pub(crate) open_links: OpenLinks,
     pub(crate) write_permissions: WritePermissionCache,
-    pub(crate) directory_times: DirectoryTimes,
+    pub(crate) directories: Arc<Directories>,
     pub(crate) scan_detector: ScanDetector,
     pub(crate) content_types: RecentContentTypes,
     /// Whether read-only mounts also show symlinks, permissions and times.
@@ -136,6 +133,8 @@ impl Vfs {
             gid: rustix::process::getegid().as_raw(),
             is_writable: parts.is_writable.into(),
         };
+        let directories =
+            Directories::new(Arc::clone(&filesystem), runtime.clone(), &journal, defaults.mounted);
         Ok(Arc::new(Self {
             namespace: Namespace::new(Arc::clone(&filesystem)),
             device: parts.device,
@@ -154,10 +153,9 @@ impl Vfs {
             listings: Default::default(),
             drafts,
             draft_handles: Default::default(),
-            emptied: EmptiedDirectories::new(journal.clone()),
             open_links: OpenLinks::new(journal.clone()),
             write_permissions: Default::default(),
-            directory_times: DirectoryTimes::new(journal.clone()),
+            directories: Arc::new(directories),
             scan_detector: Default::default(),
             content_types: Default::default(),
             always_show_posix: parts.always_show_posix,
@@ -182,6 +180,12 @@ impl Vfs {
     /// Returns the files that are being written, or `None` without a staging directory.
     pub fn drafts(&self) -> Option<&Arc<Drafts>> {
         self.drafts.as_ref()
+    }
+
+    /// Returns whether permissions or times are waiting to be saved.
+    pub fn has_unsaved_metadata(&self) -> bool {
+        self.drafts.as_ref().is_some_and(|it| it.has_unsaved_metadata())
+            || self.directories.has_unsaved_changes()
     }
 
     /// Returns whether the kernel's mount is `rw`.

@@ -57,7 +57,7 @@ impl Location {
             return Err(invalid());
         }
         self.by_name(key, EntryOperation::CreateLink(OsString::from_vec(target))).await?;
-        let dated = self.by_name(key, EntryOperation::SetLinkTime(date(&file.status))).await?;
+        let dated = self.by_name(key, EntryOperation::SetTime(date(&file.status))).await?;
         dated
             .into_iter()
             .next()

@@ -13,8 +13,8 @@ use larder_core::{
 };
 use rustix::{
     fs::{
-        AtFlags, Dir, FileType, OFlags, RenameFlags, linkat, readlinkat, renameat, renameat_with,
-        statat, symlinkat, unlinkat, utimensat,
+        AtFlags, Dir, FileType, OFlags, RenameFlags, fstat, linkat, readlinkat, renameat,
+        renameat_with, statat, symlinkat, unlinkat, utimensat,
     },
     io::Errno,
 };
@@ -40,6 +40,13 @@ pub(super) fn call(
             .resolve(split(key.as_str()).0, OFlags::PATH | OFlags::DIRECTORY)
             .map(|parent| link_at(&parent, key).into_iter().collect()),
         EntryOperation::ListLinks => links_in(&root_dir, key),
+        EntryOperation::StatDirectory => root_dir
+            .resolve(key.as_str(), OFlags::PATH | OFlags::DIRECTORY)
+            .and_then(fstat)
+            .map(|stat| {
+                let status = Fingerprint::from_stat(&stat).listing_status();
+                vec![SymlinkEntry { key: key.clone(), target: OsString::new(), status }]
+            }),
         _ => change(&root_dir, &WriteDestination::resolve_no_follow(&root_dir, key)?, key, call),
     };
     done.map_err(|errno| match errno {
@@ -62,7 +69,7 @@ fn change(
     check_fence()?;
     match call {
         EntryOperation::CreateLink(target) => symlinkat(target, directory, name)?,
-        EntryOperation::SetLinkTime(time) if destination.is_link() => {
+        EntryOperation::SetTime(time) => {
             utimensat(directory, name, &times(*time), AtFlags::SYMLINK_NOFOLLOW)?
         }
         EntryOperation::RemoveLink if destination.is_link() => {

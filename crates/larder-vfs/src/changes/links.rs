@@ -23,6 +23,7 @@ use crate::{
     inode::Inode,
     namespace::ResolvedEntry,
     request::{Request, current_grant, with_grant},
+    small_objects::put_small,
     vfs::{EntryName, Vfs},
 };
 
@@ -205,15 +206,20 @@ impl Vfs {
         let status = if self.is_object_store(&path) {
             let mut attributes = PosixMetadata::link(self.now());
             attributes.content_type = Some("application/octet-stream".to_owned());
-            self.put_small(&path, &target.into_vec(), attributes, Some(Precondition::Absent))
-                .await?
+            put_small(
+                self.namespace.filesystem(),
+                &path,
+                (&target.into_vec(), attributes),
+                Some(Precondition::Absent),
+            )
+            .await?
         } else {
             self.entry_operation(&path, EntryOperation::CreateLink(target))
                 .await?
                 .ok_or_else(|| stale_link(&path))?
                 .status
         };
-        self.directory_times.touch(&location.directory, self.now());
+        self.directories.on_added(&location.directory);
         Ok(Inode::File(location.file, status))
     }
 
@@ -248,7 +254,7 @@ impl Vfs {
             self.create_once(name, Box::pin(creation)).await?
         };
         self.touch_ctime(number);
-        self.directory_times.touch(&location.directory, self.now());
+        self.directories.on_added(&location.directory);
         Ok(inode)
     }
 

@@ -8,8 +8,7 @@ use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, Key, Path, Result};
 use larder_staging::{CopiedFile, DirectoryRename, SaveTrigger, name_conflict};
 
-use super::remove::first_two;
-use crate::{inode::Inode, request::current_grant, vfs::Vfs};
+use crate::{directories::first_two, inode::Inode, request::current_grant, vfs::Vfs};
 
 /// Maximum number of drafts whose permissions and times are saved concurrently.
 const CONCURRENCY: usize = 16;
@@ -22,6 +21,7 @@ impl Vfs {
         only_if: Option<Precondition>,
     ) -> Result<()> {
         let drafts = self.drafts_of(from)?;
+        self.directories.save_below(to).await?;
         let existing =
             self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
         if only_if.is_some() && !existing.entries.is_empty() {
@@ -31,9 +31,7 @@ impl Vfs {
         if is_taken || !drafts.below(to).is_empty() {
             return Err(Error::not_empty(format!("{to} is not empty")));
         }
-        for emptied in self.emptied.below(from) {
-            self.persist_directory(&emptied).await?;
-        }
+        self.directories.save_below(from).await?;
         // The rename publishes the files, so it reports an upload that has failed.
         for (_, draft) in drafts.below(from) {
             if draft.is_overdue() {
@@ -140,8 +138,7 @@ impl Vfs {
         let is_below = |path: &Path| {
             path.mount == from.mount && path.key.as_str().starts_with(from.key.as_str())
         };
-        self.directory_times
-            .rename(|path| rename.new_path(Some(path).filter(|path| is_below(path))?).ok());
+        self.directories.on_renamed(rename);
         let mut known = self.inodes.find(|inode| match inode {
             Inode::Directory(path) | Inode::File(path, _) => is_below(path),
             Inode::Root | Inode::Draft(_) => false,

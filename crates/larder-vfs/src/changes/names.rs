@@ -7,24 +7,17 @@ use std::{
     time::Duration,
 };
 
-use futures::stream;
-use larder_client::{
-    message::{CacheOutcome, ListRequest, StatReply, StatRequest},
-    write::{ByteStream, Precondition, WriteRequest},
-};
-use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Predictor, Result,
-    RetryPolicy,
-};
+use larder_client::message::{CacheOutcome, ListRequest, StatReply, StatRequest};
+use larder_core::{Error, ErrorKind, Key, Path, Predictor, Result};
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
 };
 
-use super::remove::first_two;
 use crate::{
     attribute::Entry,
     authorization::EntryAction,
     changes::prefetch::ENTRY_BYTES,
+    directories::first_two,
     handles::DraftHold,
     inode::{Inode, ROOT},
     namespace::ResolvedEntry,
@@ -32,9 +25,6 @@ use crate::{
     request::{Request, current_grant, with_grant},
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
-
-/// The content type that object store tools use for directory markers.
-const DIRECTORY: &str = "application/x-directory";
 
 /// What `create` does if the name exists in the store although the kernel's lookup did not find it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +123,7 @@ impl Vfs {
         let resolved = self.resolve_nofollow(&location.directory, &location.name).await;
         if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let directory = location.as_directory()?;
-            if self.emptied.contains_at_or_below(&directory) {
+            if self.directories.emptied.contains_at_or_below(&directory) {
                 let inode = Inode::Directory(directory);
                 return Ok(ResolvedEntry { inode, ttl: Duration::ZERO });
             }
@@ -191,7 +181,7 @@ impl Vfs {
                 ClaimState::Exclusive
             }
         };
-        self.check_write_permission(&location.directory, &location.file).await?;
+        self.check_write_permission(&location.file).await?;
         let stat = StatFields { length: 0, permissions: permissions & 0o777, modified: self.now() };
         let draft =
             Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
@@ -200,7 +190,7 @@ impl Vfs {
             Box::pin(self.reserve_name(&draft)).await?;
         }
         draft.set_content_type(self.content_types.take(&location.file));
-        self.directory_times.touch(&location.directory, self.now());
+        self.directories.on_added(&location.directory);
         let (draft, duplicate) = location.drafts.get_or_insert(draft);
         if let Some(duplicate) = duplicate {
             duplicate.detach();
@@ -317,13 +307,11 @@ impl Vfs {
             self.check_unused(&location).await?;
         }
         let is_repeat = self.begin_change();
-        match self.put_marker(&path, permissions, Some(Precondition::Absent)).await {
+        match self.directories.create(&path, permissions).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {}
             put => put?,
         }
-        let now = self.now();
-        self.directory_times.touch(&path, now);
-        self.directory_times.touch(&location.directory, now);
+        self.directories.on_added(&location.directory);
         Ok(Inode::Directory(path))
     }
 
@@ -344,45 +332,6 @@ impl Vfs {
             return Err(name_conflict(&location.file));
         }
         Ok(())
-    }
-
-    pub(super) async fn put_marker(
-        &self,
-        directory: &Path,
-        permissions: u16,
-        only_if: Option<Precondition>,
-    ) -> Result<()> {
-        let mut attributes =
-            Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
-        let modified = Some(self.now());
-        PosixMetadata { permissions: Some(permissions & 0o777), modified }
-            .apply_to(&mut attributes);
-        self.put_small(directory, &[], attributes, only_if).await.map(drop)
-    }
-
-    /// Writes a marker or a link, and retries while the store throttles it.
-    pub(super) async fn put_small(
-        &self,
-        path: &Path,
-        content: &[u8],
-        attributes: Attributes,
-        only_if: Option<Precondition>,
-    ) -> Result<FileStatus> {
-        let filesystem = self.namespace.filesystem();
-        let write = || {
-            let chunk = (!content.is_empty()).then(|| Ok(content.to_vec().into()));
-            let body: ByteStream = Box::pin(stream::iter(chunk));
-            let request = WriteRequest {
-                path: path.clone(),
-                length: content.len() as u64,
-                body,
-                attributes: attributes.clone(),
-                only_if: only_if.clone(),
-                is_bulk: false,
-            };
-            async move { filesystem.write(&current_grant(), request).await }
-        };
-        RetryPolicy::THROTTLED_WRITE.retry(filesystem.clock(), write).await
     }
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Prefetches permissions and times during directory scans.
 //!
-//! Listings do not include them, so the first `stat` of each file costs a request. `ls -l` visits
+//! Listings do not include them, so the first `stat` of each entry costs a request. `ls -l` visits
 //! files sequentially: after a few in order, the following files are fetched concurrently.
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use larder_client::{
     Caller,
     message::{ListRequest, ListStart, StatRequest},
 };
-use larder_core::{Path, Predictor};
+use larder_core::{Key, Path, Predictor};
 
 use crate::vfs::Vfs;
 
@@ -25,7 +25,7 @@ pub(super) const ENTRY_BYTES: u64 = 1 << 10;
 impl Vfs {
     /// Records a metadata cache miss for `name` in `directory`, and prefetches the following files
     /// if a scan is detected.
-    pub(super) fn prefetch_metadata(self: &Arc<Self>, directory: &Path, name: &str) {
+    pub(crate) fn prefetch_metadata(self: &Arc<Self>, directory: &Path, name: &str) {
         let scheduler = &self.namespace.filesystem().metrics().prefetch;
         let Some(permit) = scheduler.try_admit(Predictor::Metadata) else { return };
         if !self.scan_detector.record_miss(directory, name) {
@@ -43,8 +43,8 @@ impl Vfs {
             let (filesystem, larder) = (vfs.namespace.filesystem(), Caller::larder());
             // If this fails, each file's metadata is simply fetched on demand.
             let listed = filesystem.list(&larder, request).await;
-            let last = listed.as_ref().ok().and_then(|reply| reply.page.entries.last());
-            let last = last.map_or("", |last| &last.key.as_str()[directory.key.as_str().len()..]);
+            let last = listed.as_ref().ok().and_then(|reply| reply.page.last());
+            let last = last.map_or("", |last| &last[directory.key.as_str().len()..]);
             vfs.scan_detector.record_prefetch(&directory, last);
             let Ok(reply) = listed else { return };
             let paths = reply.page.entries.iter().map(|entry| entry.key.clone());
@@ -57,6 +57,16 @@ impl Vfs {
             });
             let stats: Vec<_> = stats.collect();
             stream::iter(stats).buffer_unordered(CONCURRENCY).for_each(|_| async {}).await;
+            let (vfs, mount) = (&vfs, &directory.mount);
+            let times = stream::iter(reply.page.prefixes.clone()).for_each_concurrent(
+                CONCURRENCY,
+                |prefix| async move {
+                    if let Ok(key) = Key::new(&prefix) {
+                        vfs.fetch_time(&Path::new(mount.clone(), key)).await;
+                    }
+                },
+            );
+            times.await;
         });
     }
 }

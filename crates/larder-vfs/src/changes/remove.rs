@@ -2,11 +2,10 @@
 //! Removes files and directories, synchronously in the store. Programs that have a removed file
 //! open can keep using it.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use larder_client::{
     directory::is_valid_name,
-    message::{ListRequest, ListStart},
     rights::{AccessRequest, Scope, action::DELETE},
 };
 use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
@@ -14,15 +13,12 @@ use larder_staging::Draft;
 
 use crate::{
     authorization::EntryAction,
+    directories::first_two,
     inode::Inode,
     inode_table::Link,
     request::{Request, current_grant},
     vfs::{EntryName, Vfs},
 };
-
-/// Delay before an emptied directory gets a marker. It gives a recursive removal time to remove the
-/// directory too, so that no marker is needed.
-const MARKER_DELAY: Duration = Duration::from_secs(1);
 
 const HIDDEN_ENTRY: &str = "cannot remove a directory that contains a name the mount cannot show";
 
@@ -64,7 +60,7 @@ impl Vfs {
             None => self.remove_once(&location.file).await?,
         }
         self.detach_file(&location.file);
-        self.on_entry_removed(&location.directory);
+        self.directories.on_removed(&location.directory);
         Ok(())
     }
 
@@ -91,12 +87,14 @@ impl Vfs {
         let location = self.locate(name)?;
         let directory = location.as_directory()?;
         let not_empty = || Err(Error::not_empty(format!("{directory} is not empty")));
-        if !location.drafts.below(&directory).is_empty() {
+        if !location.drafts.below(&directory).is_empty()
+            || !self.directories.emptied.child_names(&directory).is_empty()
+        {
             return not_empty();
         }
         // Take the lock before listing, because a background task may be writing this directory's
         // marker.
-        let _lock = self.emptied.marker_lock.lock().await;
+        let _lock = self.directories.lock_marker(&directory).await;
         let page =
             self.namespace.filesystem().list(&current_grant(), first_two(&directory)).await?.page;
         if let Some(entry) = page.entries.iter().find(|entry| entry.key != directory.key) {
@@ -110,7 +108,6 @@ impl Vfs {
             }
             return not_empty();
         }
-        self.emptied.remove(&directory);
         // Remove even if no marker was listed: an empty local directory acts as its own marker.
         let removed = self.remove_once(&directory).await;
         if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
@@ -120,7 +117,8 @@ impl Vfs {
         }
         removed?;
         self.detach_directory(&directory);
-        self.on_entry_removed(&location.directory);
+        self.directories.forget(&directory);
+        self.directories.on_removed(&location.directory);
         Ok(())
     }
 
@@ -146,58 +144,5 @@ impl Vfs {
                 self.inodes.detach(number, Link::Removed);
             }
         }
-    }
-
-    /// Records that an entry of `directory` was removed, and schedules a marker so that the
-    /// directory does not vanish.
-    pub(super) fn on_entry_removed(self: &Arc<Self>, directory: &Path) {
-        self.directory_times.touch(directory, self.now());
-        if !directory.key.is_root() && self.emptied.insert(directory) {
-            self.schedule_marker(directory.clone());
-        }
-    }
-
-    pub(crate) fn schedule_marker(self: &Arc<Self>, directory: Path) {
-        let vfs = Arc::clone(self);
-        tokio::spawn(async move {
-            vfs.namespace.filesystem().clock().sleep(MARKER_DELAY).await;
-            if let Err(error) = vfs.persist_directory(&directory).await {
-                tracing::warn!(
-                    %directory,
-                    %error,
-                    "failed to write a marker for an emptied directory; it may disappear"
-                );
-            }
-        });
-    }
-
-    /// Writes a marker for an emptied directory, if it is still empty and has not been removed.
-    pub(super) async fn persist_directory(&self, directory: &Path) -> Result<()> {
-        let _lock = self.emptied.marker_lock.lock().await;
-        if !self.emptied.contains(directory) {
-            return Ok(());
-        }
-        let page = self.namespace.filesystem().list(&current_grant(), first_two(directory)).await;
-        let kept = match page {
-            Ok(reply) if reply.page.entries.is_empty() => {
-                self.put_marker(directory, 0o755, None).await
-            }
-            listed => listed.map(drop),
-        };
-        self.emptied.remove(directory);
-        kept
-    }
-}
-
-/// Builds an uncached request for the first two keys of `directory`: its marker and one more.
-pub(super) fn first_two(directory: &Path) -> ListRequest {
-    ListRequest {
-        mount: directory.mount.clone(),
-        prefix: directory.key.to_string(),
-        delimiter: None,
-        start: ListStart::Beginning,
-        max: 2,
-        current: false,
-        now: true,
     }
 }

@@ -116,8 +116,8 @@ impl Vfs {
     ) {
         self.open_links.rename(&from.file, &to.file);
         self.touch_ctime(number);
-        self.directory_times.touch(&to.directory, self.now());
-        self.on_entry_removed(&from.directory);
+        self.directories.on_added(&to.directory);
+        self.directories.on_removed(&from.directory);
     }
 
     /// Removes a native symlink at the destination, because the store would otherwise write to its

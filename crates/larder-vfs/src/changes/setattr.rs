@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `setattr`: changes length, permissions and times. Files always belong to Larder's user and
-//! group. Requests to change the owner, the group or a directory's attributes are silently ignored,
+//! group. Requests to change the owner, the group or a directory's permissions are ignored,
 //! so that `cp -p` and `tar` succeed.
 //!
 //! Changing an object's permissions or times requires a copy. Programs typically set them one by
@@ -75,7 +75,14 @@ impl Vfs {
         }
         match &*self.inode(number)? {
             Inode::Root => Err(super::names::read_only()),
-            Inode::Directory(path) => self.drafts_of(path).map(drop),
+            Inode::Directory(path) => {
+                self.drafts_of(path)?;
+                match changes.modified {
+                    Some(time) => self.directories.set_time(path, time).await?,
+                    None => self.refresh_time(path).await,
+                }
+                Ok(())
+            }
             Inode::File(path, status) if self.is_removed(number) => {
                 let (mut status, AttributeChanges { permissions, modified, .. }) =
                     (status.clone(), changes);
@@ -87,7 +94,7 @@ impl Vfs {
             Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
                 if let Some(time) = changes.modified
                     && let Some(link) =
-                        self.entry_operation(path, EntryOperation::SetLinkTime(time)).await?
+                        self.entry_operation(path, EntryOperation::SetTime(time)).await?
                 {
                     self.inodes.rebind(number, Inode::File(path.clone(), link.status));
                 }

@@ -24,17 +24,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_MAX: usize = 64 << 10;
 
 impl Vfs {
-    /// Checks that the store allows writing `file` in `directory`.
+    /// Checks that the store allows writing `file`.
     ///
     /// # Errors
     /// `Denied` if the store would reject the upload.
-    pub(super) async fn check_write_permission(
-        self: &Arc<Self>,
-        directory: &Path,
-        file: &Path,
-    ) -> Result<()> {
+    pub(super) async fn check_write_permission(self: &Arc<Self>, file: &Path) -> Result<()> {
         let now = self.namespace.filesystem().clock().elapsed();
-        if self.write_permissions.is_denied(directory, now) {
+        if self.write_permissions.is_denied(file, now) {
             return Err(denied(file));
         }
         if self.write_permissions.is_probed(&file.mount) {
@@ -48,7 +44,7 @@ impl Vfs {
         };
         // Any other failure is left for the actual upload to report.
         if matches!(response, Some(Ok(StatusCode::FORBIDDEN))) {
-            self.write_permissions.deny(directory, now);
+            self.write_permissions.deny(file, now);
             return Err(denied(file));
         }
         self.write_permissions.mark_probed(&file.mount);
@@ -59,7 +55,7 @@ impl Vfs {
     pub(crate) fn record_write_result(&self, file: &Path, outcome: &Result<()>) {
         if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
             let now = self.namespace.filesystem().clock().elapsed();
-            self.write_permissions.deny(&parent_directory(file), now);
+            self.write_permissions.deny(file, now);
         }
     }
 
@@ -122,31 +118,8 @@ async fn parse_upload_id(reply: ForwardReply) -> Option<String> {
     Element::parse_partial(&response).find_text("UploadId")
 }
 
-/// Returns the directory that contains `file`.
-pub(super) fn parent_directory(file: &Path) -> Path {
-    let end = file.key.as_str().rfind('/').map_or(0, |slash| slash + 1);
-    let key = larder_core::Key::new(&file.key.as_str()[..end]);
-    Path::new(
-        file.mount.clone(),
-        key.expect("a prefix of a valid key that ends at a slash is valid"),
-    )
-}
-
 fn denied(file: &Path) -> Error {
     Error::denied(format!(
         "the store denied writing {file}; grant Larder's credentials permission to put objects"
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parent_directory_strips_file_name() {
-        assert_eq!(
-            parent_directory(&"/lake/a/b/c".parse().expect("valid path")).key.as_str(),
-            "a/b/"
-        );
-    }
 }

@@ -23,7 +23,7 @@ use larder_core::{Attribute, Error, ErrorKind, FileStatus, Path, Result, attribu
 use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::FallocateFlags;
 
-use super::{names::read_only, write_probe::parent_directory};
+use super::names::read_only;
 use crate::{
     attribute::UsePosixMetadata,
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
@@ -95,7 +95,7 @@ impl Vfs {
                     .ok_or_else(|| Error::stale("the draft has ended"));
             }
             drafts.get_retired(path).inspect(|draft| self.release_inode(draft));
-            self.check_write_permission(&parent_directory(path), path).await?;
+            self.check_write_permission(path).await?;
             let start = self.files.changes.settled(path).await;
             let (mut status, handle) = self.open_current(path).await?;
             Box::pin(self.complete_attributes(path, &mut status)).await?;
@@ -295,7 +295,7 @@ impl Vfs {
         }
         if saved.is_ok() && draft.stored() != before {
             self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
-            self.write_permissions.allow(&parent_directory(&path));
+            self.write_permissions.allow(&path);
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
             self.record_copy(draft.number, &of, &copy);

@@ -12,6 +12,8 @@ use std::{
 
 use larder_core::{MountName, Path};
 
+use crate::inode::parent_directory;
+
 /// How long a denial is cached.
 const DENIAL_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of cached denials. At the limit the cache is cleared.
@@ -41,23 +43,27 @@ impl WritePermissionCache {
         lock(&self.denied).retain(|directory, _| directory.mount != *mount);
     }
 
-    /// Returns whether the store recently denied a write in `directory`.
-    pub(crate) fn is_denied(&self, directory: &Path, now: Duration) -> bool {
-        lock(&self.denied).get(directory).is_some_and(|until| *until > now)
+    /// Returns whether the store recently denied a write in the directory of `file`.
+    pub(crate) fn is_denied(&self, file: &Path, now: Duration) -> bool {
+        lock(&self.denied).get(&directory_of(file)).is_some_and(|until| *until > now)
     }
 
-    /// Forgets a denial, because the store has accepted a write in `directory`.
-    pub(crate) fn allow(&self, directory: &Path) {
-        lock(&self.denied).remove(directory);
+    /// Forgets a denial, because the store has accepted a write in the directory of `file`.
+    pub(crate) fn allow(&self, file: &Path) {
+        lock(&self.denied).remove(&directory_of(file));
     }
 
-    pub(crate) fn deny(&self, directory: &Path, now: Duration) {
+    pub(crate) fn deny(&self, file: &Path, now: Duration) {
         let mut denied = lock(&self.denied);
         if denied.len() >= DENIED_MAX {
             denied.clear();
         }
-        denied.insert(directory.clone(), now + DENIAL_TTL);
+        denied.insert(directory_of(file), now + DENIAL_TTL);
     }
+}
+
+fn directory_of(file: &Path) -> Path {
+    parent_directory(file).unwrap_or_else(|| file.clone())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

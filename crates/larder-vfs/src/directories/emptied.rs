@@ -8,7 +8,7 @@
 //! directory by then.
 //!
 //! Locking: one mutex guards the set of directories, and is held only for a single lookup or
-//! update. Code that also needs `marker_lock` must take `marker_lock` first.
+//! update.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -18,20 +18,18 @@ use std::{
 use larder_core::{Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 
-use super::record_key;
+use super::local_times::record_key;
 
 /// The directories that may need a marker.
 #[derive(Debug)]
 pub(crate) struct EmptiedDirectories {
     journal: MountJournal,
     directories: Mutex<BTreeMap<Path, Slot>>,
-    /// Held while a marker is written or removed.
-    pub(crate) marker_lock: tokio::sync::Mutex<()>,
 }
 
 impl EmptiedDirectories {
     pub(crate) fn new(journal: MountJournal) -> Self {
-        Self { journal, directories: Mutex::default(), marker_lock: tokio::sync::Mutex::default() }
+        Self { journal, directories: Mutex::default() }
     }
 
     /// Restores and returns the directories that a previous process tracked.
@@ -43,13 +41,11 @@ impl EmptiedDirectories {
         Ok(known.keys().cloned().collect())
     }
 
-    /// Adds `directory`, and returns whether it was not tracked yet.
-    pub(crate) fn insert(&self, directory: &Path) -> bool {
+    pub(crate) fn insert(&self, directory: &Path) {
         let mut known = self.lock();
-        let Entry::Vacant(vacant) = known.entry(directory.clone()) else { return false };
+        let Entry::Vacant(vacant) = known.entry(directory.clone()) else { return };
         let name = (RecordKind::EmptiedDirectory, record_key(directory));
         vacant.insert(self.journal.put(name, 0, |out| directory.encode(out)));
-        true
     }
 
     /// Returns whether `directory` or one of its descendants is tracked.
@@ -63,13 +59,6 @@ impl EmptiedDirectories {
 
     pub(crate) fn remove(&self, directory: &Path) {
         self.lock().remove(directory);
-    }
-
-    /// Returns the tracked directories at or below `directory`.
-    pub(crate) fn below(&self, directory: &Path) -> Vec<Path> {
-        let known = self.lock();
-        let following = known.range(directory..).map(|(path, _)| path);
-        following.take_while(|path| is_below(path, directory)).cloned().collect()
     }
 
     /// Returns the names of the children of `directory` that are tracked or have a tracked
@@ -90,6 +79,6 @@ impl EmptiedDirectories {
     }
 }
 
-fn is_below(path: &Path, directory: &Path) -> bool {
+pub(super) fn is_below(path: &Path, directory: &Path) -> bool {
     path.mount == directory.mount && path.key.as_str().starts_with(directory.key.as_str())
 }

@@ -1,0 +1,247 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Saves the changes to a directory in its *marker*, the empty object `d/`.
+//!
+//! The changes of a second are saved together, and a directory that is removed within that second
+//! needs no request. A directory without a marker gets one only if it would otherwise vanish, or if
+//! a program sets its time.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use larder_client::{
+    message::{ListRequest, ListStart, StatRequest},
+    write::{CopyRequest, Precondition},
+};
+use larder_core::{
+    Attributes, ErrorKind, Key, Path, PosixMetadata, Result, StoreKind, link::EntryOperation,
+};
+use larder_staging::{
+    DirectoryRename,
+    mount_journal::{RecordKind, Records},
+};
+use tokio::sync::MutexGuard;
+
+use super::{
+    local_times::{LocalTime, Saving, record_key},
+    times::{Directories, TTL_MIN},
+};
+use crate::{request::current_grant, small_objects::put_small};
+
+/// Delay before a change is saved.
+const SAVE_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of directories that one rename saves concurrently.
+const CONCURRENCY: usize = 16;
+/// The content type that object store tools use for directory markers.
+const DIRECTORY: &str = "application/x-directory";
+
+impl Directories {
+    /// Restores the changes of a previous process, and resumes saving them.
+    pub(crate) fn restore(self: &Arc<Self>, records: &mut Records) -> Result<()> {
+        self.local
+            .restore(records.take(RecordKind::DirectoryTime))?
+            .into_iter()
+            .for_each(|it| self.save_later(it));
+        for directory in self.emptied.restore(records.take(RecordKind::EmptiedDirectory))? {
+            let time = self.local.get(&directory).map_or_else(|| self.now(), |local| local.time);
+            self.change(&directory, time, Saving::IfMarked);
+        }
+        Ok(())
+    }
+
+    /// Creates a directory by writing its marker.
+    pub(crate) async fn create(&self, directory: &Path, permissions: u16) -> Result<()> {
+        let now = self.now();
+        self.put_marker(directory, (permissions, now), Some(Precondition::Absent)).await?;
+        self.forget(directory);
+        self.set_stored(directory, now, TTL_MIN);
+        Ok(())
+    }
+
+    /// Records that an entry was added to `directory`.
+    pub(crate) fn on_added(self: &Arc<Self>, directory: &Path) {
+        self.change(directory, self.now(), Saving::IfMarked);
+    }
+
+    /// Records that an entry was removed from `directory`, which must not vanish if it was the last.
+    pub(crate) fn on_removed(self: &Arc<Self>, directory: &Path) {
+        self.on_added(directory);
+        if !directory.key.is_root() {
+            self.emptied.insert(directory);
+        }
+    }
+
+    /// Sets the time of `directory` for a program.
+    pub(crate) async fn set_time(
+        self: &Arc<Self>,
+        directory: &Path,
+        time: SystemTime,
+    ) -> Result<()> {
+        let name = Key::new(directory.key.as_str().trim_end_matches('/'))?;
+        if self.filesystem.kind(&directory.mount) == StoreKind::Directory && !name.is_root() {
+            let (path, call) =
+                (Path::new(directory.mount.clone(), name), EntryOperation::SetTime(time));
+            self.filesystem.writer().by_name(&current_grant(), path, call).await?;
+        }
+        self.change(directory, time, Saving::Always);
+        Ok(())
+    }
+
+    /// Keeps the marker of `directory` from being written.
+    pub(crate) async fn lock_marker(&self, directory: &Path) -> MutexGuard<'_, ()> {
+        self.marker_locks[record_key(directory) as usize % self.marker_locks.len()].lock().await
+    }
+
+    /// Forgets a directory that is gone.
+    pub(crate) fn forget(&self, directory: &Path) {
+        self.local.remove(directory);
+        self.emptied.remove(directory);
+        self.expire(directory);
+    }
+
+    /// Forgets all directories at and below `directory`.
+    pub(crate) fn forget_below(&self, directory: &Path) {
+        self.local.below(directory).iter().for_each(|(path, _)| self.forget(path));
+        self.expire_below(directory);
+    }
+
+    /// Follows the rename of a directory.
+    pub(crate) fn on_renamed(self: &Arc<Self>, rename: &DirectoryRename) {
+        for (path, local) in self.local.below(&rename.from) {
+            let Ok(moved) = rename.new_path(&path) else { continue };
+            self.change(&moved, local.time, local.saving);
+            if self.emptied.contains(&path) {
+                self.emptied.insert(&moved);
+            }
+        }
+        self.forget_below(&rename.from);
+        self.expire_below(&rename.to);
+    }
+
+    /// Saves the changes at and below `directory` now.
+    pub(crate) async fn save_below(self: &Arc<Self>, directory: &Path) -> Result<()> {
+        let changed = stream::iter(self.local.below(directory)).map(Ok);
+        changed
+            .try_for_each_concurrent(CONCURRENCY, |(path, _)| async move { self.save(&path).await })
+            .await
+    }
+
+    /// Returns whether any change is waiting to be saved.
+    pub(crate) fn has_unsaved_changes(&self) -> bool {
+        self.local.is_any_pending()
+    }
+
+    fn change(self: &Arc<Self>, directory: &Path, time: SystemTime, saving: Saving) {
+        if self.local.set(directory, time, saving) && saving != Saving::Impossible {
+            self.save_later(directory.clone());
+        }
+    }
+
+    fn save_later(self: &Arc<Self>, directory: Path) {
+        let this = Arc::clone(self);
+        self.runtime.spawn(async move {
+            this.filesystem.clock().sleep(SAVE_DELAY).await;
+            if let Err(error) = this.save(&directory).await {
+                tracing::warn!(
+                    %directory,
+                    %error,
+                    "failed to write the marker of a directory; if it is empty, it may disappear"
+                );
+            }
+        });
+    }
+
+    async fn save(self: &Arc<Self>, directory: &Path) -> Result<()> {
+        let _lock = self.lock_marker(directory).await;
+        let local = self.local.get(directory).filter(|it| it.saving != Saving::Impossible);
+        let Some(local) = local else { return Ok(()) };
+        let is_native = self.filesystem.kind(&directory.mount) == StoreKind::Directory;
+        let saved = self.write_marker(directory, local).await;
+        // The marker is saved again after a failure that may pass.
+        let is_finished = !saved.as_ref().is_err_and(|error| error.is_transient())
+            && self.local.finish(
+                directory,
+                (local, is_native || matches!(saved, Ok(true))),
+                || {
+                    self.emptied.remove(directory);
+                    self.expire(directory);
+                },
+            );
+        if !is_finished {
+            self.save_later(directory.clone());
+        }
+        saved.map(drop)
+    }
+
+    /// Updates or creates the marker if that is needed, and returns whether it has the time now.
+    async fn write_marker(&self, directory: &Path, local: LocalTime) -> Result<bool> {
+        if directory.key.is_root() {
+            return Ok(false);
+        }
+        let has_markers = self.filesystem.kind(&directory.mount) == StoreKind::Objects;
+        if has_markers {
+            match self.update_marker(directory, local.time).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => tracing::debug!(%directory, %error, "cannot update a marker"),
+            }
+        }
+        let is_needed = (has_markers && local.saving == Saving::Always)
+            || (self.emptied.contains(directory)
+                && self
+                    .filesystem
+                    .list(&current_grant(), first_two(directory))
+                    .await?
+                    .page
+                    .entries
+                    .is_empty());
+        if is_needed {
+            self.put_marker(directory, (0o755, local.time), None).await?;
+        }
+        Ok(is_needed)
+    }
+
+    /// Copies the marker onto itself, which fails if another client has removed the directory.
+    async fn update_marker(&self, directory: &Path, time: SystemTime) -> Result<()> {
+        let (grant, stat) = (current_grant(), StatRequest::with_user_metadata(directory.clone()));
+        let status = self.filesystem.stat(&grant, stat).await?.status;
+        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+        PosixMetadata { permissions: None, modified: Some(time) }.apply_to(&mut attributes);
+        let copy = CopyRequest::new(directory.clone(), directory.key.clone());
+        let copy = CopyRequest { attributes: Some(attributes), source: Some(status), ..copy };
+        self.filesystem.copy(&grant, copy).await.map(drop)
+    }
+
+    async fn put_marker(
+        &self,
+        directory: &Path,
+        (permissions, time): (u16, SystemTime),
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let mut attributes =
+            Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
+        PosixMetadata { permissions: Some(permissions), modified: Some(time) }
+            .apply_to(&mut attributes);
+        put_small(&self.filesystem, directory, (&[], attributes), only_if).await.map(drop)
+    }
+
+    fn now(&self) -> SystemTime {
+        self.filesystem.clock().now().to_system_time()
+    }
+}
+
+/// Builds an uncached request for the first two keys of `directory`: its marker and one more.
+pub(crate) fn first_two(directory: &Path) -> ListRequest {
+    ListRequest {
+        mount: directory.mount.clone(),
+        prefix: directory.key.to_string(),
+        delimiter: None,
+        start: ListStart::Beginning,
+        max: 2,
+        current: false,
+        now: true,
+    }
+}
