@@ -64,6 +64,7 @@ def test_a_wide_read_only_tree_needs_no_request_for_its_times(make_larder, origi
     node.start()
     tree = node.fuse / "lake/t"
     alone = (tree / "7").stat().st_mtime_ns
+    os.listdir(tree)
     proxy.reset()
     assert set(times(tree).values()) == {alone}
     subprocess.run(["ls", "-l", tree], check=True, capture_output=True)

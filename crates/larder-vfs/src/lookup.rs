@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::poll;
 use larder_client::ChangeListener;
-use larder_core::{Error, FileStatus, Path, Result};
+use larder_core::{Error, FileStatus, Path, Result, StoreKind};
 
 use crate::{
     attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
@@ -88,10 +88,18 @@ impl Vfs {
     }
 
     pub(crate) async fn fetch_time(&self, directory: &Path) {
-        let source =
-            if self.shows_posix(directory) { TimeSource::Markers } else { TimeSource::Listings };
         let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
-        self.directories.refresh(directory, source, ttl).await;
+        self.directories.refresh(directory, self.time_source(directory), ttl).await;
+    }
+
+    pub(crate) fn time_source(&self, directory: &Path) -> TimeSource {
+        let is_native =
+            || self.namespace.filesystem().kind(&directory.mount) == StoreKind::Directory;
+        if self.shows_posix(directory) || is_native() {
+            TimeSource::Markers
+        } else {
+            TimeSource::Listings
+        }
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.

@@ -8,7 +8,7 @@ use larder_core::{Path, Result};
 
 use crate::{
     attribute::{Entry, IMMUTABLE_TTL, Stat},
-    directories::SUBDIRECTORIES_MAX,
+    directories::{SUBDIRECTORIES_MAX, TimeSource},
     inode::{Inode, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
     request::Request,
@@ -40,9 +40,9 @@ impl Vfs {
         let age = window.age(self.namespace.filesystem().clock());
         let directory = listing.directory().cloned();
         let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);
-        let has_fixed_times = directories.count() > SUBDIRECTORIES_MAX;
+        let is_wide = directories.count() > SUBDIRECTORIES_MAX;
         Ok(ReaddirPage {
-            has_fixed_times,
+            is_wide,
             vfs: Arc::clone(self),
             request,
             directory,
@@ -95,8 +95,8 @@ pub struct ReaddirPage {
     directory: Option<Path>,
     window: Arc<ListingWindow>,
     age: Duration,
-    /// Whether the page has so many directories that they may all get the fixed time.
-    has_fixed_times: bool,
+    /// Whether the page has so many directories that their times may not be fetched.
+    is_wide: bool,
 }
 
 /// One directory entry in a readdir reply.
@@ -174,10 +174,14 @@ impl ReaddirPage {
             // Listings carry no permissions or times, so force a lookup to get them.
             Inode::File(path, _) if self.vfs.shows_posix(path) => Duration::ZERO,
             // A lookup gets the time, and tells a directory from an object that is being removed.
-            Inode::Directory(path) if self.vfs.shows_posix(path) || !self.has_fixed_times => {
+            Inode::Directory(path) if self.vfs.time_source(path) == TimeSource::Markers => {
                 Duration::ZERO
             }
             _ if self.directory.is_none() => Duration::ZERO,
+            Inode::Directory(path) if !self.is_wide => {
+                self.vfs.directories.want(path);
+                Duration::ZERO
+            }
             inode => self.vfs.namespace.listed_ttl(inode, self.age),
         };
         let (name, ttl) = (listed.name.clone(), self.vfs.shared_ttl(ttl));

@@ -12,14 +12,17 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use futures::future::maybe_done;
 use larder_core::{Error, ErrorKind, Freshness, Key, MountName, Path, Result};
 use larder_protocol::wire::message::{
-    CacheOutcome, ListReply, ListRequest, ListStart, StatRequest,
+    CacheOutcome, ListPage, ListReply, ListRequest, ListStart, StatRequest,
 };
 
 use super::{
@@ -98,6 +101,26 @@ impl DirectoryTree {
             reply = self.worker.fetch_page(request) => reply.ok(),
             () = self.clock.sleep(HEDGE_AFTER) => None,
         }
+    }
+
+    /// Returns the first page of a directory's listing. If that has only subdirectories, is slow or
+    /// fails, returns the first key below the directory instead.
+    pub(crate) async fn leading_keys(&self, directory: &Path) -> Option<Arc<ListPage>> {
+        let page = ListRequest::for_directory(directory, ListStart::Beginning);
+        let one_key = ListRequest { delimiter: None, max: 1, ..page.clone() };
+        for (request, size) in [(page, ListingSize::Page), (one_key, ListingSize::OneKey)] {
+            if self.avoids(&directory.mount, size)
+                && !self.worker.has_page(request.clone(), directory.key.as_str())
+            {
+                continue;
+            }
+            match self.optional_page(request).await.map(|reply| reply.page) {
+                Some(page) if page.entries.is_empty() && !page.prefixes.is_empty() => {}
+                Some(page) => return Some(page),
+                None => self.avoid(&directory.mount, size),
+            }
+        }
+        None
     }
 
     /// Starts `second` if `first` is slow or fails. If both fail, returns the error of `first`.

@@ -157,6 +157,15 @@ impl Filesystem {
         self.tree.find(caller, directory, name)
     }
 
+    /// Returns the first files of a directory or, without any, the first key below it. Returns
+    /// `None` if listings are slow or fail. No policy applies, so show no names from it.
+    pub fn leading_keys(
+        &self,
+        directory: &Path,
+    ) -> impl Future<Output = Option<std::sync::Arc<crate::message::ListPage>>> {
+        self.tree.leading_keys(directory)
+    }
+
     /// Returns one page of a directory's entries. `token` is the previous page's continuation
     /// token.
     ///

@@ -26,7 +26,7 @@ use tokio::sync::MutexGuard;
 
 use super::{
     local_times::{LocalTime, Saving, record_key},
-    times::{Directories, TTL_MIN},
+    times::Directories,
 };
 use crate::{request::current_grant, small_objects::put_small};
 
@@ -56,7 +56,7 @@ impl Directories {
         let now = self.now();
         self.put_marker(directory, (permissions, now), Some(Precondition::Absent)).await?;
         self.forget(directory);
-        self.set_stored(directory, now, TTL_MIN);
+        self.set_stored(directory, now);
         Ok(())
     }
 
@@ -65,7 +65,8 @@ impl Directories {
         self.change(directory, self.now(), Saving::IfMarked);
     }
 
-    /// Records that an entry was removed from `directory`, which must not vanish if it was the last.
+    /// Records that an entry was removed from `directory`, which must not vanish if it was the
+    /// last.
     pub(crate) fn on_removed(self: &Arc<Self>, directory: &Path) {
         self.on_added(directory);
         if !directory.key.is_root() {

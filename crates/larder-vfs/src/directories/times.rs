@@ -8,8 +8,10 @@
 //! | has files or a marker on the first page of its listing | the latest of theirs |
 //! | has only subdirectories | that of the first key below it |
 //!
-//! A listing has no times for subdirectories, so each costs a request. A mount that shows only the
-//! store's own metadata therefore gives them a fixed time if there are many in one directory.
+//! A listing has no times for subdirectories, so each costs a request, and the kernel wants one for
+//! every directory on a path. A mount that shows only the store's own metadata therefore fetches a
+//! time only after a program has listed the parent, and not if that has many subdirectories. Until
+//! then it shows a fixed time.
 //!
 //! Locking: one mutex guards the cache, and is held only for a single lookup or update.
 
@@ -19,12 +21,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{
-    Caller, Filesystem, Grant,
-    message::{ListRequest, ListStart, StatRequest},
-};
+use larder_client::{Caller, Filesystem, Grant, message::StatRequest};
 use larder_core::{
-    ErrorKind, MountName, Path, PosixMetadata, Result, StoreKind, UnixMillis, link::EntryOperation,
+    MountName, Path, PosixMetadata, Result, StoreKind, UnixMillis, link::EntryOperation,
 };
 use larder_staging::mount_journal::MountJournal;
 use tokio::runtime;
@@ -33,18 +32,17 @@ use super::{
     emptied::{EmptiedDirectories, is_below},
     local_times::{LocalTimes, Saving},
 };
-use crate::inode::parent_directory;
 
-/// With more subdirectories in one directory, [`TimeSource::Listings`] gives them the fixed time.
+/// With more subdirectories in one page, [`TimeSource::Listings`] does not fetch their times.
 pub(crate) const SUBDIRECTORIES_MAX: usize = 100;
 /// 2000-01-01, the fixed time. Archivers reject times before 1980.
 const FIXED_TIME: UnixMillis = UnixMillis(946_684_800_000);
 /// How long a lookup waits for the time. Cached files stay readable while their store is down.
-const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long the store is not asked again after it has failed or taken too long.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long the store is not asked again after it has taken too long.
 const BACKOFF: Duration = Duration::from_secs(30);
 /// The least time for which a time is cached.
-pub(super) const TTL_MIN: Duration = Duration::from_secs(1);
+const TTL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of cached times. At the limit the cache is cleared.
 const CACHED_MAX: usize = 1 << 16;
 /// Number of locks over which the markers of all directories are spread.
@@ -66,10 +64,20 @@ pub(crate) struct Directories {
 
 #[derive(Debug, Default)]
 struct TimeCache {
-    /// The time in the store, and when that expires.
-    times: HashMap<Path, (SystemTime, Duration)>,
+    times: HashMap<Path, CachedTime>,
     /// Until when each slow store is avoided.
     slow: HashMap<MountName, Duration>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct CachedTime {
+    /// The time in the store, if it is known.
+    time: Option<SystemTime>,
+    expires: Duration,
+    /// Whether the time came from a listing that had no marker.
+    is_unmarked: bool,
+    /// Whether a program has listed the parent since the time was fetched.
+    is_wanted: bool,
 }
 
 /// What a mount takes the times of directories from.
@@ -106,87 +114,118 @@ impl Directories {
         if let Some(local) = local.filter(|it| it.saving != Saving::Impossible) {
             return (local.time, TTL_MIN);
         }
-        let cached = self.lock().times.get(directory).copied();
-        let (time, expires) = cached.unwrap_or((FIXED_TIME.to_system_time(), Duration::ZERO));
-        let ttl = expires.saturating_sub(self.filesystem.clock().elapsed());
+        let cached = self.cached(directory);
+        let time = cached.time.unwrap_or(FIXED_TIME.to_system_time());
+        let ttl = cached.expires.saturating_sub(self.filesystem.clock().elapsed());
         (local.map_or(time, |local| local.time.max(time)), ttl)
+    }
+
+    /// Records that a program has listed the parent of `directory`, and may ask for its time.
+    pub(crate) fn want(&self, directory: &Path) {
+        self.put(
+            directory,
+            CachedTime { is_wanted: true, expires: Duration::ZERO, ..self.cached(directory) },
+        );
     }
 
     /// Gets the time of `directory` from the store, and caches it for `ttl`.
     pub(crate) async fn refresh(&self, directory: &Path, source: TimeSource, ttl: Duration) {
-        let clock = self.filesystem.clock();
+        let (clock, cached) = (self.filesystem.clock(), self.cached(directory));
+        let expiry = |ttl: Duration| clock.elapsed() + ttl.max(TTL_MIN);
+        if source == TimeSource::Listings && !cached.is_wanted {
+            return self.put(directory, CachedTime { expires: expiry(ttl), ..cached });
+        }
         let is_slow =
             self.lock().slow.get(&directory.mount).is_some_and(|it| clock.elapsed() < *it);
         let found = tokio::select! {
             biased;
             () = async {}, if is_slow => None,
-            found = self.fetch(directory, source) => Some(found),
+            found = self.fetch(directory, source, cached.is_unmarked) => found,
             () = clock.sleep(STORE_WAIT_MAX) => {
-                self.lock().slow.insert(directory.mount.clone(), clock.elapsed() + BACKOFF);
+                self.lock().slow.insert(directory.mount.clone(), expiry(BACKOFF));
                 None
             }
         };
-        let known = || self.lock().times.get(directory).map_or(self.mounted, |(time, _)| *time);
-        match found {
-            Some(Ok(Some(time))) => self.set_stored(directory, time, ttl),
-            Some(Ok(None)) => self.set_stored(directory, FIXED_TIME.to_system_time(), ttl),
-            Some(Err(error)) if error.kind() == ErrorKind::Denied => {
-                self.set_stored(directory, known(), BACKOFF)
-            }
-            Some(Err(_)) | None => self.set_stored(directory, known(), TTL_MIN),
-        }
+        self.put(
+            directory,
+            match found {
+                Some(found) => CachedTime { expires: expiry(ttl), ..found },
+                None => CachedTime {
+                    time: cached.time.or(Some(self.mounted)),
+                    expires: expiry(TTL_MIN),
+                    ..cached
+                },
+            },
+        );
     }
 
-    async fn fetch(&self, directory: &Path, source: TimeSource) -> Result<Option<SystemTime>> {
-        let (filesystem, larder) = (&self.filesystem, Caller::larder());
-        let first_page =
-            |directory: &Path| ListRequest::for_directory(directory, ListStart::Beginning);
-        if source == TimeSource::Listings
-            && let Some(parent) = parent_directory(directory)
-        {
-            let siblings = filesystem.list(&larder, first_page(&parent)).await?;
-            if siblings.page.prefixes.len() > SUBDIRECTORIES_MAX {
-                return Ok(None);
-            }
-        }
-        if filesystem.kind(&directory.mount) == StoreKind::Directory {
+    /// Returns `None` if the store fails.
+    async fn fetch(
+        &self,
+        directory: &Path,
+        source: TimeSource,
+        was_unmarked: bool,
+    ) -> Option<CachedTime> {
+        let found = |time| Some(CachedTime { time: Some(time), ..CachedTime::default() });
+        if self.filesystem.kind(&directory.mount) == StoreKind::Directory {
             let (grant, stat) = (Grant::internal(), EntryOperation::StatDirectory);
-            let found = filesystem.writer().by_name(&grant, directory.clone(), stat).await?;
-            return Ok(found.first().map(|it| it.status.modified.to_system_time()));
+            let entries = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await;
+            return found(entries.ok()?.first()?.status.modified.to_system_time());
         }
-        if source == TimeSource::Markers && !directory.key.is_root() {
-            let marker =
-                filesystem.stat(&larder, StatRequest::with_user_metadata(directory.clone()));
-            let attributes = match marker.await {
-                Err(error) if error.is_transient() => return Err(error),
-                marker => marker.ok().and_then(|it| it.status.attributes),
-            };
-            if let Some(time) =
-                attributes.and_then(|it| PosixMetadata::from_attributes(&it).modified)
-            {
-                return Ok(Some(time));
-            }
+        let uses_marker = source == TimeSource::Markers && !directory.key.is_root();
+        if uses_marker
+            && !was_unmarked
+            && let Some(time) = self.marker_time(directory).await.ok()?
+        {
+            return found(time);
         }
-        let mut page = filesystem.list(&larder, first_page(directory)).await?.page;
-        if page.entries.is_empty() && !page.prefixes.is_empty() {
-            let first_key = ListRequest { delimiter: None, max: 1, ..first_page(directory) };
-            page = filesystem.list(&larder, first_key).await?.page;
+        let page = self.filesystem.leading_keys(directory).await?;
+        let is_unmarked = page.entries.first().is_none_or(|it| it.key != directory.key);
+        if uses_marker
+            && was_unmarked
+            && !is_unmarked
+            && let Some(time) = self.marker_time(directory).await.ok()?
+        {
+            return found(time);
         }
-        Ok(page.entries.iter().map(|it| it.status.modified).max().map(UnixMillis::to_system_time))
+        let time = page.entries.iter().map(|it| it.status.modified).max();
+        Some(CachedTime {
+            time: time.map(UnixMillis::to_system_time),
+            is_unmarked,
+            ..CachedTime::default()
+        })
     }
 
-    pub(super) fn set_stored(&self, directory: &Path, time: SystemTime, ttl: Duration) {
-        let (times, expires) =
-            (&mut self.lock().times, self.filesystem.clock().elapsed() + ttl.max(TTL_MIN));
+    async fn marker_time(&self, directory: &Path) -> Result<Option<SystemTime>> {
+        let request = StatRequest::with_user_metadata(directory.clone());
+        let attributes = match self.filesystem.stat(&Caller::larder(), request).await {
+            Err(error) if error.is_transient() => return Err(error),
+            marker => marker.ok().and_then(|it| it.status.attributes),
+        };
+        Ok(attributes.and_then(|it| PosixMetadata::from_attributes(&it).modified))
+    }
+
+    /// Caches the time of a marker that was just written.
+    pub(super) fn set_stored(&self, directory: &Path, time: SystemTime) {
+        let expires = self.filesystem.clock().elapsed() + TTL_MIN;
+        self.put(directory, CachedTime { time: Some(time), expires, ..CachedTime::default() });
+    }
+
+    fn cached(&self, directory: &Path) -> CachedTime {
+        self.lock().times.get(directory).copied().unwrap_or_default()
+    }
+
+    fn put(&self, directory: &Path, cached: CachedTime) {
+        let times = &mut self.lock().times;
         if times.len() >= CACHED_MAX {
             times.clear();
         }
-        times.insert(directory.clone(), (time, expires));
+        times.insert(directory.clone(), cached);
     }
 
-    /// Drops the cached time of `directory`.
+    /// Expires the cached time of `directory`.
     pub(super) fn expire(&self, directory: &Path) {
-        self.lock().times.remove(directory);
+        self.lock().times.entry(directory.clone()).and_modify(|it| it.expires = Duration::ZERO);
     }
 
     /// Drops the cached times at and below `directory`.
