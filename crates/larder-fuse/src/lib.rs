@@ -10,15 +10,16 @@
 //! kernel capabilities. `adoption` describes a mount that outlives its process.
 //!
 //! `server` has one function per FUSE operation, and passes each to `executor`, which runs it
-//! inline or on the runtime. Reads and writes go through `data`. `reply` and `errno` build the
-//! replies, and `buffer` pools their memory. `channel` carries notifications and backing files to
-//! the kernel.
+//! inline or on the runtime. Reads and writes go through `data`. `arguments`, `reply` and `errno`
+//! translate, and `buffer` pools the memory of replies. `channel` carries notifications and backing
+//! files to the kernel.
 //!
 //! `mount_updater` switches from `ro` to `rw`, and `mount_watch` tells whether programs still reach
 //! the mount. `counters` and `timing` feed the metrics. `prefault` keeps a kill from failing the
 //! request that is being received.
 
 mod adoption;
+mod arguments;
 mod bare;
 mod buffer;
 mod channel;

@@ -16,11 +16,12 @@ use fuser::{
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use larder_vfs::{AttributeChanges, EntryName, ReadArgs, Refusal, Vfs, WriteArgs, XATTR_PREFIX};
+use larder_vfs::{AttributeChanges, ReadArgs, Refusal, Vfs, WriteArgs, XATTR_PREFIX};
 use rustix::fs::{Access, FallocateFlags, FileType, OFlags};
 use tokio::sync::Semaphore;
 
 use crate::{
+    arguments::{entry, permissions, request},
     buffer::ReplyBuffers,
     channel::KernelChannel,
     data::is_buffered,
@@ -51,19 +52,6 @@ impl FuseServer {
     fn begin(&self, req: &Request) -> (Arc<Vfs>, larder_vfs::Request) {
         (Arc::clone(&self.vfs), request(req))
     }
-}
-
-fn request(req: &Request) -> larder_vfs::Request {
-    let id = larder_vfs::RequestId(req.unique().0);
-    larder_vfs::Request { thread: req.pid(), user: req.uid(), id }
-}
-
-fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
-    EntryName { parent: parent.0, name: name.to_owned() }
-}
-
-fn permissions(mode: u32) -> u16 {
-    u16::try_from(mode & 0o777).expect("nine bits fit in u16")
 }
 
 impl Filesystem for FuseServer {

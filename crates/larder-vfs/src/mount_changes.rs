@@ -4,9 +4,9 @@
 //! The kernel drops the names that no program uses, if it supports pruning. For all other inodes it
 //! has to ask for the attributes again.
 //!
-//! An inode belongs to the store in which it was looked up. If its mount is pointed elsewhere, every
-//! call on it fails with `Stale`. The kernel then resolves the path again, which leads to the new
-//! store unless it starts at a working directory or a descriptor in the old one.
+//! An inode belongs to the store in which it was looked up. If its mount is pointed elsewhere,
+//! every call on it fails with `Stale`. The kernel then resolves the path again, which leads to the
+//! new store unless it starts at a working directory or a descriptor in the old one.
 //!
 //! A mount can also change between two processes, so the journal records what the kernel's caches
 //! were filled from.

@@ -19,7 +19,7 @@ use crate::{
         ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, DraftHold, PendingOpen, has_small_base,
     },
     inode::Inode,
-    open_retry::{is_outdated, is_read_only},
+    open_retry::{Pin, is_outdated, is_read_only},
     request::{Request, current_grant, with_grant},
     vfs::{EntryName, Vfs},
 };
@@ -53,7 +53,6 @@ impl Vfs {
             return Ok(opened);
         }
         let opened = self.serve(request, pin!(self.open_inode(request, number, flags))).await;
-        self.finish_retry(request, number);
         opened.map_err(|error| self.retry_if_stale(error, request, (number, flags)))
     }
 
@@ -124,9 +123,10 @@ impl Vfs {
         number: u64,
         flags: OFlags,
     ) -> Result<Opened> {
+        let pin = self.finish_retry(request, number);
         let grant = self.authorize_open(request, number, flags)?;
         if !is_read_only(flags) {
-            let draft = Box::pin(with_grant(grant.clone(), self.draft_of(number))).await?;
+            let draft = Box::pin(with_grant(grant.clone(), self.draft_of(number, pin))).await?;
             let handle = self.open_draft(&draft, OpenMode::Write, request, grant)?;
             return Ok(opened_draft(handle, OpenMode::Write, self.keeps_cache(number)));
         }
@@ -137,7 +137,7 @@ impl Vfs {
             }
             self.release_inode(draft);
         }
-        self.open_stored(request, number, flags).await
+        self.open_stored(request, number, flags, pin).await
     }
 
     /// Holds a draft for a reader, unless it is retired. A small one is staged, so that it cannot
@@ -160,19 +160,20 @@ impl Vfs {
         request: Request,
         number: u64,
         flags: OFlags,
+        pin: Option<Pin>,
     ) -> Result<Opened> {
         let (filesystem, start) = (self.namespace.filesystem(), self.files.changes.count());
-        let opening = match (self.finish_retry(request, number), &*self.inode(number)?) {
-            (Some(pinned), _) => pinned,
+        let opening = match (pin, &*self.inode(number)?) {
+            (Some(Pin::Version(pinned, _)), _) => pinned,
             // A path in /proc leads to a removed file.
-            (None, Inode::File(path, status)) if self.is_removed(number) => {
+            (_, Inode::File(path, status)) if self.is_removed(number) => {
                 let handle = filesystem.reopen(&current_grant(), path, status.clone())?;
                 let mut opening = self.files.begin_open(request, number, handle);
                 opening.choose_mode(None).await;
                 self.files.share_copy(&opening.file);
                 opening
             }
-            (None, inode) => {
+            (_, inode) => {
                 let opening =
                     self.files.begin_open(request, number, self.namespace.open(inode).await?);
                 self.admit_reader(opening, inode, flags, start).await?

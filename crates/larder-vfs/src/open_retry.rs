@@ -74,8 +74,9 @@ struct Retry {
     has_lookup_failed: bool,
 }
 
+/// A file that the lookup of a retry has opened.
 #[derive(Debug)]
-enum Pin {
+pub(crate) enum Pin {
     Version(PendingOpen, #[expect(dead_code, reason = "held for its `Drop`")] InodeReference),
     Draft(DraftHold),
 }
@@ -186,23 +187,18 @@ impl Vfs {
         });
     }
 
-    /// Ends the retry, if `request` was retrying the open of the inode `number`. Returns the
-    /// pinned version. A pinned draft is released, so the caller must have opened it already.
-    pub(crate) fn finish_retry(&self, request: Request, number: u64) -> Option<PendingOpen> {
+    /// Ends the retry, if `request` was retrying the open of the inode `number`, and returns its
+    /// pin of that inode.
+    pub(crate) fn finish_retry(&self, request: Request, number: u64) -> Option<Pin> {
         let inode = self.open_retries.includes(request).then(|| self.inodes.get(number))??;
         let path = inode.file_path()?;
         // A pinned file may have been renamed.
         let has_pin =
             |it: &Retry| it.open.thread == request.thread && it.pinned_inode() == Some(number);
         let retries = &self.open_retries;
-        match retries
-            .remove(has_pin)
-            .or_else(|| retries.remove(|it| it.is_of(request, &path)))?
-            .pin?
-        {
-            Pin::Version(opening, _) if opening.file.inode == number => Some(opening),
-            _ => None,
-        }
+        let retry =
+            retries.remove(has_pin).or_else(|| retries.remove(|it| it.is_of(request, &path)))?;
+        (retry.pinned_inode() == Some(number)).then_some(retry.pin)?
     }
 
     /// Looks up a name for a program that may be retrying an open.

@@ -24,9 +24,10 @@ impl Vfs {
     pub(super) async fn current_draft(&self, drafts: &Drafts, path: &Path) -> Option<Arc<Draft>> {
         let draft = drafts.get(path)?;
         let Some(saved) = draft.saved_version() else { return Some(draft) };
+        let request = StatRequest::new(path.clone());
         let is_replaced = tokio::select! {
             biased;
-            is_replaced = Box::pin(self.is_replaced(StatRequest::new(path.clone()), &saved)) => is_replaced.unwrap_or(false),
+            found = Box::pin(self.is_replaced(request, &saved)) => found.unwrap_or(false),
             () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => false,
         };
         if is_replaced && let Ok(_idle) = draft.operation_lock.try_lock() {

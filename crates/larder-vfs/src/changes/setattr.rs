@@ -52,9 +52,8 @@ impl Vfs {
         changes: AttributeChanges,
     ) -> Result<Stat> {
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
-        let apply = pin!(with_grant(grant, Box::pin(self.apply(number, changes))));
+        let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         let applied = self.serve(request, apply).await;
-        self.finish_retry(request, number);
         applied.map_err(|error| match changes.length {
             Some(_) => self.retry_if_stale(error, request, (number, OFlags::WRONLY)),
             None => error,
@@ -63,9 +62,15 @@ impl Vfs {
         Ok(Stat { ttl: DRAFT_TTL, ..self.stat_of(request, number, &*self.inode(number)?) })
     }
 
-    async fn apply(self: &Arc<Self>, number: u64, changes: AttributeChanges) -> Result<()> {
+    async fn apply(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<()> {
         if changes.length.is_some() {
-            return self.set_draft(&*self.draft_of(number).await?, changes).await;
+            let pin = self.finish_retry(request, number);
+            return self.set_draft(&*self.draft_of(number, pin).await?, changes).await;
         }
         if let Inode::Draft(draft) = &*self.inode(number)? {
             match DraftHold::new(self, draft) {

@@ -5,8 +5,8 @@
 //! opens share. Once the draft is closed and uploaded, the inode refers to the new version,
 //! which has the same data.
 //!
-//! The programs that have the inode open for reading switch to the draft too, and keep it until they
-//! close it. If the kernel reads the inode directly, it can't be written.
+//! The programs that have the inode open for reading switch to the draft too, and keep it until
+//! they close it. If the kernel reads the inode directly, it can't be written.
 
 use std::{
     ops::Range,
@@ -28,6 +28,7 @@ use crate::{
     attribute::UsePosixMetadata,
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
     inode::Inode,
+    open_retry::Pin,
     refusal::{Refusal, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
@@ -73,7 +74,14 @@ impl Vfs {
     ///
     /// # Errors
     /// `Stale` or `NotFound` if its name leads to another file or to none.
-    pub(crate) async fn draft_of(self: &Arc<Self>, number: u64) -> Result<DraftHold> {
+    pub(crate) async fn draft_of(
+        self: &Arc<Self>,
+        number: u64,
+        pin: Option<Pin>,
+    ) -> Result<DraftHold> {
+        if let Some(Pin::Draft(pinned)) = pin {
+            return Ok(pinned);
+        }
         let inode = self.inode(number)?;
         if let Inode::Draft(draft) = &*inode
             && (draft.is_active() || !draft.is_linked())
@@ -358,8 +366,8 @@ impl Vfs {
         needs_finalizing
     }
 
-    /// Uploads a draft that has no writer, retrying indefinitely. Usually it is uploaded already. If
-    /// it has no reader either, the stored version then takes its place.
+    /// Uploads a draft that has no writer, retrying indefinitely. Usually it is uploaded already.
+    /// If it has no reader either, the stored version then takes its place.
     pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
         self.finish_links(&draft).await;
         self.save_metadata(&draft).await;

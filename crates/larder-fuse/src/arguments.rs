@@ -1,0 +1,20 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the arguments of FUSE requests into those of the file system.
+
+use std::ffi::OsStr;
+
+use fuser::{INodeNo, Request};
+use larder_vfs::EntryName;
+
+pub(crate) fn request(req: &Request) -> larder_vfs::Request {
+    let id = larder_vfs::RequestId(req.unique().0);
+    larder_vfs::Request { thread: req.pid(), user: req.uid(), id }
+}
+
+pub(crate) fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
+    EntryName { parent: parent.0, name: name.to_owned() }
+}
+
+pub(crate) fn permissions(mode: u32) -> u16 {
+    u16::try_from(mode & 0o777).expect("nine bits fit in u16")
+}
