@@ -216,7 +216,7 @@ impl Vfs {
         {
             return Err(Error::stale("the file was written since its name was looked up"));
         }
-        if !is_passthrough && !self.files.preserve_if_changing(&opening.file, start).await? {
+        if !is_passthrough && !self.files.preserve_if_changing(&opening, start).await? {
             Box::pin(self.namespace.open(inode)).await?;
         }
         Ok(opening)

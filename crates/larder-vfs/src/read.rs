@@ -4,12 +4,13 @@
 use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
-use larder_core::{ByteRange, Result};
+use larder_core::{ByteRange, Error, Result};
 use larder_staging::{DataSource, StagedFile, StoredFile};
 use tokio::sync::Semaphore;
 
 use crate::{
     handles::{DRAFT_HANDLE_BASE, OpenFile, ReadDecision},
+    open_retry::is_outdated,
     request::Request,
     vfs::Vfs,
 };
@@ -43,6 +44,7 @@ pub enum ReadSource {
 pub struct StoredRead {
     vfs: Arc<Vfs>,
     request: Request,
+    handle: u64,
     offset: u64,
     file: Arc<StoredFile>,
     /// The open file, if the read may be declined.
@@ -53,11 +55,7 @@ impl Vfs {
     /// Finds the data of a read.
     pub fn read(self: &Arc<Self>, request: Request, args: ReadArgs) -> Result<ReadSource> {
         let ReadArgs { handle, offset, length, is_buffered } = args;
-        let open = (handle < DRAFT_HANDLE_BASE).then(|| self.files.get(handle)).transpose()?;
-        let source = match &open {
-            Some(open) => self.files.source(open)?,
-            None => self.draft_handles.get(handle)?.draft.source(),
-        };
+        let (source, open) = self.source(handle)?;
         let file = match source {
             DataSource::Staged(staged) => return Ok(ReadSource::Staged(staged)),
             DataSource::Stored(file) => file,
@@ -71,7 +69,29 @@ impl Vfs {
             return Ok(ReadSource::Memory(bytes));
         }
         let (vfs, buffered) = (Arc::clone(self), open.filter(|_| is_buffered));
-        Ok(ReadSource::Stored(StoredRead { vfs, request, offset, file, buffered }))
+        Ok(ReadSource::Stored(StoredRead { vfs, request, handle, offset, file, buffered }))
+    }
+
+    /// Returns where the data of a handle is, and its open file unless it is a draft's handle.
+    fn source(&self, handle: u64) -> Result<(DataSource, Option<Arc<OpenFile>>)> {
+        if handle >= DRAFT_HANDLE_BASE {
+            return Ok((self.draft_handles.get(handle)?.draft.source(), None));
+        }
+        let open = self.files.get(handle)?;
+        Ok((self.files.source(&open)?, Some(open)))
+    }
+
+    /// Returns where the data of a handle is now, if this mount has moved it away from `old`.
+    async fn moved_source(&self, handle: u64, old: &Arc<StoredFile>) -> Option<DataSource> {
+        let find = || {
+            self.files.get(handle).and_then(|open| self.files.follow_inode(&open)).ok();
+            let source = self.source(handle).ok()?.0;
+            (!matches!(&source, DataSource::Stored(it) if Arc::ptr_eq(it, old))).then_some(source)
+        };
+        if find().is_none() {
+            self.files.changes.all_settled(old.handle.path()).await;
+        }
+        find()
     }
 }
 
@@ -90,7 +110,7 @@ impl StoredRead {
     /// Reads the range and returns the byte count, or `None` if it is declined as the read-around
     /// of a page fault. Every poll but the first may block on a disk.
     pub async fn read(&self, into: &mut [u8]) -> Result<Option<usize>> {
-        let Self { vfs, request, offset, file, buffered } = self;
+        let Self { vfs, request, offset, file, buffered, .. } = self;
         let filesystem = &**vfs.namespace.filesystem();
         let range = ByteRange::new(*offset, offset.saturating_add(into.len() as u64));
         let read = pin!(async {
@@ -107,11 +127,31 @@ impl StoredRead {
                     }
                 }
             }
-            filesystem.read_with_ahead(&file.handle, *offset, into, ahead).await.map(Some)
+            match filesystem.read_with_ahead(&file.handle, *offset, into, ahead).await {
+                Err(error) if is_outdated(&error) => {
+                    Box::pin(self.read_moved(into, error)).await.map(Some)
+                }
+                read => read.map(Some),
+            }
         });
         match request.id.is_resent() {
             true => Box::pin(vfs.requests.supervise(request.id, read)).await,
             false => read.await,
+        }
+    }
+
+    /// Repeats a read that has failed with `error`, for as long as its data has moved.
+    async fn read_moved(&self, into: &mut [u8], mut error: Error) -> Result<usize> {
+        let mut file = Arc::clone(&self.file);
+        loop {
+            file = match self.vfs.moved_source(self.handle, &file).await.ok_or(error)? {
+                DataSource::Staged(staged) => return staged.read(into, self.offset),
+                DataSource::Stored(moved) => moved,
+            };
+            match self.vfs.namespace.filesystem().read_into(&file.handle, self.offset, into).await {
+                Err(again) if is_outdated(&again) => error = again,
+                read => return read,
+            }
         }
     }
 }

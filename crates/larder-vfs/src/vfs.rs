@@ -120,9 +120,14 @@ impl Vfs {
         let drafts = staging.map(|it| Arc::new(Drafts::new(it)));
         let callers = Callers { filesystem: Arc::clone(&filesystem), key };
         let staging = drafts.as_ref().map(|drafts| Arc::clone(&drafts.staging));
+        let inodes = Arc::new(InodeTable::new(
+            filesystem.budget(),
+            journal.clone(),
+            kernel.supports_prune(),
+        ));
         let files = OpenFiles::new(
             callers.clone(),
-            Arc::clone(&kernel),
+            (Arc::clone(&kernel), Arc::clone(&inodes)),
             journal.clone(),
             runtime.clone(),
             staging,
@@ -142,11 +147,7 @@ impl Vfs {
             requests: PendingRequests::new(journal.clone()),
             renames_recovered: Default::default(),
             defaults,
-            inodes: Arc::new(InodeTable::new(
-                filesystem.budget(),
-                journal.clone(),
-                kernel.supports_prune(),
-            )),
+            inodes,
             cached_mounts: Default::default(),
             files: Arc::new(files),
             open_retries: OpenRetries::new(runtime.clone()),

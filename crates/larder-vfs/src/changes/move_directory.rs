@@ -46,7 +46,7 @@ impl Vfs {
                 self.save_metadata_now(&draft).await;
             })
             .await;
-        let _guard = self.files.preserve_for_readers(vec![from.clone()]).await;
+        let _guard = self.files.changes.begin(from.clone());
         let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
         let mut rename =
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };

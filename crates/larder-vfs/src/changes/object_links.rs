@@ -128,7 +128,7 @@ impl Vfs {
     /// previous process began may be about to report its name.
     async fn update_link(&self, draft: &Draft, link: &OpenLink) -> Result<()> {
         let (request, stat) = draft_link(draft, &link.path.key, link.id);
-        let _guard = self.files.preserve_for_readers(vec![link.path.clone()]).await;
+        let _guard = self.files.preserve_for_readers(link.path.clone()).await;
         let grant = self.callers.grant(link.user);
         if self.namespace.filesystem().update_link(&grant, &request).await? {
             self.open_links.mark_written(draft.id, link.id, stat);

@@ -40,7 +40,7 @@ impl Vfs {
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.locate(name)?;
-        let _guard = self.files.preserve_for_readers(vec![location.file.clone()]).await;
+        let _guard = self.files.preserve_for_readers(location.file.clone()).await;
         let draft = location.drafts.get(&location.file);
         match &draft {
             Some(draft) => {

@@ -59,9 +59,9 @@ impl Vfs {
         if only_if.is_some() && to.drafts.get(&to.file).is_some() {
             return Err(name_conflict(&to.file));
         }
-        // Until the guard is dropped, neither file can become a draft.
-        let paths = vec![from.file.clone(), to.file.clone()];
-        let _guard = self.files.preserve_for_readers(paths).await;
+        // Until the guards are dropped, neither file can become a draft.
+        let _source = self.files.changes.begin(from.file.clone());
+        let _target = self.files.preserve_for_readers(to.file.clone()).await;
         let inode = self.lookup_writable(old).await?.inode;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);

@@ -168,7 +168,7 @@ impl Vfs {
         let mut guards = Vec::new();
         for rename in recovery.copied_renames().filter(|_| self.is_adopted) {
             let switched = async {
-                guards.push(self.files.preserve_for_readers(vec![rename.from.clone()]).await);
+                guards.push(self.files.changes.begin(rename.from.clone()));
                 let copied = drafts.staging.find_copies(&current_grant(), rename).await?;
                 self.switch_to_copies(rename, &copied).await
             };

@@ -250,6 +250,7 @@ impl Vfs {
             self.inodes.rebind(number, Inode::File(path.clone(), found));
             return Ok(());
         }
+        let _guard = self.files.changes.begin(path.clone());
         let status = self.revalidate(path, status).await?;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         // Send only the changed values to a store backed by a directory. It keeps permissions and

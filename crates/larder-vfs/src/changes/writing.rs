@@ -288,7 +288,7 @@ impl Vfs {
     ) -> Result<()> {
         let path = draft.path();
         let _guard = match draft.is_active() {
-            true => Some(self.files.preserve_for_readers(vec![path.clone()]).await),
+            true => Some(self.files.preserve_for_readers(path.clone()).await),
             false => None,
         };
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());

@@ -2,7 +2,7 @@
 //! A stored version that is open for reading.
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc, Mutex, OnceLock, PoisonError,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -26,21 +26,17 @@ pub(crate) struct OpenFile {
     pub(crate) inode: u64,
     /// The user who opened the file.
     pub(super) user: u32,
-    pub(super) version: OpenVersion,
+    /// The version that is read, or `None` until a file of a previous process is opened again. A
+    /// rename or a change of metadata replaces it with another that has the same data.
+    stored: Mutex<Option<Arc<StoredFile>>>,
+    /// The record of a previous process.
+    pub(super) restored: Option<Box<FileRecord>>,
     /// The draft that the inode has become since, which takes the place of the version.
     pub(crate) draft: OnceLock<DraftHold>,
     /// A local copy of the data, made before the version is replaced or removed in the store.
     pub(super) copy: OnceLock<Arc<StagedFile>>,
     pub(super) held: OnceLock<HeldBytes>,
     pub(crate) faults: FaultFilter,
-}
-
-/// The version that a file was opened at.
-#[derive(Debug)]
-pub(super) enum OpenVersion {
-    Opened(Arc<StoredFile>),
-    /// A previous process opened it, and this one does so at the first read.
-    Restored(Box<FileRecord>, OnceLock<Arc<StoredFile>>),
 }
 
 /// An [`OpenFile`] as the journal holds it.
@@ -61,35 +57,44 @@ pub(crate) struct FileRecord {
 journal_field!(struct FileRecord { inode, user, path, status, content, backing, copy });
 
 impl OpenFile {
-    pub(super) fn new(version: OpenVersion, (number, inode): (u64, u64), user: u32) -> Self {
-        let (slot, draft, copy, held, faults) = Default::default();
-        Self { slot, number: number.into(), inode, user, version, draft, copy, held, faults }
+    pub(super) fn new(
+        stored: Option<Arc<StoredFile>>,
+        (number, inode): (u64, u64),
+        user: u32,
+    ) -> Self {
+        let (slot, restored, draft, copy, held, faults) = Default::default();
+        let (number, stored) = (number.into(), Mutex::new(stored));
+        Self { slot, number, inode, user, stored, restored, draft, copy, held, faults }
     }
 
     pub(super) fn number(&self) -> u64 {
         self.number.load(Ordering::Relaxed)
     }
 
-    /// Returns the path and metadata of the version.
-    pub(super) fn version(&self) -> (&Path, &FileStatus) {
-        match &self.version {
-            OpenVersion::Opened(file) => (file.handle.path(), file.handle.status()),
-            OpenVersion::Restored(record, _) => (&record.path, &record.status),
-        }
+    pub(super) fn stored(&self) -> Option<Arc<StoredFile>> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_stored(&self, stored: &Arc<StoredFile>) {
+        *self.stored.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(stored));
     }
 
     /// Writes the journal record.
     pub(super) fn write(&self, journal: &MountJournal, backing: Option<u32>) -> Slot {
+        let stored = self.stored();
+        let version = stored
+            .as_ref()
+            .map(|it| (it.handle.path(), it.handle.status(), it.handle.content_id()));
+        let version =
+            version.or(self.restored.as_ref().map(|it| (&it.path, &it.status, it.content)));
+        let (path, status, content) =
+            version.expect("a file was opened by this process or another");
         journal.put((RecordKind::OpenFile, self.number()), 0, |out| {
             // The fields of `FileRecord`, without cloning them for each open.
             (self.inode, self.user).encode(out);
-            self.version().0.encode(out);
-            self.version().1.encode(out);
-            match &self.version {
-                OpenVersion::Opened(file) => file.handle.content_id().encode(out),
-                OpenVersion::Restored(record, _) => record.content.encode(out),
-            }
-            (backing, self.copy.get().map(|copy| copy.name())).encode(out);
+            path.encode(out);
+            status.encode(out);
+            (content, (backing, self.copy.get().map(|copy| copy.name()))).encode(out);
         })
     }
 }

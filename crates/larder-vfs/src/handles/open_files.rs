@@ -12,13 +12,14 @@ use super::{
     draft_hold::{DraftCloser, DraftHold},
     faults::DeclinedInodes,
     io_modes::{self, IoMode, IoModes},
-    open_file::{OpenFile, OpenVersion},
+    open_file::OpenFile,
     pending_changes::PendingChanges,
     read_permits::ReadPermits,
     small_files::SmallFileMemory,
     table::OpenTable,
 };
 use crate::{
+    inode_table::InodeTable,
     kernel::Kernel,
     request::{Callers, Request},
 };
@@ -27,6 +28,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     pub(super) table: OpenTable<OpenFile>,
+    pub(super) inodes: Arc<InodeTable>,
     pub(crate) io_modes: IoModes,
     pub(crate) permits: ReadPermits,
     pub(crate) declined: DeclinedInodes,
@@ -53,7 +55,7 @@ pub(crate) struct PendingOpen {
 impl OpenFiles {
     pub(crate) fn new(
         callers: Callers,
-        kernel: Arc<dyn Kernel>,
+        (kernel, inodes): (Arc<dyn Kernel>, Arc<InodeTable>),
         journal: MountJournal,
         runtime: runtime::Handle,
         staging: Option<Arc<Staging>>,
@@ -63,6 +65,7 @@ impl OpenFiles {
         let memory = SmallFileMemory::new(callers.filesystem.budget());
         Self {
             table,
+            inodes,
             io_modes,
             permits,
             declined,
@@ -83,8 +86,11 @@ impl OpenFiles {
         handle: FileHandle,
     ) -> PendingOpen {
         let stored = Arc::new(self.stored_file(handle));
-        let version = OpenVersion::Opened(Arc::clone(&stored));
-        let file = Arc::new(OpenFile::new(version, (request.id.number(), inode), request.user));
+        let file = Arc::new(OpenFile::new(
+            Some(Arc::clone(&stored)),
+            (request.id.number(), inode),
+            request.user,
+        ));
         self.table.insert(file.number(), Arc::clone(&file));
         PendingOpen { files: Arc::clone(self), file, stored, is_confirmed: false, mode: None }
     }
@@ -109,7 +115,9 @@ impl OpenFiles {
             (Some(staged @ DataSource::Staged(_)), _) => Ok(staged),
             (_, Some(copy)) => Ok(DataSource::Staged(Arc::clone(copy))),
             (Some(stored), None) => Ok(stored),
-            (None, None) => self.reopen(file).map(DataSource::Stored),
+            (None, None) => {
+                file.stored().map_or_else(|| self.follow_inode(file), Ok).map(DataSource::Stored)
+            }
         }
     }
 

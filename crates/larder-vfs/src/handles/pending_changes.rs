@@ -40,15 +40,15 @@ struct PendingState {
     recent: VecDeque<Path>,
 }
 
-/// Marks paths as being changed. Drop it once the store has applied the change.
+/// Marks a path as being changed. Drop it once the store has applied the change.
 #[derive(Debug)]
-pub(crate) struct ChangeGuard<'a>(&'a PendingChanges, Vec<Path>);
+pub(crate) struct ChangeGuard<'a>(&'a PendingChanges, Path);
 
 impl PendingChanges {
-    /// Registers a change to `paths`.
-    pub(crate) fn begin(&self, paths: Vec<Path>) -> ChangeGuard<'_> {
-        self.lock().paths.extend(paths.iter().cloned());
-        ChangeGuard(self, paths)
+    /// Registers a change to `path`.
+    pub(crate) fn begin(&self, path: Path) -> ChangeGuard<'_> {
+        self.lock().paths.push(path.clone());
+        ChangeGuard(self, path)
     }
 
     pub(crate) fn affects(&self, path: &Path) -> bool {
@@ -70,6 +70,17 @@ impl PendingChanges {
             let (finished, count) = (self.has_finished.notified(), self.count());
             if !self.lock().paths.contains(path) {
                 return count;
+            }
+            finished.await;
+        }
+    }
+
+    /// Waits until no change is pending to `path` or to a directory above it.
+    pub(crate) async fn all_settled(&self, path: &Path) {
+        loop {
+            let finished = self.has_finished.notified();
+            if !self.affects(path) {
+                return;
             }
             finished.await;
         }
@@ -99,21 +110,19 @@ impl PendingChanges {
 
 impl ChangeGuard<'_> {
     pub(crate) fn affects(&self, path: &Path) -> bool {
-        self.1.iter().any(|changing| covers(changing, path))
+        covers(&self.1, path)
     }
 }
 
 impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.lock();
-        for path in &self.1 {
-            let at = state.paths.iter().position(|other| other == path);
-            let path =
-                state.paths.swap_remove(at.expect("each registered path is removed exactly once"));
-            state.recent.truncate(RECENT_MAX - 1);
-            state.recent.push_front(path);
-            self.0.finished.fetch_add(1, Ordering::Release);
-        }
+        let at = state.paths.iter().position(|other| *other == self.1);
+        let path =
+            state.paths.swap_remove(at.expect("each registered path is removed exactly once"));
+        state.recent.truncate(RECENT_MAX - 1);
+        state.recent.push_front(path);
+        self.0.finished.fetch_add(1, Ordering::Release);
         self.0.has_finished.notify_waiters();
     }
 }
@@ -137,12 +146,12 @@ mod tests {
         let path = |text: &str| -> Path { text.parse().expect("valid path") };
         let (file, other) = (path("/lake/d/f"), path("/lake/g"));
         let start = pending.count();
-        drop(pending.begin(vec![path("/lake/d/")]));
+        drop(pending.begin(path("/lake/d/")));
         assert!(pending.may_have_changed(&file, start));
         assert!(!pending.may_have_changed(&other, start));
         let later = pending.count();
         for _ in 0..RECENT_MAX {
-            drop(pending.begin(vec![other.clone()]));
+            drop(pending.begin(other.clone()));
         }
         assert!(!pending.may_have_changed(&file, later));
         assert!(pending.may_have_changed(&file, start), "forgotten changes count");

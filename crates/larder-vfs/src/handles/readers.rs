@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Protects programs that have a version open while it is replaced, renamed or removed through this
-//! mount.
+//! Protects programs that have a version open while it is replaced or removed through this mount.
 //!
 //! Such programs can keep reading the old version, as on a local disk. A file in passthrough mode
 //! needs no action. Any other file is first copied to local disk. A large one is copied only if it
@@ -17,26 +16,26 @@ use tokio::task::spawn_blocking;
 
 use super::{
     open_file::OpenFile,
-    open_files::OpenFiles,
+    open_files::{OpenFiles, PendingOpen},
     pending_changes::{ChangeCount, ChangeGuard},
 };
+use crate::inode_table::Link;
 
 /// Maximum size of a file that is downloaded for its readers.
 const DOWNLOADED_MAX: u64 = 256 << 20;
 
 impl OpenFiles {
-    /// Registers a pending change to `paths`, and makes local copies of the open files at or below
-    /// them.
-    pub(crate) async fn preserve_for_readers(&self, paths: Vec<Path>) -> ChangeGuard<'_> {
-        let guard = self.changes.begin(paths);
+    /// Registers a pending change to the file `path`, and makes local copies for its readers.
+    pub(crate) async fn preserve_for_readers(&self, path: Path) -> ChangeGuard<'_> {
+        let guard = self.changes.begin(path);
         let mut copies: Vec<(u64, Arc<StagedFile>)> = Vec::new();
-        for file in self.table.find(|file| guard.affects(file.version().0)) {
+        for file in self.table.find(|file| self.path_of(file).is_some_and(|it| guard.affects(&it)))
+        {
             if let Some((_, copy)) = copies.iter().find(|(inode, _)| *inode == file.inode) {
                 self.set_copy(&file, Arc::clone(copy));
             } else if let Err(error) = self.preserve(&file).await {
                 // Readers are left with the cached parts.
-                let path = file.version().0;
-                tracing::debug!(%path, %error, "failed to copy an open file before it changes");
+                tracing::debug!(%error, "failed to copy an open file before it changes");
             }
             copies.extend(file.copy.get().map(|copy| (file.inode, Arc::clone(copy))));
         }
@@ -50,10 +49,10 @@ impl OpenFiles {
     /// `Stale` if the version is already gone. The kernel then repeats the lookup.
     pub(crate) async fn preserve_if_changing(
         &self,
-        file: &OpenFile,
+        PendingOpen { file, stored, .. }: &PendingOpen,
         start: ChangeCount,
     ) -> Result<bool> {
-        let path = file.version().0;
+        let path = stored.handle.path();
         if file.held.get().is_some() {
             return Ok(true);
         }
@@ -65,6 +64,11 @@ impl OpenFiles {
             return Err(Error::stale(format!("{path} was replaced while it was being opened")));
         }
         Ok(!self.changes.may_have_changed(path, start) || file.copy.get().is_some())
+    }
+
+    /// Returns the path of `file`, unless it has lost it.
+    fn path_of(&self, file: &OpenFile) -> Option<Path> {
+        self.inodes.get_with_link(file.inode).filter(|it| it.1 == Link::Named)?.0.file_path()
     }
 
     /// Gives `file` the copy that another reader of its inode has, if any.
@@ -82,7 +86,8 @@ impl OpenFiles {
             || file.draft.get().is_some()
             || self.io_modes.backing(file.inode).is_some();
         let Some(staging) = self.staging.clone().filter(|_| !is_safe) else { return Ok(()) };
-        let (stored, length) = (self.reopen(file)?, file.version().1.length);
+        let stored = self.follow_inode(file)?;
+        let length = stored.handle.status().length;
         if length > DOWNLOADED_MAX {
             let fits = staging.space().is_ok_and(|it| length <= it.f_bavail * it.f_frsize / 2);
             let whole = ByteRange::new(0, length);

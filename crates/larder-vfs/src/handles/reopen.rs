@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Restores open stored files at the version that they had, with their passthrough backing ids and
-//! the copies made for their readers.
+//! Opens a file again: after a restart, and after this mount has given its inode another path or
+//! version by a rename or a change of metadata.
 //!
-//! A file is reopened when it is first read, because its mount may not be known before.
+//! Both happen when the file is read. Right after a restart, its mount may not be known yet.
 
 use std::{
     collections::HashMap,
@@ -16,10 +16,10 @@ use larder_staging::{
 };
 
 use super::{
-    open_file::{FileRecord, OpenFile, OpenVersion},
+    open_file::{FileRecord, OpenFile},
     open_files::OpenFiles,
 };
-use crate::refusal::unmounted;
+use crate::{inode::Inode, inode_table::Link, refusal::unmounted};
 
 impl OpenFiles {
     pub(crate) fn restore(&self, records: &mut Records) -> Result<()> {
@@ -37,8 +37,8 @@ impl OpenFiles {
             };
             opens.push((record.inode, record.backing));
             let (numbers, user) = ((found.key, record.inode), record.user);
-            let version = OpenVersion::Restored(Box::new(record), OnceLock::new());
-            let mut file = OpenFile::new(version, numbers, user);
+            let mut file = OpenFile::new(None, numbers, user);
+            file.restored = Some(Box::new(record));
             (file.copy, file.slot) =
                 (copy.map_or_else(OnceLock::new, OnceLock::from), found.slot.into());
             self.table.insert(found.key, file);
@@ -47,25 +47,31 @@ impl OpenFiles {
         Ok(())
     }
 
-    /// Returns the stored version of `file`, which is opened again if necessary.
-    pub(super) fn reopen(&self, file: &OpenFile) -> Result<Arc<StoredFile>> {
-        let (record, reopened) = match &file.version {
-            OpenVersion::Opened(stored) => return Ok(Arc::clone(stored)),
-            OpenVersion::Restored(record, reopened) => (record, reopened),
+    /// Makes `file` read the version that its inode refers to, and returns that.
+    pub(crate) fn follow_inode(&self, file: &OpenFile) -> Result<Arc<StoredFile>> {
+        let (inode, link) = self.inodes.get_with_link(file.inode).ok_or_else(unmounted)?;
+        let (Inode::File(path, status), false) = (&*inode, link == Link::Relocated) else {
+            return file.stored().ok_or_else(unmounted);
         };
-        if let Some(stored) = reopened.get() {
-            return Ok(Arc::clone(stored));
+        let is_same = |it: &Arc<StoredFile>| {
+            (it.handle.path(), &it.handle.status().version) == (path, &status.version)
+        };
+        if let Some(stored) = file.stored().filter(is_same) {
+            return Ok(stored);
         }
-        let _entered = self.runtime.enter();
-        let (path, caller) = (&record.path, self.callers.of(record.user));
-        let handle =
-            self.filesystem().reopen(&caller, path, record.status.clone()).map_err(|error| {
-                Error::unavailable(format!("cannot reopen {path} after a restart"))
-                    .with_source(error)
-            })?;
-        if handle.content_id() != record.content {
+        let (_entered, caller) = (self.runtime.enter(), self.callers.of(file.user));
+        let handle = self.filesystem().reopen(&caller, path, status.clone()).map_err(|error| {
+            Error::unavailable(format!("cannot open {path} again")).with_source(error)
+        })?;
+        // A mount that was not known at the restart may point to another store.
+        if file.restored.as_ref().is_some_and(|it| {
+            (&it.path, &it.status.version) == (path, &status.version)
+                && it.content != handle.content_id()
+        }) {
             return Err(unmounted());
         }
-        Ok(Arc::clone(reopened.get_or_init(|| Arc::new(self.stored_file(handle)))))
+        let stored = Arc::new(self.stored_file(handle));
+        file.set_stored(&stored);
+        Ok(stored)
     }
 }
