@@ -177,7 +177,7 @@ impl Drafts {
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
-        draft.update_record(&mut state)?;
+        draft.update_record(&state);
         drop(state);
         let draft = Arc::new(draft);
         if it.is_linked && !it.is_retired {

@@ -310,21 +310,18 @@ impl Draft {
 
     /// Moves the draft to `path`. `stored` is the draft's copy at that path, if any, and `replaces`
     /// the version of the file that it is renamed over.
-    ///
-    /// # Errors
-    /// If the record on the staging disk cannot be updated.
     pub fn rename(
         &self,
         renamer: &Grant,
         path: Path,
         stored: Option<FileStatus>,
         replaces: Option<Version>,
-    ) -> Result<()> {
+    ) {
         let mut state = self.lock();
         (state.path, state.is_stored_uncertain, state.stored) = (path, stored.is_none(), stored);
         (state.replaces, state.user) = (replaces, user_of(renamer));
         state.restart_streaming();
-        self.update_record(&mut state)
+        self.update_record(&state);
     }
 
     /// Returns whether the draft takes precedence over the stored version, because it has a writer

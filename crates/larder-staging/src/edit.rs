@@ -116,14 +116,7 @@ impl Draft {
     }
 
     /// Sets the permissions and modification time, where given.
-    ///
-    /// # Errors
-    /// If the record on the staging disk cannot be updated.
-    pub fn set_metadata(
-        &self,
-        permissions: Option<u16>,
-        modified: Option<SystemTime>,
-    ) -> Result<()> {
+    pub fn set_metadata(&self, permissions: Option<u16>, modified: Option<SystemTime>) {
         let mut state = self.lock();
         let before = state.stat;
         state.stat.permissions = permissions.unwrap_or(before.permissions);
@@ -134,9 +127,8 @@ impl Draft {
         if state.stat != before {
             self.record_change(&mut state);
             state.metadata.made += 1;
-            self.update_record(&mut state)?;
+            self.update_record(&state);
         }
-        Ok(())
     }
 
     /// Returns the staged file if `range` can be modified now. First ensures that the on-disk
@@ -161,25 +153,26 @@ impl Draft {
         Ok(Some(staged))
     }
 
-    /// Rewrites the on-disk record, if there is one.
-    pub(crate) fn update_record(&self, state: &mut DraftState) -> Result<()> {
-        match (&state.source, state.recorded) {
-            (DataSource::Staged(staged), Some(completeness)) => {
-                staged.put_record(&self.record(state, completeness))
-            }
-            _ => Ok(()),
+    /// Rewrites the on-disk record, if there is one. The change that it describes has happened, so
+    /// a failure is only logged. An outdated record leads to an upload only if its version is
+    /// current.
+    pub(crate) fn update_record(&self, state: &DraftState) {
+        if let (DataSource::Staged(staged), Some(completeness)) = (&state.source, state.recorded)
+            && let Err(error) = staged.put_record(&self.record(state, completeness))
+        {
+            let path = &state.path;
+            tracing::warn!(%path, %error, "failed to update a record; a crash may keep the file aside");
         }
     }
 
     /// Marks the file as complete in its on-disk record, if `trigger` shows that the program has
     /// finished writing.
-    pub(crate) fn record_complete(&self, trigger: SaveTrigger) -> Result<()> {
+    pub(crate) fn record_complete(&self, trigger: SaveTrigger) {
         let mut state = self.lock();
-        if !state.is_completed_by(trigger) {
-            return Ok(());
+        if state.is_completed_by(trigger) {
+            state.recorded = Some(Completeness::Whole);
+            self.update_record(&state);
         }
-        state.recorded = Some(Completeness::Whole);
-        self.update_record(&mut state)
     }
 
     pub(crate) fn record(&self, state: &DraftState, completeness: Completeness) -> DraftRecord {

@@ -56,7 +56,8 @@ impl Draft {
             Some(status) if self.was_sent(&path, &status).await? => {
                 let mut state = self.lock();
                 state.stored = Some(status);
-                self.update_record(&mut state)
+                self.update_record(&state);
+                Ok(())
             }
             Some(_) => Err(self.give_way("the store now has a different version")),
         }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
+    Attributes, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
@@ -14,7 +14,7 @@ use crate::{
     claim::ClaimState,
     draft::{DataSource, Draft, DraftState, SaveTrigger, StoredFile},
     progress::UploadProgress,
-    staging::{Completeness, join_error},
+    staging::Completeness,
     upload::{Destination, Purpose, RELOCATED, Uploaded, is_permanent},
     writer::user_of,
 };
@@ -48,7 +48,8 @@ impl Draft {
         }
         let Some(uploaded) = self.upload(Purpose::Save(trigger)).await? else { return Ok(()) };
         self.mark_saved(&mut self.lock(), uploaded);
-        self.reopen(caller).await
+        self.reopen(caller);
+        Ok(())
     }
 
     /// Uploads the draft's unsaved data to `path`, for a rename. The draft stays as it is until
@@ -184,14 +185,7 @@ impl Draft {
             return;
         }
         let draft = Arc::clone(self);
-        let noted =
-            waiting(Wait::Disk, spawn_blocking(move || draft.record_complete(trigger))).await;
-        if let Err(error) = noted.unwrap_or_else(|error| Err(join_error(error))) {
-            tracing::warn!(
-                %error,
-                "failed to mark a written file as complete; a crash would keep it aside"
-            );
-        }
+        _ = waiting(Wait::Disk, spawn_blocking(move || draft.record_complete(trigger))).await;
     }
 
     /// Records that the store has all changes that `uploaded` covers.
@@ -206,38 +200,22 @@ impl Draft {
                 staged.remove_record();
             }
             // The file was modified during the upload.
-            _ if !is_saved => {
-                if let Err(error) = self.update_record(state) {
-                    tracing::warn!(
-                        %error,
-                        "failed to update the record of a written file; it may not be recovered \
-                         after a crash"
-                    );
-                }
-                return;
-            }
+            _ if !is_saved => return self.update_record(state),
             _ => {}
         }
         state.recorded = None;
     }
 
-    /// If the draft has no staged data, reopens it at its current path and stored version.
-    ///
-    /// # Errors
-    /// `Stale` if another client has overwritten it.
-    pub async fn reopen(&self, caller: &Caller) -> Result<()> {
-        let DataSource::Stored(file) = self.source() else { return Ok(()) };
-        let (path, stored) = (self.path(), self.stored());
-        let is_same = stored.as_ref() == Some(&file.handle.status().version);
-        if is_same && path == *file.handle.path() {
-            return Ok(());
+    /// If the draft has no staged data, makes it read its stored version at its current path.
+    pub fn reopen(&self, caller: &Caller) {
+        let (DataSource::Stored(file), Some((status, _))) = (self.source(), self.copy_source())
+        else {
+            return;
+        };
+        // Without a handle for `caller`, reads fail as stale.
+        if let Ok(handle) = self.staging.filesystem.reopen(caller, &self.path(), status) {
+            let stored = StoredFile { handle, read_permits: Arc::clone(&file.read_permits) };
+            self.lock().source = DataSource::Stored(Arc::new(stored));
         }
-        let handle = self.staging.filesystem.open(caller, &path).await?;
-        if stored.as_ref() != Some(&handle.status().version) {
-            return Err(Error::stale(format!("{path} was overwritten by another client")));
-        }
-        let stored = StoredFile { handle, read_permits: Arc::clone(&file.read_permits) };
-        self.lock().source = DataSource::Stored(Arc::new(stored));
-        Ok(())
     }
 }

@@ -45,9 +45,7 @@ impl Vfs {
     ) -> Result<Option<Arc<Draft>>> {
         if let Some(draft) = drafts.get(path).filter(|draft| !draft.is_active())
             && let Some(saved) = draft.saved_version()
-            && self
-                .is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, &saved)
-                .await?
+            && self.is_superseded(path, &saved).await?
         {
             let _idle = draft.operation_lock.lock().await;
             displace_if_at(drafts, &draft, path, saved);
@@ -61,6 +59,11 @@ impl Vfs {
         let (below, start) = (drafts.below(directory), directory.key.as_str().len());
         let files = below.iter().filter(|(path, _)| !path.key.as_str()[start..].contains('/'));
         join_all(files.map(|(path, _)| self.current_draft(drafts, path))).await;
+    }
+
+    /// Asks the store whether another writer has replaced or removed the version `saved`.
+    pub(super) async fn is_superseded(&self, path: &Path, saved: &FileStatus) -> Result<bool> {
+        self.is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, saved).await
     }
 
     async fn is_replaced(&self, request: StatRequest, saved: &FileStatus) -> Result<bool> {

@@ -5,8 +5,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_client::write::Precondition;
-use larder_core::{Error, ErrorKind, Key, Path, Result};
-use larder_staging::{CopiedFile, DirectoryRename, SaveTrigger, name_conflict};
+use larder_core::{Error, ErrorKind, FileStatus, Key, Path, Result};
+use larder_staging::{CopiedFile, DirectoryRename, Draft, Drafts, SaveTrigger, name_conflict};
 
 use crate::{directories::first_two, inode::Inode, request::current_grant, vfs::Vfs};
 
@@ -85,21 +85,20 @@ impl Vfs {
         for (path, draft) in drafts.below(&rename.from) {
             let _lock = draft.operation_lock.lock().await;
             let to = rename.new_path(&path)?;
-            let (current, copy) = (draft.stored(), copied.get(&path.key));
-            let stored = match copy
-                .filter(|copy| current.as_ref().is_none_or(|it| *it == copy.source_version))
-            {
-                Some(copy) => Some(copy.status.clone()),
+            let own = draft.copy_source().map(|(status, _)| status);
+            let stored = match (copied.get(&path.key), own) {
+                (Some(copy), None) => Some(copy.status.clone()),
+                (Some(copy), Some(own)) if own.version == copy.source_version => {
+                    Some(copy.status.clone())
+                }
+                (_, Some(own)) if self.is_superseded(&path, &own).await? => Some(own),
                 // Uploaded after the directory was copied, so copy the new version too.
-                None if current.is_some() => Some(
+                (_, Some(_)) => Some(
                     self.namespace.filesystem().copy_to(&current_grant(), path, to.clone()).await?,
                 ),
-                None => None,
+                (None, None) => None,
             };
-            drafts.remove(&draft);
-            draft.rename(&current_grant(), to, stored, None)?;
-            drafts.insert(&draft);
-            draft.reopen(&current_grant()).await?;
+            move_draft(drafts, &draft, to, stored);
         }
         self.rebind_all(rename, copied);
         Ok(())
@@ -119,15 +118,7 @@ impl Vfs {
         renaming.await?;
         self.rebind_all(rename, &HashMap::new());
         for (to, draft, _lock) in locks {
-            drafts.remove(draft);
-            draft.rename(
-                &current_grant(),
-                to,
-                draft.copy_source().map(|(status, _)| status),
-                None,
-            )?;
-            drafts.insert(draft);
-            draft.reopen(&current_grant()).await?;
+            move_draft(drafts, draft, to, draft.copy_source().map(|(status, _)| status));
         }
         Ok(())
     }
@@ -166,4 +157,12 @@ impl Vfs {
             }
         }
     }
+}
+
+/// Gives a draft its new path, at which the store has `stored`.
+fn move_draft(drafts: &Drafts, draft: &Arc<Draft>, to: Path, stored: Option<FileStatus>) {
+    drafts.remove(draft);
+    draft.rename(&current_grant(), to, stored, None);
+    drafts.insert(draft);
+    draft.reopen(&current_grant());
 }

@@ -30,8 +30,7 @@ impl Vfs {
         self.requests.begin(current_request(), draft.id);
         let created = self.namespace.filesystem().create_placeholder(&grant, &path, draft.id).await;
         // The draft replaces the placeholder as if it had been renamed over it.
-        let reserved =
-            created.and_then(|it| draft.rename(&grant, path.clone(), None, Some(it.version)));
+        let reserved = created.map(|it| draft.rename(&grant, path.clone(), None, Some(it.version)));
         if let Err(error) = &reserved {
             draft.detach();
             if !matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Denied) {

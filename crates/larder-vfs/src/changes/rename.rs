@@ -87,7 +87,6 @@ impl Vfs {
             }
             Inode::Draft(draft) => {
                 self.remove_destination_symlink(&to, only_if.as_ref()).await?;
-                draft.preserve().await?;
                 let renamed = self.rename_draft(draft, (&from, &to), only_if, renamer).await;
                 if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
                     // The kernel will retry the rename. Save the batched metadata now, so that the
@@ -210,6 +209,13 @@ impl Vfs {
         renamer: ProcessTask,
     ) -> Result<()> {
         let _lock = draft.operation_lock.lock().await;
+        if let Some(saved) = draft.saved_version()
+            && !self.is_just_saved(draft.number, &from.file)
+            && self.is_superseded(&from.file, &saved).await?
+        {
+            from.drafts.displace(draft);
+            return Err(Error::stale(format!("{} was replaced by another writer", from.file)));
+        }
         let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
             return Ok(());
@@ -239,7 +245,7 @@ impl Vfs {
         let replaces = if stored.is_none() { self.replaced_version(&to.file).await } else { None };
         from.drafts.remove(draft);
         draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
-        draft.rename(&current_grant(), to.file.clone(), stored, replaces)?;
+        draft.rename(&current_grant(), to.file.clone(), stored, replaces);
         if let Some(attributes) = &attributes {
             draft.copied_with(attributes);
         }
@@ -253,13 +259,9 @@ impl Vfs {
             self.inodes.rebind(draft.number, Inode::File(to.file.clone(), status));
             to.drafts.remove(draft);
         }
+        draft.reopen(&current_grant());
         if was_stored {
             self.namespace.filesystem().remove(&current_grant(), from.file.clone()).await?;
-        }
-        if draft.reopen(&current_grant()).await.is_err() {
-            // The draft is not open, so drop it and let lookups find the stored version.
-            to.drafts.remove(draft);
-            draft.detach();
         }
         Ok(())
     }

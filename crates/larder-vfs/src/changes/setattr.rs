@@ -208,7 +208,7 @@ impl Vfs {
         if let Some(length) = changes.length {
             self.set_length(draft, length).await?;
         }
-        draft.set_metadata(changes.permissions, changes.modified)?;
+        draft.set_metadata(changes.permissions, changes.modified);
         let waits =
             draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path());
         // No close will follow, so save now.

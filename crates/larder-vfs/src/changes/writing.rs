@@ -28,7 +28,7 @@ use crate::{
     attribute::UsePosixMetadata,
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
     inode::Inode,
-    open_retry::Pin,
+    open_retry::{Pin, is_outdated},
     refusal::{Refusal, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
@@ -296,6 +296,11 @@ impl Vfs {
         let saved = draft.save(&current_grant(), trigger).await;
         if saved.is_err() && self.forget_if_abandoned(draft) {
             return if trigger == SaveTrigger::Background { Ok(()) } else { saved };
+        }
+        // Permissions and times belong to the version that another writer has replaced.
+        if saved.as_ref().is_err_and(is_outdated) && draft.has_only_metadata_changes() {
+            draft.discard_metadata_changes();
+            return Ok(());
         }
         // A file that was uploaded while it was written has taken the time of its object.
         if draft.stat().modified != modified {

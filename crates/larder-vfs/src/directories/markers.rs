@@ -112,7 +112,9 @@ impl Directories {
     pub(crate) fn on_renamed(self: &Arc<Self>, rename: &DirectoryRename) {
         for (path, local) in self.local.below(&rename.from) {
             let Ok(moved) = rename.new_path(&path) else { continue };
-            self.change(&moved, local.time, local.saving);
+            // The directory that is replaced may have left its marker.
+            let saving = if moved == rename.to { Saving::IfMarked } else { Saving::Impossible };
+            self.change(&moved, local.time, local.saving.max(saving));
             if self.emptied.contains(&path) {
                 self.emptied.insert(&moved);
             }
