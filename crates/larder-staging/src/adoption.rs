@@ -56,21 +56,23 @@ struct DraftSnapshot {
     is_reserved: bool,
     is_stored_uncertain: bool,
     is_being_created: bool,
-    failures: Failures,
+    additions: Additions,
 }
 
-/// The last field of a [`DraftSnapshot`]. It is omitted unless something has failed, so that the
-/// records of releases without it have the same encoding.
+/// The last fields of a [`DraftSnapshot`]. Those at the end are omitted while they have their
+/// default, so that the records of releases without them have the same encoding.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Failures {
+struct Additions {
     refusal: Option<WriteRefusal>,
     is_late: bool,
+    is_displaced: bool,
 }
 
-impl JournalField for Failures {
+impl JournalField for Additions {
     fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
             (self.refusal, self.is_late).encode(out);
+            out.extend(self.is_displaced.then_some(1));
         }
     }
 
@@ -78,14 +80,15 @@ impl JournalField for Failures {
         if input.is_empty() {
             return Some(Self::default());
         }
-        JournalField::decode(input).map(|(refusal, is_late)| Self { refusal, is_late })
+        let (refusal, is_late) = JournalField::decode(input)?;
+        Some(Self { refusal, is_late, is_displaced: bool::decode(input).unwrap_or(false) })
     }
 }
 
 journal_field!(struct DraftSnapshot {
     number, claim, path, staged, stat, attributes, stored, replaces, attempt, bytes, metadata,
     recorded, rewrite, abandoned, user, since, is_linked, is_retired, is_reserved,
-    is_stored_uncertain, is_being_created, location, failures,
+    is_stored_uncertain, is_being_created, location, additions,
 });
 journal_field!(struct StatFields { length, permissions, modified });
 journal_field!(struct ChangeCounter { made, saved });
@@ -172,8 +175,10 @@ impl Drafts {
         (state.stored, state.replaces, state.user) = (it.stored, it.replaces, it.user);
         (state.bytes, state.metadata, state.rewrite) = (it.bytes, it.metadata, it.rewrite);
         let DraftSnapshot { abandoned, is_linked, is_retired, is_being_created, .. } = it;
-        state.phase = PhaseRecord { abandoned, is_linked, is_retired, is_being_created }.into();
-        (state.refusal, state.is_late) = (it.failures.refusal, it.failures.is_late);
+        let is_displaced = it.additions.is_displaced;
+        state.phase =
+            PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced }.into();
+        (state.refusal, state.is_late) = (it.additions.refusal, it.additions.is_late);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
@@ -224,7 +229,8 @@ impl Draft {
     }
 
     fn snapshot(&self, state: &DraftState) -> DraftSnapshot {
-        let PhaseRecord { abandoned, is_linked, is_retired, is_being_created } = state.phase.into();
+        let PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced } =
+            state.phase.into();
         DraftSnapshot {
             number: self.number,
             claim: self.claim.get(),
@@ -251,7 +257,7 @@ impl Draft {
             is_reserved: false,
             is_stored_uncertain: state.is_stored_uncertain,
             is_being_created,
-            failures: Failures { refusal: state.refusal, is_late: state.is_late },
+            additions: Additions { refusal: state.refusal, is_late: state.is_late, is_displaced },
         }
     }
 }

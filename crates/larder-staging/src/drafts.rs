@@ -10,7 +10,12 @@ use std::{
 
 use larder_core::Path;
 
-use crate::{draft::Draft, mount_journal::Slot, staging::Staging};
+use crate::{
+    draft::Draft,
+    mount_journal::Slot,
+    phase::{Event, Phase},
+    staging::Staging,
+};
 
 /// All drafts of a FUSE mount.
 #[derive(Debug)]
@@ -79,17 +84,31 @@ impl Drafts {
         if let Entry::Occupied(known) = by_path.entry(draft.path())
             && Arc::ptr_eq(known.get(), draft)
         {
+            draft.lock().phase.apply(Event::Displace);
             self.displaced().push(known.remove());
+        }
+    }
+
+    /// Gives a displaced draft that has just been saved its path back, unless another has it.
+    pub fn reinstate(&self, draft: &Arc<Draft>) {
+        let mut by_path = self.write();
+        if draft.lock().phase == Phase::Displaced
+            && let Entry::Vacant(vacant) = by_path.entry(draft.path())
+        {
+            draft.lock().phase.apply(Event::Reinstate);
+            self.displaced().retain(|known| !Arc::ptr_eq(known, draft));
+            vacant.insert(Arc::clone(draft));
         }
     }
 
     /// Inserts a draft of a previous process. Of several with one path, an unsaved one gets it.
     pub(crate) fn restore_linked(&self, draft: &Arc<Draft>) {
-        match self.get(&draft.path()) {
-            Some(_) if draft.is_saved() => return self.displaced().push(Arc::clone(draft)),
-            Some(known) => self.displace(&known),
-            None => {}
+        let known = self.get(&draft.path());
+        if draft.lock().phase == Phase::Displaced || (known.is_some() && draft.is_saved()) {
+            draft.lock().phase.apply(Event::Displace);
+            return self.displaced().push(Arc::clone(draft));
         }
+        known.inspect(|known| self.displace(known));
         self.insert(draft);
     }
 

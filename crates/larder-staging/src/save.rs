@@ -70,7 +70,7 @@ impl Draft {
     /// Moves the draft to `path`, where [`Draft::upload_as`] has stored it.
     pub fn finish_rename(&self, renamer: &Grant, path: Path, uploaded: Uploaded) {
         let mut state = self.lock();
-        (state.path, state.user, state.is_stored_uncertain) = (path, user_of(renamer), false);
+        (state.path, state.user) = (path, user_of(renamer));
         state.restart_streaming();
         self.claim.set(ClaimState::Overwrite);
         self.mark_saved(&mut state, uploaded);
@@ -110,6 +110,7 @@ impl Draft {
     pub fn discard_metadata_changes(&self) {
         let mut state = self.lock();
         state.metadata.saved = state.metadata.made;
+        (state.attempt, state.inherited_attempt, state.is_stored_uncertain) = (None, None, false);
     }
 
     /// Returns the metadata of the stored version, and the attributes to use when copying it.
@@ -194,6 +195,7 @@ impl Draft {
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
         (state.stored, state.progress) = (Some(status), UploadProgress::since(snapshot.at));
         (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
+        state.is_stored_uncertain = false;
         let is_saved = state.is_saved();
         match &state.source {
             DataSource::Staged(staged) if state.recorded.is_some() && is_saved => {

@@ -61,7 +61,7 @@ impl Vfs {
         to.drafts.insert(draft);
         self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
         if was_stored {
-            self.namespace.filesystem().remove(&grant, from.file.clone()).await?;
+            self.remove_once(&from.file).await?;
         }
         Ok(true)
     }

@@ -161,7 +161,7 @@ impl Vfs {
         // that the kernel looks up a new inode for the copy.
         let copied = if copied.length == status.length { copied } else { status };
         self.inodes.rebind(number, Inode::File(to.file.clone(), copied));
-        self.namespace.filesystem().remove(&current_grant(), from.file.clone()).await
+        self.remove_once(&from.file).await
     }
 
     /// Renames a file natively if its store is backed by a directory, and returns whether it was
@@ -230,9 +230,16 @@ impl Vfs {
         let attributes = request.attributes.clone();
         let copy = async {
             match draft.stored() {
-                Some(_) => {
-                    Box::pin(self.copy_file(CopyRequest { only_if, ..request })).await.map(Some)
-                }
+                Some(_) => match Box::pin(self.copy_file(CopyRequest { only_if, ..request })).await
+                {
+                    // Another writer has removed the version that the draft will replace.
+                    Err(error)
+                        if error.kind() == ErrorKind::NotFound && draft.has_unsaved_data() =>
+                    {
+                        Ok(None)
+                    }
+                    copied => copied.map(Some),
+                },
                 None if only_if.is_some() => self.check_absent(&to.file).await.map(|()| None),
                 None => Ok(None),
             }
@@ -261,7 +268,7 @@ impl Vfs {
         }
         draft.reopen(&current_grant());
         if was_stored {
-            self.namespace.filesystem().remove(&current_grant(), from.file.clone()).await?;
+            self.remove_once(&from.file).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use larder_staging::{DirectoryRename, Recovery};
 
 use super::names::EntryLocation;
 use crate::{
-    inode::Inode,
+    inode::{Inode, parent_directory},
     process::ProcessTask,
     request::{current_grant, current_request},
     vfs::{EntryName, Vfs},
@@ -57,6 +57,11 @@ impl Vfs {
         let is_repeat = self.begin_change();
         match self.namespace.filesystem().remove(&current_grant(), path.clone()).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
+            // It may have been the last entry, and be gone.
+            Err(error) if error.is_transient() => {
+                parent_directory(path).inspect(|parent| self.directories.on_removed(parent));
+                Err(error)
+            }
             removed => removed,
         }
     }

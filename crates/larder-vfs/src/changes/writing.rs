@@ -309,6 +309,7 @@ impl Vfs {
         if saved.is_ok() && draft.stored() != before {
             self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
             self.write_permissions.allow(&path);
+            self.drafts.as_ref().inspect(|drafts| drafts.reinstate(draft));
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
             self.record_copy(draft.number, &of, &copy);
@@ -367,6 +368,9 @@ impl Vfs {
         // seen itself as the only writer above.
         if draft.has_no_writer() {
             self.abandon(draft);
+            if self.open_links.get(draft.id).iter().all(|link| link.stat == draft.stat()) {
+                self.open_links.remove(draft.id);
+            }
         }
         needs_finalizing
     }
