@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Runs a sample of the simulated histories.
+//! Runs a sample of the simulated histories, and of the sequences on the mount.
 
 use std::process::{Command, Output};
 
@@ -25,4 +25,11 @@ fn a_seed_replays_exactly() {
         let first = trace();
         assert!(first.len() > 10_000 && first == trace(), "seed {seed}");
     }
+}
+
+#[test]
+fn calls_on_the_mount_match_the_reference_model() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate-mount"));
+    let output = command.args(["--count", "300"]).output().expect("it starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -36,6 +36,8 @@ const ALLOWED: [(&str, &[&str]); 37] = [
             "larder-protocol",
             "larder-worker",
             "larder-client",
+            "larder-staging",
+            "larder-vfs",
         ],
     ),
     ("larder-vfs", &["larder-core", "larder-client", "larder-staging"]),

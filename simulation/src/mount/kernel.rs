@@ -1,0 +1,360 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns system calls into requests as Linux does: it walks paths, counts lookups, keeps pages,
+//! checks what it can without the file system, and repeats a call once after `ESTALE`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use larder_core::{Error, ErrorKind, Result};
+use larder_vfs::{
+    AttributeChanges, Entry, EntryName, InodeKind, Opened, ROOT, ReadArgs, ReadSource, Request,
+    Stat, Vfs, WriteArgs,
+};
+use rustix::fs::OFlags;
+
+use crate::{
+    model::{MODE, Output, TARGET, is_below},
+    server::{MOUNT, Server},
+    step::{Call, DESCRIPTORS, Fd},
+};
+
+/// Two threads that /proc does not know.
+const WRITER: u32 = 1 << 30;
+const OTHER: u32 = WRITER + 1;
+/// The entries in one readdir reply.
+const ENTRIES_PER_REPLY: usize = 3;
+
+pub(crate) struct Kernel {
+    pub(crate) server: Server,
+    inodes: BTreeMap<u64, CachedInode>,
+    /// The inode and the handle of each descriptor.
+    pub(crate) descriptors: [Option<(u64, Opened)>; DESCRIPTORS],
+    /// The result of a lookup that the next open does not repeat.
+    pub(crate) earlier_lookup: Option<Stat>,
+}
+
+#[derive(Default)]
+struct CachedInode {
+    lookups: u64,
+    /// The whole file, if it is in the page cache.
+    pages: Option<Vec<u8>>,
+}
+
+impl Kernel {
+    pub(crate) fn new(server: Server) -> Self {
+        Self {
+            server,
+            inodes: BTreeMap::new(),
+            descriptors: [None; DESCRIPTORS],
+            earlier_lookup: None,
+        }
+    }
+
+    pub(crate) fn call(&mut self, call: Call) -> Result<Output> {
+        let has_path = !matches!(
+            call,
+            Call::Close(_) | Call::Write(..) | Call::Resize(..) | Call::Sync(_) | Call::Read(_)
+        );
+        match self.attempt(call) {
+            Err(error) if has_path && error.kind() == ErrorKind::Stale => self.attempt(call),
+            result => result,
+        }
+    }
+
+    /// Drops all pages, and the inodes that are not open.
+    pub(crate) fn evict(&mut self) {
+        let is_open = |number| self.descriptors.iter().flatten().any(|it| it.0 == number);
+        for (number, inode) in self.inodes.extract_if(.., |number, _| !is_open(*number)) {
+            self.server.vfs().forget(number, inode.lookups);
+        }
+        self.inodes.values_mut().for_each(|inode| inode.pages = None);
+    }
+
+    pub(crate) fn find(&mut self, path: &str) -> Result<Stat> {
+        let name = self.name(path)?;
+        self.entry(async |vfs, request| vfs.lookup(request, &name).await)
+    }
+
+    pub(crate) fn stat(&mut self, inode: u64) -> Result<Stat> {
+        self.server.request(WRITER, async |vfs, request| vfs.stat(request, inode, true).await)
+    }
+
+    fn attempt(&mut self, call: Call) -> Result<Output> {
+        let descriptors = self.descriptors;
+        let open = |fd: Fd| descriptors[fd].expect("only allowed calls are made");
+        match call {
+            Call::Open(fd, path, flags) => self.descriptors[fd] = Some(self.open(path, flags)?),
+            Call::Close(fd) => {
+                self.descriptors[fd] = None;
+                self.close(open(fd).1)?;
+            }
+            Call::Write(fd, offset, content) => self.write(open(fd), offset, &content.bytes())?,
+            Call::Resize(fd, length) => self.resize(open(fd).0, length)?,
+            Call::Sync(fd) => self
+                .server
+                .request(WRITER, async |vfs, request| vfs.sync(request, open(fd).1.handle).await)?,
+            Call::Read(fd) => return self.read(open(fd)),
+            Call::Cat(path) => return self.cat(path),
+            Call::Stat(path) => return self.find(path).map(|stat| shown(&stat)),
+            Call::List(path) => return self.list(path),
+            Call::Truncate(path, length) => {
+                let file = self.find(path).and_then(regular)?;
+                self.resize(file.inode, length)?;
+            }
+            Call::Chmod(path, mode) => {
+                let inode = self.find(path)?.inode;
+                self.set(
+                    inode,
+                    AttributeChanges { permissions: Some(mode), ..Default::default() },
+                )?;
+            }
+            Call::Unlink(path) => self.remove(path, false)?,
+            Call::RemoveDirectory(path) => self.remove(path, true)?,
+            Call::MakeDirectory(path) => {
+                let name = self.unused(path)?;
+                self.entry(async |vfs, request| vfs.make_directory(request, &name, 0o755).await)?;
+            }
+            Call::Rename { from, to, replaces, is_by_writer } => {
+                self.rename((from, to), replaces, if is_by_writer { WRITER } else { OTHER })?;
+            }
+            Call::Symlink(path) => {
+                let (name, target) = (self.unused(path)?, String::from_utf8_lossy(TARGET));
+                self.entry(async |vfs, request| {
+                    vfs.symlink(request, &name, (*target).into()).await
+                })?;
+            }
+            Call::Link(from, to) => {
+                let (source, name) = (self.find(from).and_then(regular)?, self.unused(to)?);
+                self.entry(async |vfs, request| vfs.link(request, source.inode, &name).await)?;
+            }
+        }
+        Ok(Output::Done)
+    }
+
+    /// Makes a request that returns an entry.
+    fn entry(&mut self, call: impl AsyncFn(&Arc<Vfs>, Request) -> Result<Entry>) -> Result<Stat> {
+        let stat = self.server.request(WRITER, call)?.stat;
+        self.inodes.entry(stat.inode).or_default().lookups += 1;
+        Ok(stat)
+    }
+
+    /// Walks to the directory of `path`.
+    fn name(&mut self, path: &str) -> Result<EntryName> {
+        if path.is_empty() {
+            return Ok(EntryName { parent: ROOT, name: MOUNT.into() });
+        }
+        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
+        Ok(EntryName { parent: self.find(parent).and_then(directory)?.inode, name: name.into() })
+    }
+
+    fn find_optional(&mut self, name: &EntryName) -> Result<Option<Stat>> {
+        match self.entry(async |vfs, request| vfs.lookup(request, name).await) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    fn unused(&mut self, path: &str) -> Result<EntryName> {
+        let name = self.name(path)?;
+        self.find_optional(&name)?.map_or(Ok(name), |_| Err(refusal(ErrorKind::AlreadyExists)))
+    }
+
+    fn open(&mut self, path: &str, flags: OFlags) -> Result<(u64, Opened)> {
+        let name = self.name(path)?;
+        let found = match self.earlier_lookup.take() {
+            Some(stat) => Some(stat),
+            None => self.find_optional(&name)?,
+        };
+        let (inode, opened) = match found {
+            Some(_) if flags.contains(OFlags::EXCL) => {
+                return Err(refusal(ErrorKind::AlreadyExists));
+            }
+            Some(stat) => {
+                let inode = regular(stat)?.inode;
+                (
+                    inode,
+                    self.server.request(WRITER, async |vfs, request| {
+                        vfs.open(request, inode, flags).await
+                    })?,
+                )
+            }
+            None if flags.contains(OFlags::CREATE) => {
+                let create =
+                    async |vfs: &Arc<Vfs>, request| vfs.create(request, &name, MODE, flags).await;
+                let (entry, opened) = self.server.request(WRITER, create)?;
+                self.inodes.entry(entry.stat.inode).or_default().lookups += 1;
+                (entry.stat.inode, opened)
+            }
+            None => return Err(refusal(ErrorKind::NotFound)),
+        };
+        self.pages(inode).take_if(|_| !opened.keeps_cache);
+        if found.is_some() && flags.contains(OFlags::TRUNC) {
+            self.resize(inode, 0).inspect_err(|_| self.release(opened))?;
+        }
+        Ok((inode, opened))
+    }
+
+    fn close(&mut self, opened: Opened) -> Result<()> {
+        let flush = async |vfs: &Arc<Vfs>, request| vfs.flush(request, opened.handle).await;
+        let flushed = if opened.needs_flush { self.server.request(WRITER, flush) } else { Ok(()) };
+        self.release(opened);
+        flushed
+    }
+
+    fn release(&mut self, opened: Opened) {
+        _ = self.server.request(0, async |vfs, _| {
+            vfs.release(opened.handle);
+            Ok(())
+        });
+    }
+
+    fn pages(&mut self, inode: u64) -> &mut Option<Vec<u8>> {
+        &mut self.inodes.get_mut(&inode).expect("the inode was looked up").pages
+    }
+
+    fn write(
+        &mut self,
+        (inode, opened): (u64, Opened),
+        offset: Option<usize>,
+        bytes: &[u8],
+    ) -> Result<()> {
+        let start = offset.map_or_else(|| self.stat(inode).map(|it| it.length as usize), Ok)?;
+        let args = WriteArgs { handle: opened.handle, offset: start as u64, is_writeback: false };
+        let pages = self.pages(inode).take();
+        self.server.request(WRITER, async |vfs, request| {
+            match vfs.try_write(request, args, bytes)? {
+                Some(()) => Ok(()),
+                None => vfs.write(request, args, bytes.into()).await,
+            }
+        })?;
+        *self.pages(inode) = pages.map(|mut pages| {
+            pages.resize(pages.len().max(start + bytes.len()), 0);
+            pages[start..][..bytes.len()].copy_from_slice(bytes);
+            pages
+        });
+        Ok(())
+    }
+
+    fn resize(&mut self, inode: u64, length: usize) -> Result<()> {
+        *self.pages(inode) = None;
+        self.set(inode, AttributeChanges { length: Some(length as u64), ..Default::default() })
+    }
+
+    fn set(&mut self, inode: u64, changes: AttributeChanges) -> Result<()> {
+        let set = async |vfs: &Arc<Vfs>, request| vfs.set_attributes(request, inode, changes).await;
+        self.server.request(WRITER, set).map(drop)
+    }
+
+    /// Reads from the file system, and checks that the page cache would have given the same.
+    fn read(&mut self, (inode, opened): (u64, Opened)) -> Result<Output> {
+        let length = self.stat(inode)?.length as usize;
+        let args = ReadArgs { handle: opened.handle, offset: 0, length, is_buffered: false };
+        let data = self.server.request(WRITER, async |vfs, request| {
+            let mut data = vec![0; length];
+            let count = match vfs.read(request, args)? {
+                ReadSource::Memory(bytes) => return Ok(bytes.to_vec()),
+                ReadSource::Staged(staged) => staged.read(&mut data, 0)?,
+                ReadSource::Stored(read) => read.read(&mut data).await?.unwrap_or(0),
+            };
+            data.truncate(count);
+            Ok(data)
+        })?;
+        match self.pages(inode).replace(data.clone()) {
+            Some(pages) if pages != data => Err(Error::corrupt("the page cache has other data")),
+            _ => Ok(Output::Data(data)),
+        }
+    }
+
+    fn cat(&mut self, path: &str) -> Result<Output> {
+        let stat = self.find(path)?;
+        if stat.kind == InodeKind::Symlink {
+            return self
+                .server
+                .request(WRITER, async |vfs, request| vfs.read_link(request, stat.inode).await)
+                .map(Output::Data);
+        }
+        self.earlier_lookup = Some(stat);
+        let open = self.open(path, OFlags::RDONLY).inspect_err(|_| self.earlier_lookup = None)?;
+        let read = self.read(open);
+        self.close(open.1).and(read)
+    }
+
+    fn list(&mut self, path: &str) -> Result<Output> {
+        let inode = self.find(path).and_then(directory)?.inode;
+        let handle =
+            self.server.request(WRITER, async |vfs, request| vfs.open_directory(request, inode))?;
+        let (mut names, mut position) = (Vec::new(), 0);
+        let listed = loop {
+            let reply = self.server.request(WRITER, async |vfs, request| {
+                let mut entries = Vec::new();
+                vfs.read_directory(request, (inode, handle), position).await?.fill_with_lookups(
+                    |name, next, entry| {
+                        let is_full = entries.len() == ENTRIES_PER_REPLY;
+                        entries.extend((!is_full).then(|| (name.to_owned(), next, entry.stat)));
+                        is_full
+                    },
+                );
+                Ok(entries)
+            });
+            let Some((_, next, _)) = reply.as_ref().ok().and_then(|it| it.last()) else {
+                break reply;
+            };
+            position = *next;
+            for (name, _, stat) in reply?.into_iter().filter(|it| !it.0.starts_with('.')) {
+                self.inodes.entry(stat.inode).or_default().lookups += 1;
+                names.push((name, stat.kind));
+            }
+        };
+        self.server.vfs().release_directory(handle);
+        names.sort_by(|one, other| one.0.cmp(&other.0));
+        listed.map(|_| Output::Names(names))
+    }
+
+    fn remove(&mut self, path: &str, is_directory: bool) -> Result<()> {
+        let (name, stat) = (self.name(path)?, self.find(path)?);
+        check_same_kind(is_directory, &stat)?;
+        self.server.request(WRITER, async |vfs, request| match is_directory {
+            true => vfs.remove_directory(request, &name).await,
+            false => vfs.unlink(request, &name).await,
+        })
+    }
+
+    fn rename(&mut self, (from, to): (&str, &str), replaces: bool, thread: u32) -> Result<()> {
+        let (old, new) = (self.name(from)?, self.name(to)?);
+        let source = self.find_optional(&old)?.ok_or(refusal(ErrorKind::NotFound))?;
+        match self.find_optional(&new)? {
+            Some(_) if !replaces => return Err(refusal(ErrorKind::AlreadyExists)),
+            Some(target) if target.inode == source.inode => return Ok(()),
+            _ if is_below(to, from) => return Err(refusal(ErrorKind::Invalid)),
+            _ if is_below(from, to) => return Err(refusal(ErrorKind::NotEmpty)),
+            Some(target) => check_same_kind(source.kind == InodeKind::Directory, &target)?,
+            None => {}
+        }
+        self.server
+            .request(thread, async |vfs, request| vfs.rename(request, (&old, &new), replaces).await)
+    }
+}
+
+pub(crate) fn shown(stat: &Stat) -> Output {
+    Output::Stat(stat.kind, stat.length, (stat.kind == InodeKind::File).then_some(stat.permissions))
+}
+
+fn regular(stat: Stat) -> Result<Stat> {
+    check_same_kind(false, &stat)?;
+    if stat.kind == InodeKind::Symlink { Err(refusal(ErrorKind::Invalid)) } else { Ok(stat) }
+}
+
+fn directory(stat: Stat) -> Result<Stat> {
+    check_same_kind(true, &stat).map(|()| stat)
+}
+
+fn check_same_kind(is_directory: bool, stat: &Stat) -> Result<()> {
+    match (is_directory, stat.kind == InodeKind::Directory) {
+        (true, false) => Err(refusal(ErrorKind::NotADirectory)),
+        (false, true) => Err(refusal(ErrorKind::IsADirectory)),
+        _ => Ok(()),
+    }
+}
+
+fn refusal(kind: ErrorKind) -> Error {
+    Error::new(kind, "refused by the kernel")
+}

@@ -1,0 +1,427 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Performs a sequence on the file system and on the model, and compares them.
+//!
+//! A call may fail only while a fault is injected. The sequence then goes on as a program would: it
+//! gives up a file that it could not write, ignores a failed close, and repeats any other call.
+
+use std::{fs, sync::Arc, time::Duration};
+
+use larder_client::{Grant, write::WriteRequest};
+use larder_core::{Clock, ErrorKind, Freshness, Path, PosixMetadata, UnixMillis};
+use larder_ufs::memory::MemoryStore;
+use larder_vfs::InodeKind;
+
+use crate::{
+    disk::Disk,
+    kernel::{Kernel, shown},
+    model::{MODE, Model, Node, Output, TARGET, is_below},
+    server::{Server, mount_name},
+    step::{Call, Content, DESCRIPTORS, Fault, Name, Sequence, Step},
+    store::{Store, key},
+};
+
+/// Longer than Larder holds back permissions and times.
+const BATCH_TIME: Duration = Duration::from_secs(3);
+/// Longer than it waits between two attempts to upload.
+const RETRY_TIME: Duration = Duration::from_secs(70);
+
+/// A difference from the model.
+type Checked = Result<(), String>;
+
+struct Run<'a> {
+    sequence: &'a Sequence,
+    model: Model,
+    kernel: Kernel,
+    store: Arc<Store>,
+    disk: Disk,
+}
+
+/// Runs `sequence`. If it fails, returns its trace.
+pub(crate) fn run(sequence: &Sequence) -> Checked {
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let directory = directory.expect("a temporary directory can be created");
+    let (clock, disk) = (Clock::manual(UnixMillis(1_800_000_000_000)), Disk::new(directory.path()));
+    let store = Arc::new(Store::new(MemoryStore::new("lake", clock.clone()), sequence.has_digests));
+    let mut model = Model::default();
+    // A directory without a marker.
+    model.names.insert("d".into(), Node::Directory);
+    for (name, content) in [("a", Content(30, 1)), ("d/a", Content(70_000, 2))] {
+        store.set(name, Some(content.bytes()));
+        model.replace(name, Some(content.bytes()), Some(MODE));
+    }
+    let server = Server::start(
+        Arc::clone(&store),
+        clock,
+        sequence.freshness,
+        (directory.path(), &disk.path),
+    );
+    let mut run = Run { sequence, model, kernel: Kernel::new(server), store, disk };
+    let checked = sequence.steps.iter().try_for_each(|step| run.step(*step));
+    checked.and_then(|()| run.finish()).map_err(|reason| {
+        let (Sequence { freshness, has_digests, .. }, trace) =
+            (sequence, run.store.lock().trace.join("\n"));
+        format!("{freshness:?}, digests: {has_digests}\n{trace}\n{reason}")
+    })
+}
+
+impl Run<'_> {
+    fn step(&mut self, step: Step) -> Checked {
+        if matches!(step, Step::Call(call, _) if !self.model.allows(call)) {
+            return Ok(());
+        }
+        self.note(format!("{step:?}"));
+        self.kernel.server.clock.advance(Duration::from_millis(1));
+        match step {
+            Step::Call(call, fault) => self.call_with(call, fault)?,
+            Step::OtherNode(name, content) => self.change_outside(name, content, false),
+            Step::AtStore(name, content) => self.change_outside(name, content, true),
+            Step::Wait(time) => self.kernel.server.wait(time),
+            Step::Evict => self.kernel.evict(),
+            Step::Adopt => self.kernel.server.crash(),
+            Step::Check => self.check_mount()?,
+        }
+        self.check_store()
+    }
+
+    fn call_with(&mut self, call: Call, fault: Option<Fault>) -> Checked {
+        let fault = fault.filter(|fault| self.is_defined(call, *fault));
+        match (call, fault) {
+            (Call::Open(_, name, _), Some(Fault::Race(content))) => {
+                self.kernel.earlier_lookup = self.kernel.find(name).ok();
+                self.change_outside(name, content, false);
+            }
+            (_, Some(Fault::FullDisk)) => self.disk.fill(),
+            _ => {}
+        }
+        let before = self.model.clone();
+        let expected = self.model.apply(call);
+        self.store.lock().plan = fault;
+        let actual = self.kernel.call(call);
+        self.disk.free();
+        let mut state = self.store.lock();
+        let has_failed = std::mem::take(&mut state.has_failed) || fault == Some(Fault::FullDisk);
+        let wants_crash = state.wants_crash;
+        state.plan = None;
+        drop(state);
+        self.kernel.earlier_lookup = None;
+        if wants_crash {
+            self.kernel.server.wait(Duration::ZERO);
+        }
+        if has_failed {
+            // The copies for readers may be missing.
+            self.model
+                .descriptors
+                .into_iter()
+                .flatten()
+                .for_each(|it| self.model.files[it.file].may_be_stale = true);
+        }
+        match actual {
+            Err(error) if has_failed && error.kind() == ErrorKind::Unavailable => {
+                self.note(format!("    failed: {error}"));
+                self.recover(call, before, &expected)
+            }
+            actual => self.compare(call, &expected, actual),
+        }
+    }
+
+    /// Returns whether the manual defines the outcome of `call` under `fault` exactly.
+    fn is_defined(&self, call: Call, fault: Fault) -> bool {
+        let model = &self.model;
+        match (call, fault) {
+            (_, Fault::CrashBefore(_) | Fault::CrashAfter(_) | Fault::LostReply(_)) => true,
+            (Call::Open(_, name, flags), Fault::Race(_)) => {
+                model.file_at(name).is_some_and(|file| {
+                    model.descriptors.iter().flatten().all(|it| it.file != file)
+                }) && !flags.contains(rustix::fs::OFlags::EXCL)
+            }
+            (_, Fault::Race(_)) => false,
+            _ => model.files.iter().all(|it| it.follows.is_none()),
+        }
+    }
+
+    fn call(&mut self, call: Call) -> Checked {
+        let (expected, actual) = (self.model.apply(call), self.kernel.call(call));
+        self.compare(call, &expected, actual)
+    }
+
+    fn compare(
+        &self,
+        call: Call,
+        expected: &Result<Output, ErrorKind>,
+        actual: larder_core::Result<Output>,
+    ) -> Checked {
+        let may_be_stale =
+            matches!(call, Call::Read(fd) if self.model.files[self.model.file_of(fd)].may_be_stale);
+        match (expected, &actual) {
+            (Ok(expected), Ok(actual)) if is_same(expected, actual) => Ok(()),
+            (Err(kind), Err(error)) if *kind == error.kind() => Ok(()),
+            (_, Err(error)) if may_be_stale && error.kind() == ErrorKind::Stale => Ok(()),
+            _ => Err(format!("{call:?} gives {}, not {}", brief(&actual), brief(expected))),
+        }
+    }
+
+    /// Goes on after `call` has failed. The model is as if it had succeeded, and was `before`.
+    fn recover(
+        &mut self,
+        call: Call,
+        before: Model,
+        expected: &Result<Output, ErrorKind>,
+    ) -> Checked {
+        let done_already = match call {
+            Call::Write(fd, ..) | Call::Resize(fd, _) => {
+                self.model = before;
+                return self.give_up(self.model.file_of(fd));
+            }
+            Call::Truncate(name, _)
+                if before.file_at(name).is_some_and(|it| before.has_writer(it)) =>
+            {
+                self.model = before;
+                return self.model.file_at(name).map_or(Ok(()), |file| self.give_up(file));
+            }
+            Call::Close(fd) | Call::Sync(fd) => {
+                let file = &mut self.model.files[before.file_of(fd)];
+                (file.is_unsaved, file.is_conditional) = (true, true);
+                return Ok(());
+            }
+            Call::Rename { from, to, is_by_writer, .. } if expected.is_ok() && from != to => {
+                // Both names may exist, so it is open which of them a descriptor has. The next
+                // start cleans up after the rename of a directory.
+                let is_affected =
+                    |name: &str| [from, to].iter().any(|it| name == *it || is_below(name, it));
+                for (_, node) in before.names.iter().filter(|(name, _)| is_affected(name)) {
+                    self.close_all(|file| *node == Node::File(file))?;
+                }
+                self.kernel.server.crash();
+                self.kernel.server.wait(RETRY_TIME);
+                let moved = self.model.file_at(to).map(|file| &mut self.model.files[file]);
+                let has_arrived = moved.is_some_and(|file| {
+                    file.mode = None;
+                    self.store.get(to).is_some_and(|it| it.0 == file.data)
+                });
+                let rest = if has_arrived {
+                    Call::Unlink(from)
+                } else {
+                    Call::Rename { from, to, replaces: true, is_by_writer }
+                };
+                return self.repeat(rest, expected, Some(ErrorKind::NotFound));
+            }
+            Call::Unlink(_) | Call::RemoveDirectory(_) => Some(ErrorKind::NotFound),
+            Call::MakeDirectory(_) | Call::Symlink(_) | Call::Link(..) => {
+                Some(ErrorKind::AlreadyExists)
+            }
+            _ => None,
+        };
+        self.repeat(call, expected, done_already)
+    }
+
+    fn repeat(
+        &mut self,
+        call: Call,
+        expected: &Result<Output, ErrorKind>,
+        done_already: Option<ErrorKind>,
+    ) -> Checked {
+        match self.kernel.call(call) {
+            Err(error) if expected.is_ok() && Some(error.kind()) == done_already => Ok(()),
+            actual => self.compare(call, expected, actual),
+        }
+    }
+
+    /// Closes a file that has refused a write. Its name must then show what the store had, unless
+    /// a failed close has left a whole file to upload.
+    fn give_up(&mut self, file: usize) -> Checked {
+        let name =
+            self.model.names.iter().find(|it| *it.1 == Node::File(file)).map(|it| it.0.clone());
+        let stored = name.as_ref().and_then(|name| self.store.get(name));
+        for fd in 0..DESCRIPTORS {
+            if self.model.descriptors[fd].take_if(|it| it.file == file).is_some() {
+                _ = self.kernel.call(Call::Close(fd));
+            }
+        }
+        let Some(name) = name else { return Ok(()) };
+        self.kernel.server.wait(RETRY_TIME);
+        let whole = &self.model.files[file];
+        if whole.is_conditional && self.store.get(&name).is_some_and(|it| it.0 == whole.data) {
+            self.model.replace(&name, Some(whole.data.clone()), None);
+        } else if stored.as_ref().is_some_and(|(_, status)| status.is_link()) {
+            self.model.names.insert(name, Node::Symlink);
+        } else {
+            self.model.replace(&name, stored.map(|it| it.0), None);
+        }
+        Ok(())
+    }
+
+    fn close_all(&mut self, is_it: impl Fn(usize) -> bool) -> Checked {
+        let descriptors = self.model.descriptors;
+        let mut open =
+            (0..DESCRIPTORS).filter(|fd| descriptors[*fd].is_some_and(|it| is_it(it.file)));
+        open.try_for_each(|fd| self.call(Call::Close(fd)))
+    }
+
+    /// Replaces or removes a file behind the mount's back, where the manual defines the outcome.
+    fn change_outside(&mut self, name: Name, content: Option<Content>, is_at_store: bool) {
+        self.kernel.server.wait(BATCH_TIME);
+        let file = self.model.file_at(name).map(|it| (it, &self.model.files[it]));
+        let is_contested = file.is_some_and(|(at, it)| {
+            it.is_conditional
+                || it.follows.is_some()
+                || self.model.files.iter().any(|it| it.follows == Some(at))
+        });
+        let may_vanish =
+            name.rsplit_once('/').is_some_and(|it| self.store.get(&format!("{}/", it.0)).is_none());
+        let is_file = self.model.check_parent(name).is_ok()
+            && self.model.names.get(name) != Some(&Node::Directory);
+        if is_contested || !is_file || (content.is_none() && may_vanish) {
+            return self.note("    skipped".into());
+        }
+        let data = content.map(Content::bytes);
+        // The last close wins.
+        if file.is_none_or(|(_, it)| !it.is_unsaved) {
+            self.model.replace(name, data.clone(), Some(MODE));
+        }
+        if is_at_store {
+            self.store.set(name, data);
+            let freshness = if let Freshness::MaxAge(age) = self.sequence.freshness {
+                age
+            } else {
+                Duration::ZERO
+            };
+            return self.kernel.server.wait(freshness + Duration::from_millis(1));
+        }
+        let (path, grant) = (Path::new(mount_name(), key(name)), Grant::internal());
+        let changed = self.kernel.server.on_client(async |client| {
+            let Some(data) = data else { return client.remove(&grant, path).await };
+            let (length, body) =
+                (data.len() as u64, Box::pin(futures::stream::iter([Ok(data.into())])));
+            let request = WriteRequest {
+                path,
+                length,
+                body,
+                attributes: Default::default(),
+                only_if: None,
+                is_bulk: false,
+            };
+            client.write(&grant, request).await.map(drop)
+        });
+        changed.expect("no fault is planned").expect("the store works");
+    }
+
+    /// Compares every name and descriptor, and checks that an inode stands for one file.
+    fn check_mount(&mut self) -> Checked {
+        let mut inodes = Vec::new();
+        for fd in
+            (0..DESCRIPTORS).filter(|fd| self.model.descriptors[*fd].is_some()).collect::<Vec<_>>()
+        {
+            self.call(Call::Read(fd))?;
+            let (file, inode) =
+                (self.model.file_of(fd), self.kernel.descriptors[fd].map_or(0, |it| it.0));
+            inodes.push((file, inode));
+        }
+        for (name, node) in
+            self.model.names.clone().into_iter().chain([(String::new(), Node::Directory)])
+        {
+            let name: Name = name.leak();
+            self.call(if node == Node::Directory { Call::List(name) } else { Call::Cat(name) })?;
+            let stat = self.kernel.find(name);
+            if let (Node::File(file), Ok(stat)) = (node, &stat) {
+                inodes.push((file, stat.inode));
+            }
+            self.compare(Call::Stat(name), &Ok(self.model.stat(node)), stat.map(|it| shown(&it)))?;
+        }
+        match inodes.iter().all(|one| inodes.iter().all(|it| (it.0 == one.0) == (it.1 == one.1))) {
+            true => Ok(()),
+            false => Err(format!("files and inodes do not correspond: {inodes:?}")),
+        }
+    }
+
+    /// Checks that the store has every saved file, and none that was removed.
+    fn check_store(&self) -> Checked {
+        for (name, node) in &self.model.names {
+            let expected = match node {
+                Node::File(file) if !self.model.files[*file].is_unsaved => {
+                    &self.model.files[*file].data
+                }
+                Node::Symlink => TARGET,
+                _ => continue,
+            };
+            let stored = self.store.get(name).map(|it| it.0);
+            if stored.as_deref() != Some(expected) {
+                return Err(format!(
+                    "the store has {} at {name}, not {}",
+                    brief(&stored),
+                    brief(&expected)
+                ));
+            }
+        }
+        let is_extra = |key: &String| match key.strip_suffix('/') {
+            Some(name) => self.model.names.get(name) != Some(&Node::Directory),
+            None => self.model.names.get(key).is_none_or(|it| *it == Node::Directory),
+        };
+        self.store
+            .keys()
+            .into_iter()
+            .find(is_extra)
+            .map_or(Ok(()), |key| Err(format!("the store has {key}")))
+    }
+
+    /// Closes all files, and checks that a new mount shows the same and nothing stays staged.
+    fn finish(&mut self) -> Checked {
+        self.note("the end".into());
+        self.check_mount()?;
+        self.close_all(|_| true)?;
+        self.kernel.server.wait(RETRY_TIME);
+        self.model.files.iter_mut().for_each(|file| file.is_unsaved = false);
+        self.check_store()?;
+        let times = self.directory_times();
+        self.kernel.evict();
+        let staged = fs::read_dir(&self.kernel.server.staging).into_iter().flatten().flatten();
+        if let Some(file) =
+            staged.map(|it| it.path()).find(|it| !it.to_string_lossy().ends_with("kept"))
+        {
+            return Err(format!("{} is left", file.display()));
+        }
+        self.note("a new mount".into());
+        self.kernel.server.remount();
+        self.check_mount()?;
+        match self.directory_times() {
+            later if later == times => Ok(()),
+            later => Err(format!("the times of directories were {times:?}, and are {later:?}")),
+        }
+    }
+
+    /// Returns the times of the directories whose marker has one.
+    fn directory_times(&mut self) -> Vec<Option<std::time::SystemTime>> {
+        let has_time = |key: &String| {
+            let attributes = self.store.get(key).and_then(|it| it.1.attributes);
+            attributes.is_some_and(|it| PosixMetadata::from_attributes(&it).modified.is_some())
+        };
+        let markers: Vec<_> =
+            self.store.keys().into_iter().filter(|it| it.ends_with('/') && has_time(it)).collect();
+        let found = markers.iter().map(|it| self.kernel.find(it.trim_end_matches('/')).ok());
+        found
+            .map(|it| it.filter(|it| it.kind == InodeKind::Directory).map(|it| it.modified))
+            .collect()
+    }
+
+    fn note(&self, text: String) {
+        self.store.lock().trace.push(text);
+    }
+}
+
+fn is_same(expected: &Output, actual: &Output) -> bool {
+    match (expected, actual) {
+        (Output::Stat(kind, length, None), Output::Stat(other, same, _)) => {
+            (kind, length) == (other, same)
+        }
+        _ => expected == actual,
+    }
+}
+
+/// Formats a value that may hold a file's data.
+fn brief(value: &impl std::fmt::Debug) -> String {
+    let text = format!("{value:?}");
+    if text.len() < 200 {
+        text
+    } else {
+        format!("{text:.150}… ({} commas)", text.matches(',').count())
+    }
+}
