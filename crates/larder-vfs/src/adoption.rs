@@ -21,7 +21,7 @@ use tokio::runtime;
 
 use crate::{
     handles::{DraftHandle, DraftHandleRecord},
-    inode::{Inode, RestoredDrafts},
+    inodes::{Inode, RestoredDrafts},
     listing::OpenDirectory,
     request::Request,
     vfs::Vfs,

@@ -15,10 +15,9 @@ use larder_core::{Error, Key, MountName, Path, Result, SnapshotName};
 use rustix::fs::{Access, OFlags};
 
 use crate::{
-    attribute::MOUNT_TTL,
-    inode::{Inode, ROOT},
-    namespace::ResolvedEntry,
+    inodes::{Inode, MOUNT_TTL, ROOT},
     request::{Request, current_grant, with_grant},
+    store::ResolvedEntry,
     vfs::{EntryName, Vfs},
 };
 
@@ -201,7 +200,7 @@ impl Vfs {
         if !self.may_link(&grant, &to) {
             let moves_link = match &moved {
                 Inode::File(_, status) => status.is_link(),
-                Inode::Directory(_) => Box::pin(self.contains_symlink(&from)).await?,
+                Inode::Directory(_) => Box::pin(self.namespace.contains_symlink(&from)).await?,
                 Inode::Root | Inode::Draft(_) => false,
             };
             if moves_link {
@@ -214,7 +213,7 @@ impl Vfs {
     /// Returns the permissions needed to create a link at `path`. A native link gives access to its
     /// target, so it requires read and write access to the entire mount.
     fn link_permissions<'a>(&self, path: &'a Path) -> impl Iterator<Item = AccessRequest<'a>> {
-        let actions: &[&str] = if self.is_object_store(path) { &[] } else { &[GET, PUT] };
+        let actions: &[&str] = if self.namespace.is_object_store(path) { &[] } else { &[GET, PUT] };
         actions.iter().map(|action| AccessRequest {
             scope: Scope::Prefix(""),
             ..access_request(action, path)

@@ -27,22 +27,23 @@
 //! - The `user.larder.*` extended attributes expose a file's cache state.
 //!
 //! # Modules
-//! `vfs` holds the state. `lookup`, `open`, `read`, `readdir`, `xattr` and `changes/` implement the
-//! calls, `authorization` checks them, and `adoption` takes over from a previous process.
+//! | layer | modules |
+//! |---|---|
+//! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
+//! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
+//! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/` |
+//! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
 mod adoption;
-mod attribute;
 mod authorization;
 mod changes;
 mod directories;
 mod handles;
-mod inode;
-mod inode_table;
+mod inodes;
 mod kernel;
 mod listing;
 mod lookup;
 mod mount_changes;
-mod namespace;
 mod open;
 mod open_retry;
 mod pending_requests;
@@ -51,15 +52,13 @@ mod read;
 mod readdir;
 mod refusal;
 mod request;
-mod small_objects;
+mod store;
 mod vfs;
-mod write_state;
 mod xattr;
 
-pub use attribute::{Entry, InodeKind, Stat};
 pub use changes::{AttributeChanges, WriteArgs};
 pub use handles::WAITING_READS_MAX;
-pub use inode::ROOT;
+pub use inodes::{Entry, InodeKind, ROOT, Stat};
 pub use kernel::Kernel;
 pub use open::Opened;
 pub use pending_requests::RequestId;

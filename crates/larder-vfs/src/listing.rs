@@ -24,7 +24,7 @@ use larder_core::{Clock, Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 
 use crate::{
-    inode::{Inode, RestoredDrafts},
+    inodes::{Inode, RestoredDrafts},
     request::{current_grant, with_grant},
     vfs::Vfs,
 };
@@ -169,7 +169,7 @@ impl OpenDirectory {
                 let mut extra = BTreeMap::new();
                 if let Some(directory) = &self.directory {
                     let grant = vfs.authorize_listing(directory).await?;
-                    extra.extend(with_grant(grant, vfs.links_in(directory)).await);
+                    extra.extend(with_grant(grant, vfs.namespace.links_in(directory)).await);
                     vfs.displace_replaced_in(directory).await;
                     extra.extend(vfs.extra_entries(directory));
                     extra.retain(|name, it| {
@@ -209,7 +209,7 @@ impl OpenDirectory {
         let mut page = match &self.directory {
             Some(directory) => {
                 let page = filesystem.entries(&current_grant(), directory, token).await?;
-                vfs.detect_symlinks(directory, page).await
+                vfs.namespace.detect_symlinks(directory, page).await
             }
             None => mounts(filesystem),
         };

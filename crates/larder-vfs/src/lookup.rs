@@ -3,19 +3,14 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures::poll;
 use larder_client::ChangeListener;
-use larder_core::{Error, FileStatus, Path, Result, StoreKind};
+use larder_core::{Error, FileStatus, Path, Result};
 
 use crate::{
-    attribute::{Entry, MOUNT_TTL, Stat, UsePosixMetadata},
-    changes::too_long,
-    directories::TimeSource,
-    inode::{Inode, abandoned, parent_directory},
-    inode_table::Link,
-    namespace::ResolvedEntry,
-    refusal::unmounted,
+    inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
+    refusal::{too_long, unmounted},
     request::Request,
+    store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs, forgotten},
 };
 
@@ -31,7 +26,7 @@ impl Vfs {
                 false => self.lookup_visible(name).await?,
             };
             if let Inode::Directory(path) = &resolved.inode {
-                Box::pin(self.refresh_time(path)).await;
+                Box::pin(self.prefetcher.refresh_time(path)).await;
             }
             Ok(resolved)
         });
@@ -63,50 +58,18 @@ impl Vfs {
                 return Err(unmounted());
             }
             Inode::Directory(path) if link == Link::Named => {
-                Box::pin(self.refresh_time(path)).await
+                Box::pin(self.prefetcher.refresh_time(path)).await
             }
             _ => {}
         }
         Ok(self.stat_of(request, number, &inode))
     }
 
-    /// Gets the time of a directory from the store, unless a valid one is known.
-    pub(crate) async fn refresh_time(self: &Arc<Self>, directory: &Path) {
-        if !self.directories.time(directory).1.is_zero() {
-            return;
-        }
-        let mut refresh = pin!(self.fetch_time(directory));
-        if poll!(&mut refresh).is_pending() {
-            if let Some(parent) = parent_directory(directory).filter(|it| self.shows_posix(it)) {
-                self.prefetch_metadata(
-                    &parent,
-                    &directory.key.as_str()[parent.key.as_str().len()..],
-                );
-            }
-            refresh.await;
-        }
-    }
-
-    pub(crate) async fn fetch_time(&self, directory: &Path) {
-        let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
-        self.directories.refresh(directory, self.time_source(directory), ttl).await;
-    }
-
-    pub(crate) fn time_source(&self, directory: &Path) -> TimeSource {
-        let is_native =
-            || self.namespace.filesystem().kind(&directory.mount) == StoreKind::Directory;
-        if self.shows_posix(directory) || is_native() {
-            TimeSource::Markers
-        } else {
-            TimeSource::Listings
-        }
-    }
-
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
     pub(crate) async fn resolve(self: &Arc<Self>, name: &EntryName) -> Result<ResolvedEntry> {
         let parent = self.inode(name.parent)?;
         let is_writable = match &*parent {
-            Inode::Directory(directory) => self.is_writable(directory),
+            Inode::Directory(directory) => self.namespace.is_writable(directory),
             _ => self.trash_of(name).is_some(),
         };
         // The slow paths are boxed to keep the future of every lookup small.
@@ -117,9 +80,9 @@ impl Vfs {
         let name = name.name.to_str();
         let name = name.ok_or_else(|| Error::not_found("the name is not valid UTF-8"))?;
         match &*parent {
-            Inode::Directory(directory) if self.always_show_posix => {
-                let named = Box::pin(self.resolve_nofollow(directory, name)).await?;
-                Box::pin(self.fill_metadata(directory, name, named)).await
+            Inode::Directory(directory) if self.namespace.shows_posix(directory) => {
+                let named = Box::pin(self.namespace.resolve_nofollow(directory, name)).await?;
+                Box::pin(self.prefetcher.fill_metadata(directory, name, named)).await
             }
             _ => self.namespace.resolve(&parent, name).await,
         }
@@ -139,7 +102,7 @@ impl Vfs {
         match inode {
             // Prefer the inode already in the table. An inode built from a listing has less
             // metadata and would show a different modification time.
-            Inode::File(path, _) if self.shows_posix(path) => {
+            Inode::File(path, _) if self.namespace.shows_posix(path) => {
                 self.stat_of(request, number, self.inodes.get(number).as_deref().unwrap_or(inode))
             }
             _ => self.stat_of(request, number, inode),
@@ -149,7 +112,7 @@ impl Vfs {
     /// Returns the attributes of `inode` as the caller of `request` sees them.
     pub(crate) fn stat_of(&self, request: Request, number: u64, inode: &Inode) -> Stat {
         let posix = match inode {
-            Inode::File(path, _) if self.shows_posix(path) => UsePosixMetadata::Yes,
+            Inode::File(path, _) if self.namespace.shows_posix(path) => UsePosixMetadata::Yes,
             _ => UsePosixMetadata::No,
         };
         let mut stat = self.defaults.attributes(number, inode, posix);

@@ -24,7 +24,10 @@ use larder_staging::{
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
 
-use crate::{inode::Inode, inode_table::Link, vfs::Vfs};
+use crate::{
+    inodes::{Inode, Link},
+    vfs::Vfs,
+};
 
 /// Maximum number of inodes in one prune notification.
 const PRUNE_BATCH: usize = 512;
@@ -109,7 +112,7 @@ impl Vfs {
         }
         numbers.iter().for_each(|number| self.kernel.expire_attributes(*number));
         numbers.chunks(PRUNE_BATCH).for_each(|batch| self.kernel.prune(batch));
-        self.write_permissions.forget(mount);
+        self.write_probe.known.forget(mount);
         !numbers.is_empty()
     }
 }

@@ -12,13 +12,12 @@ use larder_staging::{Draft, OpenMode};
 use rustix::fs::OFlags;
 
 use crate::{
-    attribute::Entry,
     authorization::EntryAction,
     changes::IfExists,
     handles::{
         ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, DraftHold, PendingOpen, has_small_base,
     },
-    inode::Inode,
+    inodes::{Entry, Inode},
     open_retry::{Pin, is_outdated, is_read_only},
     request::{Request, current_grant, with_grant},
     vfs::{EntryName, Vfs},
@@ -202,7 +201,7 @@ impl Vfs {
         start: ChangeCount,
     ) -> Result<PendingOpen> {
         let path = opening.stored.handle.path();
-        let drafts = self.drafts.as_ref().filter(|_| self.is_writable(path));
+        let drafts = self.drafts.as_ref().filter(|_| self.namespace.is_writable(path));
         // The kernel can't be redirected from a backing file to a draft.
         let is_fixed = drafts.is_none() || self.namespace.is_immutable(path);
         let medium =

@@ -28,10 +28,9 @@ use tokio::runtime;
 
 use crate::{
     handles::{DraftHold, PendingOpen},
-    inode::{Inode, RestoredDrafts},
-    inode_table::InodeReference,
-    namespace::ResolvedEntry,
+    inodes::{Inode, InodeReference, RestoredDrafts},
     request::{Request, current_grant, with_grant},
+    store::ResolvedEntry,
     vfs::{EntryName, Vfs},
 };
 

@@ -7,9 +7,8 @@ use larder_client::{DirectoryEntry, Node, directory};
 use larder_core::{Path, Result};
 
 use crate::{
-    attribute::{Entry, IMMUTABLE_TTL, Stat},
     directories::{SUBDIRECTORIES_MAX, TimeSource},
-    inode::{Inode, parent_directory},
+    inodes::{Entry, IMMUTABLE_TTL, Inode, Stat, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
     request::Request,
     vfs::Vfs,
@@ -55,7 +54,8 @@ impl Vfs {
     /// Returns the entries of `directory` that the store may not list: drafts and emptied
     /// directories.
     pub(crate) fn extra_entries(&self, directory: &Path) -> Vec<(String, Inode)> {
-        let Some(drafts) = self.drafts.as_ref().filter(|_| self.is_writable(directory)) else {
+        let Some(drafts) = self.drafts.as_ref().filter(|_| self.namespace.is_writable(directory))
+        else {
             return Vec::new();
         };
         let start = directory.key.as_str().len();
@@ -172,9 +172,11 @@ impl ReaddirPage {
         };
         let ttl = match &inode {
             // Listings carry no permissions or times, so force a lookup to get them.
-            Inode::File(path, _) if self.vfs.shows_posix(path) => Duration::ZERO,
+            Inode::File(path, _) if self.vfs.namespace.shows_posix(path) => Duration::ZERO,
             // A lookup gets the time, and tells a directory from an object that is being removed.
-            Inode::Directory(path) if self.vfs.time_source(path) == TimeSource::Markers => {
+            Inode::Directory(path)
+                if self.vfs.directories.time_source(path) == TimeSource::Markers =>
+            {
                 Duration::ZERO
             }
             _ if self.directory.is_none() => Duration::ZERO,

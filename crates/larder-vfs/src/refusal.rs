@@ -63,6 +63,14 @@ pub(crate) fn unmounted() -> Error {
     Error::stale("the mount was removed or points to another store")
 }
 
+pub(crate) fn too_long() -> Error {
+    Refusal::NameTooLong.error("the name exceeds the store's length limit")
+}
+
+pub(crate) fn read_only() -> Error {
+    Refusal::ReadOnly.error("the mount is read-only; start Larder with --writable NAME")
+}
+
 /// Records that a write, resize or allocation of `draft` has failed with `error`.
 pub(crate) fn record_refusal(draft: &Draft, error: &Error) {
     draft.record_refusal(match (Refusal::of(error), error.kind()) {

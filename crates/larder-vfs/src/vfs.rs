@@ -16,20 +16,17 @@ use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
 
 use crate::{
-    attribute::AttributeDefaults,
     directories::Directories,
-    handles::{DraftHandle, OpenFiles, OpenTable},
-    inode::{Inode, ROOT},
-    inode_table::{InodeTable, Link},
+    handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
+    inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
     kernel::Kernel,
     listing::OpenDirectory,
     mount_changes::CachedMounts,
-    namespace::Namespace,
     open_retry::OpenRetries,
     pending_requests::PendingRequests,
     refusal::unmounted,
     request::{Callers, Request, with_grant, with_request},
-    write_state::{OpenLinks, RecentContentTypes, ScanDetector, WritePermissionCache},
+    store::{MetadataPrefetcher, Namespace, RecentContentTypes, WriteProbe},
 };
 
 /// Maximum length of a file name on Linux.
@@ -38,7 +35,7 @@ pub const NAME_LENGTH_MAX: usize = 255;
 /// All state of the mounted file system.
 #[derive(Debug)]
 pub struct Vfs {
-    pub(crate) namespace: Namespace,
+    pub(crate) namespace: Arc<Namespace>,
     pub(crate) callers: Callers,
     pub(crate) journal: MountJournal,
     /// The file system's device, as `major:minor`.
@@ -60,12 +57,10 @@ pub struct Vfs {
     pub(crate) draft_handles: OpenTable<DraftHandle>,
     pub(crate) runtime: runtime::Handle,
     pub(crate) open_links: OpenLinks,
-    pub(crate) write_permissions: WritePermissionCache,
+    pub(crate) write_probe: Arc<WriteProbe>,
     pub(crate) directories: Arc<Directories>,
-    pub(crate) scan_detector: ScanDetector,
+    pub(crate) prefetcher: Arc<MetadataPrefetcher>,
     pub(crate) content_types: RecentContentTypes,
-    /// Whether read-only mounts also show symlinks, permissions and times.
-    pub(crate) always_show_posix: bool,
     /// The mount that holds the trash, if configured.
     pub(crate) trash: Option<String>,
 }
@@ -138,10 +133,19 @@ impl Vfs {
             gid: rustix::process::getegid().as_raw(),
             is_writable: parts.is_writable.into(),
         };
-        let directories =
-            Directories::new(Arc::clone(&filesystem), runtime.clone(), &journal, defaults.mounted);
+        let namespace = Arc::new(Namespace::new(
+            Arc::clone(&filesystem),
+            drafts.is_some(),
+            parts.always_show_posix,
+        ));
+        let directories = Arc::new(Directories::new(
+            Arc::clone(&namespace),
+            runtime.clone(),
+            &journal,
+            defaults.mounted,
+        ));
         Ok(Arc::new(Self {
-            namespace: Namespace::new(Arc::clone(&filesystem)),
+            namespace,
             device: parts.device,
             is_adopted: mounted.is_some(),
             requests: PendingRequests::new(journal.clone()),
@@ -155,11 +159,10 @@ impl Vfs {
             drafts,
             draft_handles: Default::default(),
             open_links: OpenLinks::new(journal.clone()),
-            write_permissions: Default::default(),
-            directories: Arc::new(directories),
-            scan_detector: Default::default(),
+            write_probe: WriteProbe::new(Arc::clone(&filesystem)),
+            prefetcher: MetadataPrefetcher::new(filesystem, Arc::clone(&directories)),
+            directories,
             content_types: Default::default(),
-            always_show_posix: parts.always_show_posix,
             trash: parts.trash,
             callers,
             kernel,
@@ -223,16 +226,6 @@ impl Vfs {
             true => Box::pin(self.requests.supervise(request.id, work)).await,
             false => work.await,
         }
-    }
-
-    /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.
-    pub(crate) fn is_writable(&self, path: &Path) -> bool {
-        self.drafts.is_some() && self.namespace.filesystem().is_writable(&path.mount)
-    }
-
-    /// Returns whether the mount of `path` shows symlinks, permissions and times.
-    pub(crate) fn shows_posix(&self, path: &Path) -> bool {
-        self.always_show_posix || self.is_writable(path)
     }
 
     /// Returns the directory path of an inode, or `None` for the root.

@@ -18,7 +18,7 @@ use std::pin::pin;
 use larder_core::Result;
 
 use crate::{
-    inode::Inode,
+    inodes::Inode,
     request::{Request, current_grant},
     vfs::Vfs,
 };

@@ -7,11 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use larder_client::{
-    Caller,
-    message::{CacheOutcome, StatRequest},
-};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_client::message::StatRequest;
+use larder_core::{FileStatus, Path, Result};
 use larder_staging::{Draft, Drafts};
 
 use crate::vfs::Vfs;
@@ -27,7 +24,7 @@ impl Vfs {
         let request = StatRequest::new(path.clone());
         let is_replaced = tokio::select! {
             biased;
-            found = Box::pin(self.is_replaced(request, &saved)) => found.unwrap_or(false),
+            found = Box::pin(self.namespace.is_replaced(request, &saved)) => found.unwrap_or(false),
             () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => false,
         };
         if is_replaced && let Ok(_idle) = draft.operation_lock.try_lock() {
@@ -45,7 +42,7 @@ impl Vfs {
     ) -> Result<Option<Arc<Draft>>> {
         if let Some(draft) = drafts.get(path).filter(|draft| !draft.is_active())
             && let Some(saved) = draft.saved_version()
-            && self.is_superseded(path, &saved).await?
+            && self.namespace.is_superseded(path, &saved).await?
         {
             let _idle = draft.operation_lock.lock().await;
             displace_if_at(drafts, &draft, path, saved);
@@ -59,27 +56,6 @@ impl Vfs {
         let (below, start) = (drafts.below(directory), directory.key.as_str().len());
         let files = below.iter().filter(|(path, _)| !path.key.as_str()[start..].contains('/'));
         join_all(files.map(|(path, _)| self.current_draft(drafts, path))).await;
-    }
-
-    /// Asks the store whether another writer has replaced or removed the version `saved`.
-    pub(super) async fn is_superseded(&self, path: &Path, saved: &FileStatus) -> Result<bool> {
-        self.is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, saved).await
-    }
-
-    async fn is_replaced(&self, request: StatRequest, saved: &FileStatus) -> Result<bool> {
-        let is_object = self.is_object_store(&request.path);
-        match self.namespace.filesystem().stat(&Caller::larder(), request).await {
-            Ok(found) if found.outcome == CacheOutcome::StaleIfError => {
-                Err(Error::unavailable("cannot modify a file while its store is unreachable"))
-            }
-            Ok(found) if is_object => Ok(found.status.version != saved.version),
-            // In a directory, a new mode or link changes the version too.
-            Ok(found) => {
-                Ok((found.status.length, found.status.modified) != (saved.length, saved.modified))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-            Err(error) => Err(error),
-        }
     }
 }
 

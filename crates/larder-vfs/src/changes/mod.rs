@@ -5,8 +5,6 @@
 //! drafts, and `closing` decides whether a close uploads. `setattr` changes length, permissions and
 //! times. `remove`, `rename` and `move_directory` remove and rename files and directories, and
 //! `publish` uploads a draft as part of its rename.
-//! `write_probe` checks write permission at the store, and
-//! `prefetch` prefetches metadata during directory scans.
 //! `links` creates symbolic and hard links, and `object_links` emulates hard links with copies.
 //! `placeholders` reserves the names of temporary files that machines could share.
 //! `displace` keeps a saved draft from hiding the changes of other writers.
@@ -19,15 +17,13 @@ mod move_directory;
 mod names;
 mod object_links;
 mod placeholders;
-mod prefetch;
 mod publish;
 mod remove;
 mod rename;
 mod repeats;
 mod setattr;
-mod write_probe;
 mod writing;
 
-pub(crate) use names::{IfExists, too_long};
+pub(crate) use names::IfExists;
 pub use setattr::AttributeChanges;
 pub use writing::WriteArgs;

@@ -8,7 +8,7 @@ use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, FileStatus, Key, Path, Result};
 use larder_staging::{CopiedFile, DirectoryRename, Draft, Drafts, SaveTrigger, name_conflict};
 
-use crate::{directories::first_two, inode::Inode, request::current_grant, vfs::Vfs};
+use crate::{directories::first_two, inodes::Inode, request::current_grant, vfs::Vfs};
 
 /// Maximum number of drafts whose permissions and times are saved concurrently.
 const CONCURRENCY: usize = 16;
@@ -50,8 +50,8 @@ impl Vfs {
         let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
         let mut rename =
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
-        if !self.is_object_store(from) {
-            let renaming = async { self.rename_native(from, to, None).await.map(drop) };
+        if !self.namespace.is_object_store(from) {
+            let renaming = async { self.namespace.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
                 // The paths are on different file systems. `EXDEV` makes the caller copy instead,
                 // including symlinks.
@@ -91,7 +91,7 @@ impl Vfs {
                 (Some(copy), Some(own)) if own.version == copy.source_version => {
                     Some(copy.status.clone())
                 }
-                (_, Some(own)) if self.is_superseded(&path, &own).await? => Some(own),
+                (_, Some(own)) if self.namespace.is_superseded(&path, &own).await? => Some(own),
                 // Uploaded after the directory was copied, so copy the new version too.
                 (_, Some(_)) => Some(
                     self.namespace.filesystem().copy_to(&current_grant(), path, to.clone()).await?,

@@ -7,22 +7,20 @@ use std::{
     time::Duration,
 };
 
-use larder_client::message::{CacheOutcome, ListRequest, StatReply, StatRequest};
-use larder_core::{Error, ErrorKind, Key, Path, Predictor, Result};
+use larder_client::message::ListRequest;
+use larder_core::{Error, ErrorKind, Path, Result};
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
 };
 
 use crate::{
-    attribute::Entry,
     authorization::EntryAction,
-    changes::prefetch::ENTRY_BYTES,
     directories::first_two,
     handles::DraftHold,
-    inode::{Inode, ROOT},
-    namespace::ResolvedEntry,
-    refusal::Refusal,
+    inodes::{Entry, Inode, ROOT, child_path},
+    refusal::{Refusal, read_only, too_long},
     request::{Request, current_grant, with_grant},
+    store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
 
@@ -94,7 +92,7 @@ impl Vfs {
     /// Returns the draft table, or `EROFS` if `path` is on a read-only mount.
     pub(super) fn drafts_of(&self, path: &Path) -> Result<&Drafts> {
         let drafts = self.drafts.as_deref();
-        drafts.filter(|_| self.is_writable(path)).ok_or_else(read_only)
+        drafts.filter(|_| self.namespace.is_writable(path)).ok_or_else(read_only)
     }
 
     /// Looks up `name` on a writable mount.
@@ -114,13 +112,13 @@ impl Vfs {
             return Ok(draft_entry(&retired));
         }
         let resolved = self.resolve_stored(&location).await?;
-        self.fill_metadata(&location.directory, &location.name, resolved).await
+        self.prefetcher.fill_metadata(&location.directory, &location.name, resolved).await
     }
 
     /// Resolves a name in the store, including directories whose last file was just removed through
     /// this mount.
     async fn resolve_stored(&self, location: &EntryLocation<'_>) -> Result<ResolvedEntry> {
-        let resolved = self.resolve_nofollow(&location.directory, &location.name).await;
+        let resolved = self.namespace.resolve_nofollow(&location.directory, &location.name).await;
         if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let directory = location.as_directory()?;
             if self.directories.emptied.contains_at_or_below(&directory) {
@@ -129,32 +127,6 @@ impl Vfs {
             }
         }
         resolved
-    }
-
-    /// Fetches a file's permissions and modification time, which listings do not include.
-    pub(crate) async fn fill_metadata(
-        self: &Arc<Self>,
-        directory: &Path,
-        name: &str,
-        resolved: ResolvedEntry,
-    ) -> Result<ResolvedEntry> {
-        let Inode::File(path, status) = &resolved.inode else { return Ok(resolved) };
-        let filesystem = self.namespace.filesystem();
-        if self.scan_detector.record_read(path) {
-            filesystem.metrics().prefetch.record_read(Predictor::Metadata, ENTRY_BYTES);
-        }
-        if status.attributes.is_some() {
-            return Ok(resolved);
-        }
-        let StatReply { status, outcome, .. } =
-            filesystem.stat_looked_up(&current_grant(), path).await?;
-        match outcome {
-            CacheOutcome::Hit => {}
-            // The next files get their metadata with their content.
-            _ if filesystem.expects_open(path) => self.scan_detector.reset(),
-            _ => self.prefetch_metadata(directory, name),
-        }
-        Ok(ResolvedEntry { inode: Inode::File(path.clone(), status), ..resolved })
     }
 
     /// Creates an empty draft for a name that the kernel believes does not exist.
@@ -177,11 +149,11 @@ impl Vfs {
                 ClaimState::RandomName
             }
             IfExists::Fail => {
-                self.check_absent(&location.file).await?;
+                self.namespace.check_absent(&location.file).await?;
                 ClaimState::Exclusive
             }
         };
-        self.check_write_permission(&location.file).await?;
+        self.write_probe.check(&location.file).await?;
         let stat = StatFields { length: 0, permissions: permissions & 0o777, modified: self.now() };
         let draft =
             Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
@@ -207,19 +179,6 @@ impl Vfs {
             self.set_length(&draft, 0).await?;
         }
         Ok(draft)
-    }
-
-    /// Checks with the store that `file` does not exist.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if it does.
-    pub(super) async fn check_absent(&self, file: &Path) -> Result<()> {
-        let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
-        match self.namespace.filesystem().stat(&current_grant(), request).await {
-            Ok(_) => Err(name_conflict(file)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        }
     }
 
     /// Gives up a new draft because another client created the same name first.
@@ -346,17 +305,4 @@ fn is_temporary_name(name: &str, permissions: u16) -> bool {
     let has = |is_such: fn(&u8) -> bool| end.as_bytes().iter().filter(|c| is_such(c)).count();
     let is_mixed = (1..6).contains(&has(u8::is_ascii_uppercase));
     permissions == 0o600 && end.len() == 6 && has(u8::is_ascii_alphanumeric) == 6 && is_mixed
-}
-
-pub(super) fn child_path(directory: &Path, name: &str) -> Result<Path> {
-    let key = Key::new(&format!("{}{name}", directory.key)).map_err(|_| too_long())?;
-    Ok(Path::new(directory.mount.clone(), key))
-}
-
-pub(crate) fn too_long() -> Error {
-    Refusal::NameTooLong.error("the name exceeds the store's length limit")
-}
-
-pub(super) fn read_only() -> Error {
-    Refusal::ReadOnly.error("the mount is read-only; start Larder with --writable NAME")
 }

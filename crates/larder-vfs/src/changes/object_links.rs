@@ -17,12 +17,11 @@ use tokio::task::spawn_blocking;
 
 use super::names::EntryLocation;
 use crate::{
-    attribute::UsePosixMetadata,
-    inode::{Inode, abandoned},
+    handles::OpenLink,
+    inodes::{Inode, UsePosixMetadata, abandoned},
     refusal::Refusal,
     request::{current_grant, current_request},
     vfs::Vfs,
-    write_state::OpenLink,
 };
 
 /// Chunk size for reading the staging disk.
@@ -96,7 +95,7 @@ impl Vfs {
             let found = self.namespace.filesystem().stat(&current_grant(), request).await?;
             status.attributes = found.status.attributes;
         }
-        Box::pin(self.complete_attributes(from, &mut status)).await?;
+        Box::pin(self.namespace.complete_attributes(from, &mut status)).await?;
         let own = status.attributes.as_deref().cloned().unwrap_or_default();
         let attributes = match status.is_link() {
             true => own,

@@ -17,7 +17,7 @@ impl Vfs {
     /// Returns whether an exclusive create of `file` must reserve its name.
     pub(super) fn needs_placeholder(&self, file: &Path) -> bool {
         let name = file.key.as_str().rsplit('/').next().unwrap_or_default();
-        is_staging_name(name) && self.is_object_store(file)
+        is_staging_name(name) && self.namespace.is_object_store(file)
     }
 
     /// Writes the placeholder for a new draft. If that fails, the draft is discarded.

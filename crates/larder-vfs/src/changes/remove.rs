@@ -14,8 +14,7 @@ use larder_staging::Draft;
 use crate::{
     authorization::EntryAction,
     directories::first_two,
-    inode::Inode,
-    inode_table::Link,
+    inodes::{Inode, Link},
     request::{Request, current_grant},
     vfs::{EntryName, Vfs},
 };
@@ -53,9 +52,9 @@ impl Vfs {
                 location.drafts.remove(draft);
                 draft.detach();
             }
-            None if self.native_symlink(&location.file).await.is_some() => {
+            None if self.namespace.native_symlink(&location.file).await.is_some() => {
                 self.begin_change();
-                self.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
+                self.namespace.entry_operation(&location.file, EntryOperation::RemoveLink).await?;
             }
             None => self.remove_once(&location.file).await?,
         }
@@ -111,7 +110,7 @@ impl Vfs {
         // Remove even if no marker was listed: an empty local directory acts as its own marker.
         let removed = self.remove_once(&directory).await;
         if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
-            && self.links_in(&directory).await.is_empty()
+            && self.namespace.links_in(&directory).await.is_empty()
         {
             tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
         }

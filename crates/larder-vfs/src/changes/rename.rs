@@ -8,14 +8,13 @@ use larder_client::{
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Path, Result, StoreKind, Version,
-    link::EntryOperation,
+    Attributes, Error, ErrorKind, FileStatus, Result, StoreKind, link::EntryOperation,
 };
 use larder_staging::{ClaimState, Draft, name_conflict};
 
 use super::names::EntryLocation;
 use crate::{
-    inode::Inode,
+    inodes::Inode,
     process::ProcessTask,
     refusal::Refusal,
     request::{Request, current_grant, current_request, with_grant},
@@ -68,11 +67,13 @@ impl Vfs {
         match &inode {
             Inode::Directory(path) => {
                 // Fail if the destination is a file, because the renamed directory would hide it.
-                self.check_absent(&to.file).await?;
+                self.namespace.check_absent(&to.file).await?;
                 self.move_directory(path, &to.as_directory()?, only_if).await?;
             }
-            Inode::File(_, status) if status.is_link() && !self.is_object_store(&from.file) => {
-                let renaming = self.rename_native(&from.file, &to.file, only_if.as_ref());
+            Inode::File(_, status)
+                if status.is_link() && !self.namespace.is_object_store(&from.file) =>
+            {
+                let renaming = self.namespace.rename_native(&from.file, &to.file, only_if.as_ref());
                 if let Some(link) = self.replacing(&to, renaming).await? {
                     self.inodes.rebind(number, Inode::File(to.file.clone(), link.status));
                 }
@@ -80,9 +81,12 @@ impl Vfs {
             Inode::File(_, status)
                 if self.namespace.filesystem().kind(&from.file.mount) == StoreKind::Hdfs =>
             {
-                self.revalidate(&from.file, status).await?;
-                self.replacing(&to, self.rename_native(&from.file, &to.file, only_if.as_ref()))
-                    .await?;
+                self.namespace.revalidate(&from.file, status).await?;
+                self.replacing(
+                    &to,
+                    self.namespace.rename_native(&from.file, &to.file, only_if.as_ref()),
+                )
+                .await?;
                 self.inodes.rebind(number, Inode::File(to.file.clone(), status.clone()));
             }
             Inode::Draft(draft) => {
@@ -100,7 +104,7 @@ impl Vfs {
                 self.remove_destination_symlink(&to, only_if.as_ref()).await?;
                 self.rename_version((number, status), &from, &to, only_if).await?;
             }
-            Inode::Root => return Err(super::names::read_only()),
+            Inode::Root => return Err(crate::refusal::read_only()),
         }
         self.on_renamed(number, &from, &to);
         Ok(())
@@ -126,9 +130,11 @@ impl Vfs {
         to: &EntryLocation<'_>,
         only_if: Option<&Precondition>,
     ) -> Result<()> {
-        match self.native_symlink(&to.file).await {
+        match self.namespace.native_symlink(&to.file).await {
             Some(_) if only_if.is_some() => Err(name_conflict(&to.file)),
-            Some(_) => self.entry_operation(&to.file, EntryOperation::RemoveLink).await.map(drop),
+            Some(_) => {
+                self.namespace.entry_operation(&to.file, EntryOperation::RemoveLink).await.map(drop)
+            }
             None => Ok(()),
         }
     }
@@ -141,21 +147,25 @@ impl Vfs {
         only_if: Option<Precondition>,
     ) -> Result<()> {
         let is_new = self.is_just_saved(number, &from.file);
-        let status =
-            if is_new { status.clone() } else { self.revalidate(&from.file, status).await? };
+        let status = if is_new {
+            status.clone()
+        } else {
+            self.namespace.revalidate(&from.file, status).await?
+        };
         if self.rename_in_place((number, &status), from, to).await? {
             return Ok(());
         }
         let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
         let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
-        let copied = self.replacing(to, Box::pin(self.copy_file(request))).await?;
+        let copied = self.replacing(to, Box::pin(self.namespace.copy_file(request))).await?;
         // If the source was overwritten during the copy, fail with `Stale` so that the kernel
         // retries the rename with the current version.
-        self.check_version(
-            StatRequest { now: !is_new, ..StatRequest::new(from.file.clone()) },
-            &status,
-        )
-        .await?;
+        self.namespace
+            .check_version(
+                StatRequest { now: !is_new, ..StatRequest::new(from.file.clone()) },
+                &status,
+            )
+            .await?;
         self.record_copy(number, &status.version, &copied.version);
         // If the copy's length differs, so does its content. Keep the old version in this inode, so
         // that the kernel looks up a new inode for the copy.
@@ -181,7 +191,7 @@ impl Vfs {
             return Ok(false);
         }
         if let Err(error) =
-            self.rename_native(&from.file, &to.file, Some(&Precondition::Absent)).await
+            self.namespace.rename_native(&from.file, &to.file, Some(&Precondition::Absent)).await
         {
             let may_copy =
                 matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::Unsupported);
@@ -211,7 +221,7 @@ impl Vfs {
         let _lock = draft.operation_lock.lock().await;
         if let Some(saved) = draft.saved_version()
             && !self.is_just_saved(draft.number, &from.file)
-            && self.is_superseded(&from.file, &saved).await?
+            && self.namespace.is_superseded(&from.file, &saved).await?
         {
             from.drafts.displace(draft);
             return Err(Error::stale(format!("{} was replaced by another writer", from.file)));
@@ -230,17 +240,22 @@ impl Vfs {
         let attributes = request.attributes.clone();
         let copy = async {
             match draft.stored() {
-                Some(_) => match Box::pin(self.copy_file(CopyRequest { only_if, ..request })).await
-                {
-                    // Another writer has removed the version that the draft will replace.
-                    Err(error)
-                        if error.kind() == ErrorKind::NotFound && draft.has_unsaved_data() =>
+                Some(_) => {
+                    match Box::pin(self.namespace.copy_file(CopyRequest { only_if, ..request }))
+                        .await
                     {
-                        Ok(None)
+                        // Another writer has removed the version that the draft will replace.
+                        Err(error)
+                            if error.kind() == ErrorKind::NotFound && draft.has_unsaved_data() =>
+                        {
+                            Ok(None)
+                        }
+                        copied => copied.map(Some),
                     }
-                    copied => copied.map(Some),
-                },
-                None if only_if.is_some() => self.check_absent(&to.file).await.map(|()| None),
+                }
+                None if only_if.is_some() => {
+                    self.namespace.check_absent(&to.file).await.map(|()| None)
+                }
                 None => Ok(None),
             }
         };
@@ -249,7 +264,8 @@ impl Vfs {
             self.record_copy(draft.number, &of, &copy.version);
         }
         let was_stored = draft.may_be_stored();
-        let replaces = if stored.is_none() { self.replaced_version(&to.file).await } else { None };
+        let replaces =
+            if stored.is_none() { self.namespace.replaced_version(&to.file).await } else { None };
         from.drafts.remove(draft);
         draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
         draft.rename(&current_grant(), to.file.clone(), stored, replaces);
@@ -273,16 +289,6 @@ impl Vfs {
         Ok(())
     }
 
-    /// Returns the version at `path` that a renamed draft will replace when it is saved, if known.
-    pub(super) async fn replaced_version(&self, path: &Path) -> Option<Version> {
-        let found = self
-            .namespace
-            .filesystem()
-            .stat(&current_grant(), StatRequest::new(path.clone()))
-            .await;
-        found.ok().map(|reply| reply.status.version)
-    }
-
     /// Builds the request that copies a file to its new name. A file without a content type, such
     /// as one written under a temporary name, gets the type of the file it replaces, or else the
     /// type implied by its name. Editors save that way, so the encryption is inherited too.
@@ -293,7 +299,8 @@ impl Vfs {
         source: Option<(FileStatus, Attributes)>,
     ) -> CopyRequest {
         let request = CopyRequest::new(from.file.clone(), to.file.key.clone());
-        let Some((status, mut attributes)) = source.filter(|_| self.is_object_store(&from.file))
+        let Some((status, mut attributes)) =
+            source.filter(|_| self.namespace.is_object_store(&from.file))
         else {
             return request;
         };
@@ -316,20 +323,13 @@ impl Vfs {
     /// Returns the attributes of the object at `location`. The kernel has just looked it up, so
     /// its metadata is cached.
     async fn attributes_at(&self, location: &EntryLocation<'_>) -> Option<Attributes> {
-        if !self.is_object_store(&location.file) {
+        if !self.namespace.is_object_store(&location.file) {
             return None;
         }
-        self.resolve_nofollow(&location.directory, &location.name).await.ok()?;
+        self.namespace.resolve_nofollow(&location.directory, &location.name).await.ok()?;
         let request = StatRequest::with_user_metadata(location.file.clone());
         let found = self.namespace.filesystem().stat(&current_grant(), request).await.ok()?;
         found.status.attributes.map(|it| *it)
-    }
-
-    async fn copy_file(&self, request: CopyRequest) -> Result<FileStatus> {
-        self.namespace
-            .filesystem()
-            .copy_as(&current_grant(), request.from.mount.clone(), request)
-            .await
     }
 
     /// Runs `change`, which replaces the file at `location`, then detaches any draft there.
@@ -348,25 +348,6 @@ impl Vfs {
         location.drafts.remove(&replaced);
         replaced.detach();
         Ok(changed)
-    }
-
-    /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
-    /// contain different data than the kernel has cached.
-    ///
-    /// # Errors
-    /// `Stale` if the store has another version. The kernel then repeats the lookup.
-    pub(super) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
-        self.check_version(StatRequest { now: true, ..StatRequest::new(path.clone()) }, status)
-            .await
-    }
-
-    async fn check_version(&self, request: StatRequest, status: &FileStatus) -> Result<FileStatus> {
-        let path = request.path.clone();
-        let now = self.namespace.filesystem().stat(&current_grant(), request).await?.status;
-        if now.version == status.version {
-            return Ok(now);
-        }
-        Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
     }
 }
 

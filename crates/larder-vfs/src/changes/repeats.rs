@@ -12,7 +12,7 @@ use larder_staging::{DirectoryRename, Recovery};
 
 use super::names::EntryLocation;
 use crate::{
-    inode::{Inode, parent_directory},
+    inodes::{Inode, parent_directory},
     process::ProcessTask,
     request::{current_grant, current_request},
     vfs::{EntryName, Vfs},
@@ -112,7 +112,7 @@ impl Vfs {
             // Only the removal of the original follows the rebinding.
             return self.remove_once(&from).await.map(|()| true);
         }
-        if self.is_object_store(&from) || !self.is_gone(old).await? {
+        if self.namespace.is_object_store(&from) || !self.is_gone(old).await? {
             return Ok(false);
         }
         let moved = self.lookup_writable(new).await?.inode;
@@ -128,7 +128,7 @@ impl Vfs {
         (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
     ) -> Result<bool> {
         let (from, to) = (from.as_directory()?, to.as_directory()?);
-        if self.is_object_store(&from) {
+        if self.namespace.is_object_store(&from) {
             // Recovery either completes the rename or rolls it back.
             self.renames_recovered.wait().await;
             return Ok(matches!(&*self.inode(number)?, Inode::Directory(path) if *path == to));

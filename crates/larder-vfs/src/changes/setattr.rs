@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, message::StatRequest, write::CopyRequest};
+use larder_client::{Caller, write::CopyRequest};
 use larder_core::{
     Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, Version, link::EntryOperation,
 };
@@ -22,9 +22,8 @@ use larder_staging::{Draft, SaveTrigger, StatFields};
 use rustix::fs::{Access, OFlags};
 
 use crate::{
-    attribute::{DRAFT_TTL, Stat, UsePosixMetadata},
     handles::DraftHold,
-    inode::{Inode, abandoned},
+    inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
 };
@@ -79,12 +78,12 @@ impl Vfs {
             }
         }
         match &*self.inode(number)? {
-            Inode::Root => Err(super::names::read_only()),
+            Inode::Root => Err(crate::refusal::read_only()),
             Inode::Directory(path) => {
                 self.drafts_of(path)?;
                 match changes.modified {
                     Some(time) => self.directories.set_time(path, time).await?,
-                    None => self.refresh_time(path).await,
+                    None => self.prefetcher.refresh_time(path).await,
                 }
                 Ok(())
             }
@@ -96,10 +95,12 @@ impl Vfs {
                 self.inodes.rebind(number, Inode::File(path.clone(), status));
                 Ok(())
             }
-            Inode::File(path, status) if status.is_link() && !self.is_object_store(path) => {
+            Inode::File(path, status)
+                if status.is_link() && !self.namespace.is_object_store(path) =>
+            {
                 if let Some(time) = changes.modified
                     && let Some(link) =
-                        self.entry_operation(path, EntryOperation::SetTime(time)).await?
+                        self.namespace.entry_operation(path, EntryOperation::SetTime(time)).await?
                 {
                     self.inodes.rebind(number, Inode::File(path.clone(), link.status));
                 }
@@ -139,7 +140,7 @@ impl Vfs {
     /// Returns whether this mount uploaded the inode to an object store within the batch window.
     pub(super) fn is_just_saved(&self, number: u64, path: &Path) -> bool {
         let age = self.inodes.state(number).saved.and_then(|it| self.now().duration_since(it).ok());
-        age.is_some_and(|age| age < BATCH_WINDOW) && self.is_object_store(path)
+        age.is_some_and(|age| age < BATCH_WINDOW) && self.namespace.is_object_store(path)
     }
 
     /// Turns a just-uploaded version back into a draft.
@@ -218,11 +219,6 @@ impl Vfs {
         Ok(())
     }
 
-    async fn revalidated_status(&self, path: &Path) -> Result<FileStatus> {
-        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        Ok(self.namespace.filesystem().stat(&current_grant(), request).await?.status)
-    }
-
     /// Changes the permissions or modification time of a stored version by copying the file onto
     /// itself.
     async fn set_stored_metadata(
@@ -244,18 +240,18 @@ impl Vfs {
         }
         // In some stores, the copy made by a previous process has changed the version.
         if self.begin_change()
-            && let Ok(found) = self.revalidated_status(path).await
+            && let Ok(found) = self.namespace.revalidated_status(path).await
             && self.defaults.stat(&found, UsePosixMetadata::Yes) == requested
         {
             self.inodes.rebind(number, Inode::File(path.clone(), found));
             return Ok(());
         }
         let _guard = self.files.changes.begin(path.clone());
-        let status = self.revalidate(path, status).await?;
+        let status = self.namespace.revalidate(path, status).await?;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         // Send only the changed values to a store backed by a directory. It keeps permissions and
         // times natively, with more precision than Larder's metadata has.
-        let (permissions, modified) = match self.is_object_store(path) {
+        let (permissions, modified) = match self.namespace.is_object_store(path) {
             true => (
                 Some(requested.permissions).filter(|_| !status.is_link()),
                 Some(requested.modified),

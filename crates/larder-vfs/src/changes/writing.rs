@@ -15,21 +15,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{
-    FileHandle, Grant,
-    message::{CacheOutcome, StatReply, StatRequest},
-};
-use larder_core::{Attribute, Error, ErrorKind, FileStatus, Path, Result, attribute::Lookups};
+use larder_client::{FileHandle, Grant};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
 use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::FallocateFlags;
 
-use super::names::read_only;
 use crate::{
-    attribute::UsePosixMetadata,
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
-    inode::Inode,
+    inodes::{Inode, UsePosixMetadata},
     open_retry::{Pin, is_outdated},
-    refusal::{Refusal, record_refusal},
+    refusal::{Refusal, read_only, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
 };
@@ -103,10 +98,10 @@ impl Vfs {
                     .ok_or_else(|| Error::stale("the draft has ended"));
             }
             drafts.get_retired(path).inspect(|draft| self.release_inode(draft));
-            self.check_write_permission(path).await?;
+            self.write_probe.check(path).await?;
             let start = self.files.changes.settled(path).await;
-            let (mut status, handle) = self.open_current(path).await?;
-            Box::pin(self.complete_attributes(path, &mut status)).await?;
+            let (mut status, handle) = self.namespace.open_current(path).await?;
+            Box::pin(self.namespace.complete_attributes(path, &mut status)).await?;
             self.start_draft(handle, status, start).await
         };
         self.retry_while_stale(attempt).await
@@ -149,38 +144,6 @@ impl Vfs {
         let draft = inserted.ok_or_else(|| Error::stale(format!("{path} has just changed")))?;
         files.share(self, &draft);
         Ok(DraftHold::own(self, draft, OpenMode::Read))
-    }
-
-    /// Revalidates `path`, and returns its current metadata and a handle to that same version.
-    async fn open_current(&self, path: &Path) -> Result<(FileStatus, FileHandle)> {
-        let filesystem = self.namespace.filesystem();
-        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        let StatReply { status, outcome, .. } = filesystem.stat(&current_grant(), request).await?;
-        if outcome == CacheOutcome::StaleIfError {
-            return Err(Error::unavailable(format!(
-                "cannot modify {path} while its store is unreachable"
-            )));
-        }
-        Ok((status.clone(), filesystem.reopen(&current_grant(), path, status)?))
-    }
-
-    /// Adds an object's tags and ACL to `status`, because an upload replaces them too.
-    pub(super) async fn complete_attributes(
-        &self,
-        path: &Path,
-        status: &mut FileStatus,
-    ) -> Result<()> {
-        if !self.is_object_store(path) {
-            return Ok(());
-        }
-        let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
-        let (filesystem, lookups) =
-            (self.namespace.filesystem(), Lookups { tags, acl: true, is_bulk: false });
-        let found = filesystem
-            .look_up_attributes(&current_grant(), path.clone(), Some(status), lookups)
-            .await?;
-        status.attributes.get_or_insert_default().absorb(&found);
-        Ok(())
     }
 
     /// Writes on the current thread, which may block on the staging disk. Returns `None` if the
@@ -308,7 +271,7 @@ impl Vfs {
         }
         if saved.is_ok() && draft.stored() != before {
             self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
-            self.write_permissions.allow(&path);
+            self.write_probe.known.allow(&path);
             self.drafts.as_ref().inspect(|drafts| drafts.reinstate(draft));
         }
         if let Some((of, copy)) = before.zip(draft.stored()).filter(|_| is_copy) {
@@ -333,7 +296,7 @@ impl Vfs {
         // Cache the result for the directory only if the file is new. A denied overwrite may be
         // specific to that object (a lock, lease or hold).
         if draft.stored().is_none() && !saved.as_ref().is_err_and(Error::is_marked_permanent) {
-            self.record_write_result(&path, &saved);
+            self.write_probe.record(&path, &saved);
         }
         match saved {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {

@@ -13,7 +13,7 @@ use larder_core::{Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 
 use super::emptied::is_below;
-use crate::inode::Inode;
+use crate::inodes::Inode;
 
 /// Maximum number of times that are kept although they can't be saved.
 const UNSAVED_MAX: usize = 1 << 16;

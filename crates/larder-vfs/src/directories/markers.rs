@@ -28,7 +28,7 @@ use super::{
     local_times::{LocalTime, Saving, record_key},
     times::Directories,
 };
-use crate::{request::current_grant, small_objects::put_small};
+use crate::{request::current_grant, store::put_small};
 
 /// Delay before a change is saved.
 const SAVE_DELAY: Duration = Duration::from_secs(1);

@@ -32,6 +32,7 @@ use super::{
     emptied::{EmptiedDirectories, is_below},
     local_times::{LocalTimes, Saving},
 };
+use crate::{inodes::Inode, store::Namespace};
 
 /// With more subdirectories in one page, [`TimeSource::Listings`] does not fetch their times.
 pub(crate) const SUBDIRECTORIES_MAX: usize = 100;
@@ -51,6 +52,7 @@ const MARKER_LOCKS: usize = 64;
 /// The directories of all mounts.
 #[derive(Debug)]
 pub(crate) struct Directories {
+    pub(crate) namespace: Arc<Namespace>,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) runtime: runtime::Handle,
     pub(super) local: LocalTimes,
@@ -91,13 +93,14 @@ pub(crate) enum TimeSource {
 
 impl Directories {
     pub(crate) fn new(
-        filesystem: Arc<Filesystem>,
+        namespace: Arc<Namespace>,
         runtime: runtime::Handle,
         journal: &MountJournal,
         mounted: SystemTime,
     ) -> Self {
         Self {
-            filesystem,
+            filesystem: Arc::clone(namespace.filesystem()),
+            namespace,
             runtime,
             local: LocalTimes::new(journal.clone()),
             emptied: EmptiedDirectories::new(journal.clone()),
@@ -120,6 +123,15 @@ impl Directories {
         (local.map_or(time, |local| local.time.max(time)), ttl)
     }
 
+    pub(crate) fn time_source(&self, directory: &Path) -> TimeSource {
+        let is_native = || self.filesystem.kind(&directory.mount) == StoreKind::Directory;
+        if self.namespace.shows_posix(directory) || is_native() {
+            TimeSource::Markers
+        } else {
+            TimeSource::Listings
+        }
+    }
+
     /// Records that a program has listed the parent of `directory`, and may ask for its time.
     pub(crate) fn want(&self, directory: &Path) {
         self.put(
@@ -128,8 +140,10 @@ impl Directories {
         );
     }
 
-    /// Gets the time of `directory` from the store, and caches it for `ttl`.
-    pub(crate) async fn refresh(&self, directory: &Path, source: TimeSource, ttl: Duration) {
+    /// Gets the time of `directory` from the store, and caches it.
+    pub(crate) async fn refresh(&self, directory: &Path) {
+        let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
+        let source = self.time_source(directory);
         let (clock, cached) = (self.filesystem.clock(), self.cached(directory));
         let expiry = |ttl: Duration| clock.elapsed() + ttl.max(TTL_MIN);
         if source == TimeSource::Listings && !cached.is_wanted {

@@ -4,7 +4,8 @@
 //! A stored version that is open for reading is an `open_file`, and `open_files` manages all of
 //! them: `io_modes` for passthrough, `small_files` in memory, `readers` while their version is
 //! replaced, and `reopen` after a restart. `faults` declines the read-around of page faults.
-//! Every other handle is a `draft_handle`.
+//! Every other handle is a `draft_handle`, and `open_links` has the names that were linked to
+//! those.
 
 mod draft_handle;
 mod draft_hold;
@@ -12,6 +13,7 @@ mod faults;
 mod io_modes;
 mod open_file;
 mod open_files;
+mod open_links;
 mod pending_changes;
 mod read_permits;
 mod readers;
@@ -24,6 +26,7 @@ pub(crate) use draft_hold::{DraftCloser, DraftHold};
 pub(crate) use faults::ReadDecision;
 pub(crate) use open_file::OpenFile;
 pub(crate) use open_files::{OpenFiles, PendingOpen};
+pub(crate) use open_links::{OpenLink, OpenLinks};
 pub(crate) use pending_changes::ChangeCount;
 pub use read_permits::WAITING_READS_MAX;
 pub(crate) use small_files::has_small_base;

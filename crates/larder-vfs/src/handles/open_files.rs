@@ -19,7 +19,7 @@ use super::{
     table::OpenTable,
 };
 use crate::{
-    inode_table::InodeTable,
+    inodes::InodeTable,
     kernel::Kernel,
     request::{Callers, Request},
 };

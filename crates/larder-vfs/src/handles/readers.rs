@@ -19,7 +19,7 @@ use super::{
     open_files::{OpenFiles, PendingOpen},
     pending_changes::{ChangeCount, ChangeGuard},
 };
-use crate::inode_table::Link;
+use crate::inodes::Link;
 
 /// Maximum size of a file that is downloaded for its readers.
 const DOWNLOADED_MAX: u64 = 256 << 20;

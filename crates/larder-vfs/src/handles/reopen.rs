@@ -19,7 +19,10 @@ use super::{
     open_file::{FileRecord, OpenFile},
     open_files::OpenFiles,
 };
-use crate::{inode::Inode, inode_table::Link, refusal::unmounted};
+use crate::{
+    inodes::{Inode, Link},
+    refusal::unmounted,
+};
 
 impl OpenFiles {
     pub(crate) fn restore(&self, records: &mut Records) -> Result<()> {

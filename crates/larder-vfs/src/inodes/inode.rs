@@ -4,8 +4,10 @@
 use std::{collections::HashMap, sync::Arc};
 
 use larder_client::directory;
-use larder_core::{Attributes, Error, FileId, FileStatus, Key, Path, UnixMillis};
+use larder_core::{Attributes, Error, FileId, FileStatus, Key, Path, Result, UnixMillis};
 use larder_staging::{Draft, mount_journal::JournalField};
+
+use crate::refusal::too_long;
 
 /// The inode number of the root, fixed by the FUSE protocol.
 pub const ROOT: u64 = 1;
@@ -121,4 +123,9 @@ pub(crate) fn parent_directory(path: &Path) -> Option<Path> {
         .ok()
         .filter(|_| !key.is_empty())
         .map(|it| Path::new(path.mount.clone(), it))
+}
+
+pub(crate) fn child_path(directory: &Path, name: &str) -> Result<Path> {
+    let key = Key::new(&format!("{}{name}", directory.key)).map_err(|_| too_long())?;
+    Ok(Path::new(directory.mount.clone(), key))
 }

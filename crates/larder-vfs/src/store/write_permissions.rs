@@ -12,7 +12,7 @@ use std::{
 
 use larder_core::{MountName, Path};
 
-use crate::inode::parent_directory;
+use crate::inodes::parent_directory;
 
 /// How long a denial is cached.
 const DENIAL_TTL: Duration = Duration::from_secs(30);

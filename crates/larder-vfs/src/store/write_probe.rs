@@ -12,50 +12,65 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
-use larder_client::write::{Effect, ForwardReply, ForwardRequest};
+use larder_client::{
+    Filesystem,
+    write::{Effect, ForwardReply, ForwardRequest},
+};
 use larder_core::{Error, ErrorKind, Path, Result};
 use larder_xml::Element;
 
-use crate::{request::current_grant, vfs::Vfs};
+use super::write_permissions::WritePermissionCache;
+use crate::request::current_grant;
 
 /// How long an open waits for the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum size of a `CreateMultipartUpload` response.
 const RESPONSE_MAX: usize = 64 << 10;
 
-impl Vfs {
+/// Finds out where the stores allow writes.
+#[derive(Debug)]
+pub(crate) struct WriteProbe {
+    filesystem: Arc<Filesystem>,
+    pub(crate) known: WritePermissionCache,
+}
+
+impl WriteProbe {
+    pub(crate) fn new(filesystem: Arc<Filesystem>) -> Arc<Self> {
+        Arc::new(Self { filesystem, known: WritePermissionCache::default() })
+    }
+
     /// Checks that the store allows writing `file`.
     ///
     /// # Errors
     /// `Denied` if the store would reject the upload.
-    pub(super) async fn check_write_permission(self: &Arc<Self>, file: &Path) -> Result<()> {
-        let now = self.namespace.filesystem().clock().elapsed();
-        if self.write_permissions.is_denied(file, now) {
+    pub(crate) async fn check(self: &Arc<Self>, file: &Path) -> Result<()> {
+        let now = self.filesystem.clock().elapsed();
+        if self.known.is_denied(file, now) {
             return Err(denied(file));
         }
-        if self.write_permissions.is_probed(&file.mount) {
+        if self.known.is_probed(&file.mount) {
             return Ok(());
         }
-        let (vfs, probed) = (Arc::clone(self), file.clone());
-        let probe = tokio::spawn(async move { vfs.probe_upload(&probed).await });
+        let (this, probed) = (Arc::clone(self), file.clone());
+        let probe = tokio::spawn(async move { this.probe_upload(&probed).await });
         let response = tokio::select! {
             response = probe => response.ok(),
-            () = self.namespace.filesystem().clock().sleep(PROBE_TIMEOUT) => None,
+            () = self.filesystem.clock().sleep(PROBE_TIMEOUT) => None,
         };
         // Any other failure is left for the actual upload to report.
         if matches!(response, Some(Ok(StatusCode::FORBIDDEN))) {
-            self.write_permissions.deny(file, now);
+            self.known.deny(file, now);
             return Err(denied(file));
         }
-        self.write_permissions.mark_probed(&file.mount);
+        self.known.mark_probed(&file.mount);
         Ok(())
     }
 
     /// Caches a denial if `outcome` shows that the store rejected a write to `file`.
-    pub(crate) fn record_write_result(&self, file: &Path, outcome: &Result<()>) {
+    pub(crate) fn record(&self, file: &Path, outcome: &Result<()>) {
         if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
-            let now = self.namespace.filesystem().clock().elapsed();
-            self.write_permissions.deny(file, now);
+            let now = self.filesystem.clock().elapsed();
+            self.known.deny(file, now);
         }
     }
 
@@ -65,11 +80,11 @@ impl Vfs {
             self.forward(file, Method::POST, vec![("uploads".into(), String::new())]).await?;
         let status = reply.status;
         if let Some(upload) = parse_upload_id(reply).await {
-            let (vfs, file) = (Arc::clone(self), file.clone());
+            let (this, file) = (Arc::clone(self), file.clone());
             // Abort in the background, because some stores take seconds.
             tokio::spawn(async move {
                 let query = vec![("uploadId".into(), upload)];
-                if let Err(error) = vfs.forward(&file, Method::DELETE, query).await {
+                if let Err(error) = this.forward(&file, Method::DELETE, query).await {
                     tracing::debug!(
                         %file,
                         %error,
@@ -87,7 +102,7 @@ impl Vfs {
         method: Method,
         query: Vec<(String, String)>,
     ) -> Result<ForwardReply> {
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.filesystem;
         let prefix = filesystem.mount(&file.mount)?.bucket.map(|bucket| bucket.prefix);
         let request = ForwardRequest {
             mount: file.mount.clone(),

@@ -17,11 +17,10 @@ use std::{
 };
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
-use larder_core::{Error, ErrorKind, FileStatus, Freshness, MountName, Path, Result};
+use larder_core::{Error, ErrorKind, FileStatus, Freshness, MountName, Path, Result, StoreKind};
 
 use crate::{
-    attribute::{MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
-    inode::Inode,
+    inodes::{Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
     request::current_grant,
 };
 
@@ -39,17 +38,41 @@ pub(crate) struct ResolvedEntry {
 /// Larder's namespace as a tree of inodes.
 #[derive(Debug)]
 pub(crate) struct Namespace {
-    filesystem: Arc<Filesystem>,
+    pub(super) filesystem: Arc<Filesystem>,
+    /// Whether there is a staging directory, without which no mount is writable.
+    can_write: bool,
+    /// Whether read-only mounts also show symlinks, permissions and times.
+    always_show_posix: bool,
     disputed: Mutex<HashSet<Path>>,
 }
 
 impl Namespace {
-    pub(crate) fn new(filesystem: Arc<Filesystem>) -> Self {
-        Self { filesystem, disputed: Mutex::default() }
+    pub(crate) fn new(
+        filesystem: Arc<Filesystem>,
+        can_write: bool,
+        always_show_posix: bool,
+    ) -> Self {
+        Self { filesystem, can_write, always_show_posix, disputed: Mutex::default() }
     }
 
     pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {
         &self.filesystem
+    }
+
+    /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.
+    pub(crate) fn is_writable(&self, path: &Path) -> bool {
+        self.can_write && self.filesystem.is_writable(&path.mount)
+    }
+
+    /// Returns whether the mount of `path` shows symlinks, permissions and times.
+    pub(crate) fn shows_posix(&self, path: &Path) -> bool {
+        self.always_show_posix || self.is_writable(path)
+    }
+
+    /// Returns whether `path` is in an object store or snapshot, which has no native directory
+    /// entries.
+    pub(crate) fn is_object_store(&self, path: &Path) -> bool {
+        matches!(self.filesystem.kind(&path.mount), StoreKind::Objects | StoreKind::Snapshot)
     }
 
     /// Looks up `name` in `parent`.

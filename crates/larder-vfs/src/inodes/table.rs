@@ -36,7 +36,7 @@ use larder_staging::{
     mount_journal::{JournalField, MountJournal, Record, RecordKind, Records, Slot},
 };
 
-use crate::inode::{Inode, ROOT, RestoredDrafts};
+use super::inode::{Inode, ROOT, RestoredDrafts};
 
 /// Number of shards. Large enough that pruning one shard is too quick to need its own thread.
 const SHARDS: usize = 1024;

@@ -9,7 +9,7 @@ use std::{
 use larder_core::{FileStatus, PosixMetadata};
 use larder_staging::StatFields;
 
-use crate::inode::Inode;
+use super::inode::Inode;
 
 /// Maximum time for which the kernel caches a name, except for immutable files.
 pub(crate) const ENTRY_TTL_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,16 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Inodes: what a number refers to, the `table` of those that the kernel knows, and their
+//! attributes.
+
+mod attribute;
+mod inode;
+mod table;
+
+pub(crate) use attribute::{
+    AttributeDefaults, DRAFT_TTL, IMMUTABLE_TTL, MOUNT_TTL, UsePosixMetadata,
+    WRITABLE_DIRECTORY_TTL, entry_ttl,
+};
+pub use attribute::{Entry, InodeKind, Stat};
+pub use inode::ROOT;
+pub(crate) use inode::{Inode, RestoredDrafts, abandoned, child_path, parent_directory};
+pub(crate) use table::{InodeReference, InodeTable, Link};

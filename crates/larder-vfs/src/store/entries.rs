@@ -1,0 +1,139 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Symlinks and native renames. A store backed by a directory has both. An object store represents
+//! a symlink as an object, which its listing does not tell from a file.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Precondition};
+use larder_core::{
+    Key, Path, Result, StoreKind,
+    link::{EntryOperation, SymlinkEntry},
+    tree::{Symlinks, TreeRequest, TreeStart},
+};
+
+use super::namespace::{Namespace, ResolvedEntry};
+use crate::{
+    inodes::{Inode, child_path},
+    request::current_grant,
+};
+
+/// Maximum size of an object that is checked for being a symlink during a listing. Programs trust
+/// the file types in a listing, but object stores do not report types, so each small object is
+/// checked individually. A larger symlink is listed as a file, but `stat` reports it as a link.
+const LISTED_TARGET_MAX: u64 = 255;
+/// Concurrency and overall timeout of the symlink checks for one page.
+const CONCURRENCY: usize = 64;
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Namespace {
+    /// Performs an operation on a native directory entry, and returns the symlink at `path`
+    /// afterwards, if any.
+    pub(crate) async fn entry_operation(
+        &self,
+        path: &Path,
+        call: EntryOperation,
+    ) -> Result<Option<SymlinkEntry>> {
+        Ok(self.filesystem.writer().by_name(&current_grant(), path.clone(), call).await?.pop())
+    }
+
+    /// Returns the native symlink at `path`, if any. Errors are ignored, because the next call
+    /// reports them.
+    pub(crate) async fn native_symlink(&self, path: &Path) -> Option<SymlinkEntry> {
+        if self.is_object_store(path) {
+            None
+        } else {
+            self.entry_operation(path, EntryOperation::ReadLink).await.ok()?
+        }
+    }
+
+    /// Resolves `name` without following a symlink.
+    pub(crate) async fn resolve_nofollow(
+        &self,
+        directory: &Path,
+        name: &str,
+    ) -> Result<ResolvedEntry> {
+        let path = child_path(directory, name)?;
+        let Some(link) = self.native_symlink(&path).await else {
+            return self.resolve(&Inode::Directory(directory.clone()), name).await;
+        };
+        Ok(ResolvedEntry { inode: Inode::File(path, link.status), ttl: Duration::ZERO })
+    }
+
+    /// Returns the native symlinks in `directory`, with their names.
+    pub(crate) async fn links_in(&self, directory: &Path) -> Vec<(String, Inode)> {
+        if !self.shows_posix(directory) || self.is_object_store(directory) {
+            return Vec::new();
+        }
+        let links = self
+            .filesystem
+            .writer()
+            .by_name(&current_grant(), directory.clone(), EntryOperation::ListLinks)
+            .await;
+        let named =
+            links.unwrap_or_default().into_iter().map(|SymlinkEntry { key, status, .. }| {
+                let name = key.as_str()[directory.key.as_str().len()..].to_owned();
+                (name, Inode::File(Path::new(directory.mount.clone(), key), status))
+            });
+        named.collect()
+    }
+
+    /// Returns `page` with the objects that represent symlinks marked as such.
+    pub(crate) async fn detect_symlinks(
+        &self,
+        directory: &Path,
+        mut page: DirectoryPage,
+    ) -> DirectoryPage {
+        if !self.shows_posix(directory) || !self.is_object_store(directory) {
+            return page;
+        }
+        let (filesystem, larder) = (&self.filesystem, &Caller::larder());
+        let detection =
+            stream::iter(&mut page.entries).for_each_concurrent(CONCURRENCY, |entry| async move {
+                if let Node::File(status) = &mut entry.node
+                    && (1..=LISTED_TARGET_MAX).contains(&status.length)
+                    && let Ok(path) = child_path(directory, &entry.name)
+                    && let Ok(reply) =
+                        filesystem.stat(larder, StatRequest::with_user_metadata(path)).await
+                    && reply.status.is_link()
+                {
+                    *status = reply.status;
+                }
+            });
+        // On timeout, return the names anyway, without exact types.
+        let _ = tokio::time::timeout(DETECTION_TIMEOUT, detection).await;
+        page
+    }
+
+    /// Returns whether there is a native symlink below `directory`. Also returns `true` if part of
+    /// the tree cannot be listed, since it could contain one.
+    pub(crate) async fn contains_symlink(&self, directory: &Path) -> Result<bool> {
+        let filesystem = &self.filesystem;
+        if filesystem.kind(&directory.mount) != StoreKind::Directory {
+            return Ok(false);
+        }
+        let mut start = TreeStart::Beginning;
+        loop {
+            let (prefix, skip) = (directory.key.to_string(), Arc::new(|_: &str| false));
+            let request = TreeRequest { prefix, start, symlinks: Symlinks::Keep, skip };
+            let page = filesystem.list_tree(&Caller::larder(), &directory.mount, request).await?;
+            if !page.omitted.is_empty() || page.entries.iter().any(|(_, it)| it.is_link()) {
+                return Ok(true);
+            }
+            let Some(token) = page.next else { return Ok(false) };
+            start = TreeStart::Token(token);
+        }
+    }
+
+    /// Renames an entry with the store's native rename. Returns the new entry if it is a symlink.
+    pub(crate) async fn rename_native(
+        &self,
+        from: &Path,
+        to: &Path,
+        only_if: Option<&Precondition>,
+    ) -> Result<Option<SymlinkEntry>> {
+        let bare = |path: &Path| Key::new(path.key.as_str().trim_end_matches('/'));
+        let call = EntryOperation::Rename { from: bare(from)?, replaces: only_if.is_none() };
+        self.entry_operation(&Path::new(to.mount.clone(), bare(to)?), call).await
+    }
+}

@@ -1,0 +1,134 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Prefetches permissions and times during directory scans.
+//!
+//! Listings do not include them, so the first `stat` of each entry costs a request. `ls -l` visits
+//! files sequentially: after a few in order, the following files are fetched concurrently.
+
+use std::{pin::pin, sync::Arc};
+
+use futures::{StreamExt, poll, stream};
+use larder_client::{
+    Caller, Filesystem,
+    message::{CacheOutcome, ListRequest, ListStart, StatReply, StatRequest},
+};
+use larder_core::{Key, Path, Predictor, Result};
+
+use super::{namespace::ResolvedEntry, scan_detector::ScanDetector};
+use crate::{
+    directories::Directories,
+    inodes::{Inode, parent_directory},
+    request::current_grant,
+};
+
+/// Number of files per prefetch.
+const PREFETCH_FILES: u32 = 128;
+/// Maximum concurrent requests for one scan.
+const CONCURRENCY: usize = 32;
+/// The bytes that a file's metadata counts as: about the size of the store's response.
+const ENTRY_BYTES: u64 = 1 << 10;
+
+/// Fetches what listings lack.
+#[derive(Debug)]
+pub(crate) struct MetadataPrefetcher {
+    filesystem: Arc<Filesystem>,
+    directories: Arc<Directories>,
+    scan_detector: ScanDetector,
+}
+
+impl MetadataPrefetcher {
+    pub(crate) fn new(filesystem: Arc<Filesystem>, directories: Arc<Directories>) -> Arc<Self> {
+        Arc::new(Self { filesystem, directories, scan_detector: ScanDetector::default() })
+    }
+
+    /// Fetches a file's permissions and modification time, which listings do not include.
+    pub(crate) async fn fill_metadata(
+        self: &Arc<Self>,
+        directory: &Path,
+        name: &str,
+        resolved: ResolvedEntry,
+    ) -> Result<ResolvedEntry> {
+        let Inode::File(path, status) = &resolved.inode else { return Ok(resolved) };
+        let filesystem = &self.filesystem;
+        if self.scan_detector.record_read(path) {
+            filesystem.metrics().prefetch.record_read(Predictor::Metadata, ENTRY_BYTES);
+        }
+        if status.attributes.is_some() {
+            return Ok(resolved);
+        }
+        let StatReply { status, outcome, .. } =
+            filesystem.stat_looked_up(&current_grant(), path).await?;
+        match outcome {
+            CacheOutcome::Hit => {}
+            // The next files get their metadata with their content.
+            _ if filesystem.expects_open(path) => self.scan_detector.reset(),
+            _ => self.prefetch_metadata(directory, name),
+        }
+        Ok(ResolvedEntry { inode: Inode::File(path.clone(), status), ..resolved })
+    }
+
+    /// Gets the time of a directory from the store, unless a valid one is known.
+    pub(crate) async fn refresh_time(self: &Arc<Self>, directory: &Path) {
+        if !self.directories.time(directory).1.is_zero() {
+            return;
+        }
+        let mut refresh = pin!(self.directories.refresh(directory));
+        if poll!(&mut refresh).is_pending() {
+            if let Some(parent) = parent_directory(directory)
+                && self.directories.namespace.shows_posix(&parent)
+            {
+                self.prefetch_metadata(
+                    &parent,
+                    &directory.key.as_str()[parent.key.as_str().len()..],
+                );
+            }
+            refresh.await;
+        }
+    }
+
+    /// Records a metadata cache miss for `name` in `directory`, and prefetches the following files
+    /// if a scan is detected.
+    fn prefetch_metadata(self: &Arc<Self>, directory: &Path, name: &str) {
+        let scheduler = &self.filesystem.metrics().prefetch;
+        let Some(permit) = scheduler.try_admit(Predictor::Metadata) else { return };
+        if !self.scan_detector.record_miss(directory, name) {
+            return;
+        }
+        let request = ListRequest {
+            max: PREFETCH_FILES,
+            ..ListRequest::for_directory(
+                directory,
+                ListStart::After(format!("{}{name}", directory.key)),
+            )
+        };
+        let (this, directory) = (Arc::clone(self), directory.clone());
+        permit.spawn(&tokio::runtime::Handle::current(), async move {
+            let (filesystem, larder) = (&this.filesystem, Caller::larder());
+            // If this fails, each file's metadata is simply fetched on demand.
+            let listed = filesystem.list(&larder, request).await;
+            let last = listed.as_ref().ok().and_then(|reply| reply.page.last());
+            let last = last.map_or("", |last| &last[directory.key.as_str().len()..]);
+            this.scan_detector.record_prefetch(&directory, last);
+            let Ok(reply) = listed else { return };
+            let paths = reply.page.entries.iter().map(|entry| entry.key.clone());
+            let stats = paths.map(|key| {
+                let path = Path::new(directory.mount.clone(), key);
+                if this.scan_detector.record_unread(&path) {
+                    filesystem.metrics().prefetch.record_fetch(Predictor::Metadata, ENTRY_BYTES);
+                }
+                filesystem.stat(&larder, StatRequest::with_user_metadata(path))
+            });
+            let stats: Vec<_> = stats.collect();
+            stream::iter(stats).buffer_unordered(CONCURRENCY).for_each(|_| async {}).await;
+            let (this, mount) = (&this, &directory.mount);
+            let times = stream::iter(reply.page.prefixes.clone()).for_each_concurrent(
+                CONCURRENCY,
+                |prefix| async move {
+                    if let Ok(key) = Key::new(&prefix) {
+                        this.directories.refresh(&Path::new(mount.clone(), key)).await;
+                    }
+                },
+            );
+            times.await;
+        });
+    }
+}

@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Asks the store for the current version of a file, before a change that depends on it.
+
+use larder_client::{
+    Caller, FileHandle,
+    message::{CacheOutcome, StatReply, StatRequest},
+    write::CopyRequest,
+};
+use larder_core::{
+    Attribute, Error, ErrorKind, FileStatus, Path, Result, Version, attribute::Lookups,
+};
+use larder_staging::name_conflict;
+
+use super::namespace::Namespace;
+use crate::request::current_grant;
+
+impl Namespace {
+    /// Revalidates `path`, and returns its current metadata and a handle to that same version.
+    pub(crate) async fn open_current(&self, path: &Path) -> Result<(FileStatus, FileHandle)> {
+        let filesystem = &self.filesystem;
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        let StatReply { status, outcome, .. } = filesystem.stat(&current_grant(), request).await?;
+        if outcome == CacheOutcome::StaleIfError {
+            return Err(Error::unavailable(format!(
+                "cannot modify {path} while its store is unreachable"
+            )));
+        }
+        Ok((status.clone(), filesystem.reopen(&current_grant(), path, status)?))
+    }
+
+    /// Adds an object's tags and ACL to `status`, because an upload replaces them too.
+    pub(crate) async fn complete_attributes(
+        &self,
+        path: &Path,
+        status: &mut FileStatus,
+    ) -> Result<()> {
+        if !self.is_object_store(path) {
+            return Ok(());
+        }
+        let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
+        let (filesystem, lookups) = (&self.filesystem, Lookups { tags, acl: true, is_bulk: false });
+        let found = filesystem
+            .look_up_attributes(&current_grant(), path.clone(), Some(status), lookups)
+            .await?;
+        status.attributes.get_or_insert_default().absorb(&found);
+        Ok(())
+    }
+
+    pub(crate) async fn revalidated_status(&self, path: &Path) -> Result<FileStatus> {
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        Ok(self.filesystem.stat(&current_grant(), request).await?.status)
+    }
+
+    /// Checks with the store that `file` does not exist.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if it does.
+    pub(crate) async fn check_absent(&self, file: &Path) -> Result<()> {
+        let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
+        match self.filesystem.stat(&current_grant(), request).await {
+            Ok(_) => Err(name_conflict(file)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the version at `path` that a renamed draft will replace when it is saved, if known.
+    pub(crate) async fn replaced_version(&self, path: &Path) -> Option<Version> {
+        let found = self.filesystem.stat(&current_grant(), StatRequest::new(path.clone())).await;
+        found.ok().map(|reply| reply.status.version)
+    }
+
+    /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
+    /// contain different data than the kernel has cached.
+    ///
+    /// # Errors
+    /// `Stale` if the store has another version. The kernel then repeats the lookup.
+    pub(crate) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
+        self.check_version(StatRequest { now: true, ..StatRequest::new(path.clone()) }, status)
+            .await
+    }
+
+    pub(crate) async fn check_version(
+        &self,
+        request: StatRequest,
+        status: &FileStatus,
+    ) -> Result<FileStatus> {
+        let path = request.path.clone();
+        let now = self.filesystem.stat(&current_grant(), request).await?.status;
+        if now.version == status.version {
+            return Ok(now);
+        }
+        Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
+    }
+
+    pub(crate) async fn copy_file(&self, request: CopyRequest) -> Result<FileStatus> {
+        self.filesystem.copy_as(&current_grant(), request.from.mount.clone(), request).await
+    }
+
+    /// Asks the store whether another writer has replaced or removed the version `saved`.
+    pub(crate) async fn is_superseded(&self, path: &Path, saved: &FileStatus) -> Result<bool> {
+        self.is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, saved).await
+    }
+
+    pub(crate) async fn is_replaced(
+        &self,
+        request: StatRequest,
+        saved: &FileStatus,
+    ) -> Result<bool> {
+        let is_object = self.is_object_store(&request.path);
+        match self.filesystem.stat(&Caller::larder(), request).await {
+            Ok(found) if found.outcome == CacheOutcome::StaleIfError => {
+                Err(Error::unavailable("cannot modify a file while its store is unreachable"))
+            }
+            Ok(found) if is_object => Ok(found.status.version != saved.version),
+            // In a directory, a new mode or link changes the version too.
+            Ok(found) => {
+                Ok((found.status.length, found.status.modified) != (saved.length, saved.modified))
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+}
