@@ -68,7 +68,8 @@ impl Draft {
         Ok(Some(()))
     }
 
-    /// Switches the draft's data source to `staged`, and resizes it to `length` if given.
+    /// Switches the draft's data source to `staged`, and resizes it to `length` if given. If
+    /// the draft has ended or was staged by another download, removes `staged` instead.
     pub(crate) fn switch_to_staged(
         &self,
         staged: &Arc<StagedFile>,
@@ -76,6 +77,10 @@ impl Draft {
         now: SystemTime,
     ) -> Result<()> {
         let mut state = self.lock();
+        if state.phase.is_retired() || matches!(state.source, DataSource::Staged(_)) {
+            staged.remove();
+            return Ok(());
+        }
         let before = std::mem::replace(&mut state.source, DataSource::Staged(Arc::clone(staged)));
         let resized = match length {
             Some(length) => self.resize(&mut state, length, now).map(drop),
@@ -161,7 +166,7 @@ impl Draft {
             && let Err(error) = staged.put_record(&self.record(state, completeness))
         {
             let path = &state.path;
-            tracing::warn!(%path, %error, "failed to update a record; a crash may keep the file aside");
+            tracing::warn!(%path, %error, "failed to update the record of a written file");
         }
     }
 

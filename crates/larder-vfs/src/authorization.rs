@@ -228,8 +228,8 @@ impl Vfs {
         self.link_permissions(path).try_for_each(|it| self.filesystem().reauthorize(grant, &it))
     }
 
-    /// Authorizes an open. Read-only opens of stored versions are checked later, by the file
-    /// system's `open`.
+    /// Authorizes the open of a draft, or of a file for writing. Reading a stored version is
+    /// checked by the file system's `open`.
     pub(crate) fn authorize_open(
         &self,
         request: Request,
@@ -237,9 +237,6 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<Grant> {
         let mask = match flags & OFlags::ACCMODE {
-            OFlags::RDONLY if matches!(*self.inode(number)?, Inode::File(..)) => {
-                return Ok(self.callers.grant(request.user));
-            }
             OFlags::RDONLY => Access::READ_OK,
             OFlags::WRONLY => Access::WRITE_OK,
             _ => Access::READ_OK | Access::WRITE_OK,

@@ -50,7 +50,11 @@ impl Vfs {
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
             _ if is_open => {}
-            Inode::Draft(draft) if draft.is_abandoned() => return Err(abandoned()),
+            Inode::Draft(draft)
+                if draft.is_abandoned() && self.namespace.is_immutable(&draft.path()) =>
+            {
+                return Err(abandoned());
+            }
             Inode::File(path, _) | Inode::Directory(path)
                 if link == Link::Relocated
                     || self.namespace.filesystem().mount(&path.mount).is_err() =>

@@ -123,13 +123,14 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<Opened> {
         let pin = self.finish_retry(request, number);
-        let grant = self.authorize_open(request, number, flags)?;
         if !is_read_only(flags) {
+            let grant = self.authorize_open(request, number, flags)?;
             let draft = Box::pin(with_grant(grant.clone(), self.draft_of(number, pin))).await?;
             let handle = self.open_draft(&draft, OpenMode::Write, request, grant)?;
             return Ok(opened_draft(handle, OpenMode::Write, self.keeps_cache(number)));
         }
         if let Inode::Draft(draft) = &*self.inode(number)? {
+            let grant = self.authorize_open(request, number, flags)?;
             if let Some(draft) = Box::pin(self.hold_to_read(draft)).await? {
                 let handle = self.open_draft(&draft, OpenMode::Read, request, grant)?;
                 return Ok(opened_draft(handle, OpenMode::Read, self.keeps_cache(number)));

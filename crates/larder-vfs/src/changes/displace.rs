@@ -21,10 +21,14 @@ impl Vfs {
     pub(super) async fn current_draft(&self, drafts: &Drafts, path: &Path) -> Option<Arc<Draft>> {
         let draft = drafts.get(path)?;
         let Some(saved) = draft.saved_version() else { return Some(draft) };
-        let request = StatRequest::new(path.clone());
+        let check = self.namespace.is_replaced(
+            StatRequest::new(path.clone()),
+            &saved,
+            draft.has_no_writer(),
+        );
         let is_replaced = tokio::select! {
             biased;
-            found = Box::pin(self.namespace.is_replaced(request, &saved)) => found.unwrap_or(false),
+            found = Box::pin(check) => found.unwrap_or(false),
             () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => false,
         };
         if is_replaced && let Ok(_idle) = draft.operation_lock.try_lock() {
@@ -42,7 +46,7 @@ impl Vfs {
     ) -> Result<Option<Arc<Draft>>> {
         if let Some(draft) = drafts.get(path).filter(|draft| !draft.is_active())
             && let Some(saved) = draft.saved_version()
-            && self.namespace.is_superseded(path, &saved).await?
+            && self.namespace.is_superseded(path, &saved, true).await?
         {
             let _idle = draft.operation_lock.lock().await;
             displace_if_at(drafts, &draft, path, saved);

@@ -7,7 +7,7 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, pin::pin, sync::Arc};
 
 use futures::TryStreamExt;
 use larder_client::{ReadOptions, write::Precondition};
-use larder_core::{Error, Path, PosixMetadata, Result, link::EntryOperation};
+use larder_core::{Error, FileStatus, Path, PosixMetadata, Result, link::EntryOperation};
 use larder_staging::SaveTrigger;
 
 use super::object_links::refused;
@@ -122,8 +122,9 @@ impl Vfs {
                     self.save(draft, SaveTrigger::Program).await?;
                 }
                 self.namespace
-                    .entry_operation(&location.file, EntryOperation::HardLink(from.key))
+                    .entry_operation(&location.file, EntryOperation::HardLink(from.key.clone()))
                     .await?;
+                self.keep_inode_after_link(number, &from).await;
                 Ok(self.lookup_writable(name).await?.inode)
             };
             self.create_once(name, Box::pin(creation)).await?
@@ -131,6 +132,22 @@ impl Vfs {
         self.touch_ctime(number);
         self.directories.on_added(&location.directory);
         Ok(inode)
+    }
+
+    /// Gives the inode `number` the version that a native link has changed its file to.
+    async fn keep_inode_after_link(&self, number: u64, path: &Path) {
+        let Ok(now) = self.namespace.revalidated_status(path).await else { return };
+        let is_same = |it: &FileStatus| (it.length, it.modified) == (now.length, now.modified);
+        if let Some(Inode::Draft(draft)) = self.inodes.get(number).as_deref() {
+            let _lock = draft.operation_lock.lock().await;
+            if draft.path() == *path && draft.copy_source().is_some_and(|it| is_same(&it.0)) {
+                draft.rename(&current_grant(), path.clone(), Some(now), None);
+            }
+            return;
+        }
+        let is_expected =
+            |it: &Inode| matches!(it, Inode::File(at, old) if at == path && is_same(old));
+        self.inodes.rebind_if(number, Inode::File(path.clone(), now.clone()), is_expected);
     }
 }
 

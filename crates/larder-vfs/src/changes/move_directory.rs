@@ -8,7 +8,9 @@ use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, FileStatus, Key, Path, Result};
 use larder_staging::{CopiedFile, DirectoryRename, Draft, Drafts, SaveTrigger, name_conflict};
 
-use crate::{directories::first_two, inodes::Inode, request::current_grant, vfs::Vfs};
+use crate::{
+    directories::first_two, handles::DraftHold, inodes::Inode, request::current_grant, vfs::Vfs,
+};
 
 /// Maximum number of drafts whose permissions and times are saved concurrently.
 const CONCURRENCY: usize = 16;
@@ -77,50 +79,65 @@ impl Vfs {
 
     /// Moves the drafts and inodes below the old directory to their copies.
     pub(super) async fn switch_to_copies(
-        &self,
+        self: &Arc<Self>,
         rename: &DirectoryRename,
         copied: &HashMap<Key, CopiedFile>,
     ) -> Result<()> {
         let drafts = self.drafts_of(&rename.from)?;
-        for (path, draft) in drafts.below(&rename.from) {
-            let _lock = draft.operation_lock.lock().await;
-            let to = rename.new_path(&path)?;
-            let own = draft.copy_source().map(|(status, _)| status);
-            let stored = match (copied.get(&path.key), own) {
-                (Some(copy), None) => Some(copy.status.clone()),
-                (Some(copy), Some(own)) if own.version == copy.source_version => {
-                    Some(copy.status.clone())
-                }
-                (_, Some(own)) if self.namespace.is_superseded(&path, &own).await? => Some(own),
-                // Uploaded after the directory was copied, so copy the new version too.
-                (_, Some(_)) => Some(
-                    self.namespace.filesystem().copy_to(&current_grant(), path, to.clone()).await?,
-                ),
-                (None, None) => None,
-            };
-            move_draft(drafts, &draft, to, stored);
+        // Until the inodes have their new paths, programs start more drafts at the old ones.
+        loop {
+            for draft in self.hold_drafts_below(&rename.from)? {
+                let _lock = draft.operation_lock.lock().await;
+                let path = draft.path();
+                let stored = match (copied.get(&path.key), draft.copy_source().map(|it| it.0)) {
+                    (Some(copy), own)
+                        if own.as_ref().is_none_or(|it| it.version == copy.source_version) =>
+                    {
+                        Some(copy.status.clone())
+                    }
+                    (_, Some(own)) if self.namespace.is_superseded(&path, &own, false).await? => {
+                        Some(own)
+                    }
+                    // Uploaded after the directory was copied, so copy the new version too.
+                    (_, Some(_)) => {
+                        let (filesystem, to) =
+                            (self.namespace.filesystem(), rename.new_path(&path)?);
+                        Some(filesystem.copy_to(&current_grant(), path, to).await?)
+                    }
+                    (_, None) => None,
+                };
+                move_draft(drafts, &draft, rename, stored)?;
+            }
+            self.rebind_all(rename, copied);
+            if drafts.below(&rename.from).is_empty() {
+                return Ok(());
+            }
         }
-        self.rebind_all(rename, copied);
-        Ok(())
     }
 
     /// Renames a directory with `renaming`, a native rename. Its files keep their versions.
     pub(super) async fn move_native(
-        &self,
+        self: &Arc<Self>,
         rename: &DirectoryRename,
         renaming: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let drafts = self.drafts_of(&rename.from)?;
-        let (below, mut locks) = (drafts.below(&rename.from), Vec::new());
-        for (path, draft) in &below {
-            locks.push((rename.new_path(path)?, draft, draft.operation_lock.lock().await));
+        let (below, mut locks) = (self.hold_drafts_below(&rename.from)?, Vec::new());
+        for draft in &below {
+            rename.new_path(&draft.path())?;
+            locks.push(draft.operation_lock.lock().await);
         }
         renaming.await?;
-        self.rebind_all(rename, &HashMap::new());
-        for (to, draft, _lock) in locks {
-            move_draft(drafts, draft, to, draft.copy_source().map(|(status, _)| status));
+        for draft in &below {
+            move_draft(drafts, draft, rename, draft.copy_source().map(|(status, _)| status))?;
         }
-        Ok(())
+        drop(locks);
+        self.switch_to_copies(rename, &HashMap::new()).await
+    }
+
+    fn hold_drafts_below(self: &Arc<Self>, directory: &Path) -> Result<Vec<DraftHold>> {
+        let below = self.drafts_of(directory)?.below(directory);
+        Ok(below.iter().filter_map(|(_, draft)| self.hold_or_release(draft)).collect())
     }
 
     /// Rebinds all inodes below the old directory to their new paths.
@@ -134,7 +151,7 @@ impl Vfs {
             Inode::Directory(path) | Inode::File(path, _) => is_below(path),
             Inode::Root | Inode::Draft(_) => false,
         });
-        if !known.is_empty() {
+        if known.iter().any(|(_, it)| matches!(&**it, Inode::Directory(path) if path == from)) {
             self.detach_directory(&rename.to);
         }
         // Of several inodes for one file, the one that lookups return must get the new alias.
@@ -159,10 +176,21 @@ impl Vfs {
     }
 }
 
-/// Gives a draft its new path, at which the store has `stored`.
-fn move_draft(drafts: &Drafts, draft: &Arc<Draft>, to: Path, stored: Option<FileStatus>) {
-    drafts.remove(draft);
-    draft.rename(&current_grant(), to, stored, None);
-    drafts.insert(draft);
-    draft.reopen(&current_grant());
+/// Gives a draft its new path, at which the store has `stored`, unless it has lost the old one.
+fn move_draft(
+    drafts: &Drafts,
+    draft: &Arc<Draft>,
+    rename: &DirectoryRename,
+    stored: Option<FileStatus>,
+) -> Result<()> {
+    let path = draft.path();
+    let is_below = path.key.as_str().starts_with(rename.from.key.as_str());
+    if is_below && drafts.get(&path).is_some_and(|it| Arc::ptr_eq(&it, draft)) {
+        let to = rename.new_path(&path)?;
+        drafts.remove(draft);
+        draft.rename(&current_grant(), to, stored, None);
+        drafts.insert(draft);
+        draft.reopen(&current_grant());
+    }
+    Ok(())
 }

@@ -172,6 +172,9 @@ impl Vfs {
             if if_exists == IfExists::Fail {
                 return Err(name_conflict(&location.file));
             }
+        } else if self.locate(name).is_ok_and(|now| now.file != draft.path()) {
+            self.discard_draft(&draft);
+            return Err(Error::stale("the directory was renamed meanwhile"));
         }
         let draft =
             DraftHold::new(self, &draft).ok_or_else(|| Error::stale("the draft has ended"))?;

@@ -43,7 +43,7 @@ impl Vfs {
         let draft = location.drafts.get(&location.file);
         match &draft {
             Some(draft) => {
-                draft.preserve().await?;
+                self.preserve_draft(draft).await?;
                 let _lock = draft.operation_lock.lock().await;
                 if draft.may_be_stored() {
                     let removed = self.remove_once(&location.file).await;

@@ -14,6 +14,7 @@ use larder_staging::{ClaimState, Draft, name_conflict};
 
 use super::names::EntryLocation;
 use crate::{
+    handles::DraftHold,
     inodes::Inode,
     process::ProcessTask,
     refusal::Refusal,
@@ -61,7 +62,7 @@ impl Vfs {
         // Until the guards are dropped, neither file can become a draft.
         let _source = self.files.changes.begin(from.file.clone());
         let _target = self.files.preserve_for_readers(to.file.clone()).await;
-        let inode = self.lookup_writable(old).await?.inode;
+        let (inode, _hold) = self.lookup_held(old).await?;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
         match &inode {
@@ -97,7 +98,6 @@ impl Vfs {
                     // retry does not find this draft again.
                     self.save_metadata_now(draft).await;
                 }
-                self.retire(draft);
                 renamed?;
             }
             Inode::File(_, status) => {
@@ -108,6 +108,19 @@ impl Vfs {
         }
         self.on_renamed(number, &from, &to);
         Ok(())
+    }
+
+    /// Looks up a name. If it is a draft, it stays one until the hold is dropped.
+    async fn lookup_held(self: &Arc<Self>, name: &EntryName) -> Result<(Inode, Option<DraftHold>)> {
+        loop {
+            match self.lookup_writable(name).await?.inode {
+                Inode::Draft(draft) => match self.hold_or_release(&draft) {
+                    None => self.locate(name)?.drafts.remove(&draft),
+                    hold => return Ok((Inode::Draft(draft), hold)),
+                },
+                stored => return Ok((stored, None)),
+            }
+        }
     }
 
     /// Updates the times of a renamed inode and of both directories, and the names of open links.
@@ -221,7 +234,7 @@ impl Vfs {
         let _lock = draft.operation_lock.lock().await;
         if let Some(saved) = draft.saved_version()
             && !self.is_just_saved(draft.number, &from.file)
-            && self.namespace.is_superseded(&from.file, &saved).await?
+            && self.namespace.is_superseded(&from.file, &saved, false).await?
         {
             from.drafts.displace(draft);
             return Err(Error::stale(format!("{} was replaced by another writer", from.file)));
@@ -273,15 +286,6 @@ impl Vfs {
             draft.copied_with(attributes);
         }
         to.drafts.insert(draft);
-        if draft.is_retired()
-            && let Some((status, _)) = draft.copy_source()
-        {
-            // The draft was closed and retired during the rename, so point its inode at the stored
-            // file under the new name.
-            self.release_inode(draft);
-            self.inodes.rebind(draft.number, Inode::File(to.file.clone(), status));
-            to.drafts.remove(draft);
-        }
         draft.reopen(&current_grant());
         if was_stored {
             self.remove_once(&from.file).await?;
@@ -342,7 +346,7 @@ impl Vfs {
     ) -> Result<T> {
         let change = async { change.await.inspect(|_| self.detach_file(&location.file)) };
         let Some(replaced) = location.drafts.get(&location.file) else { return change.await };
-        replaced.preserve().await?;
+        self.preserve_draft(&replaced).await?;
         let _lock = replaced.operation_lock.lock().await;
         let changed = change.await?;
         location.drafts.remove(&replaced);

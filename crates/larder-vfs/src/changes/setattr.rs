@@ -71,13 +71,13 @@ impl Vfs {
             let pin = self.finish_retry(request, number);
             return self.set_draft(&*self.draft_of(number, pin).await?, changes).await;
         }
-        if let Inode::Draft(draft) = &*self.inode(number)? {
-            match DraftHold::new(self, draft) {
-                Some(draft) => return self.set_draft(&draft, changes).await,
-                None => self.release_inode(draft),
-            }
+        if let Inode::Draft(draft) = &*self.inode(number)?
+            && let Some(draft) = self.hold_or_release(draft)
+        {
+            return self.set_draft(&draft, changes).await;
         }
-        match &*self.inode(number)? {
+        let inode = self.inode(number)?;
+        match &*inode {
             Inode::Root => Err(crate::refusal::read_only()),
             Inode::Directory(path) => {
                 self.drafts_of(path)?;
@@ -106,11 +106,20 @@ impl Vfs {
                 }
                 Ok(())
             }
-            Inode::File(path, status) => match self.revert_to_draft(number, path, status).await {
-                Some(draft) => self.set_draft(&draft, changes).await,
-                None => self.set_stored_metadata(number, path, status, changes).await,
-            },
-            Inode::Draft(_) => Err(Error::stale("the file was removed or opened meanwhile")),
+            Inode::File(path, status) => {
+                if let Some(draft) = self.revert_to_draft(number, path, status).await {
+                    return self.set_draft(&draft, changes).await;
+                }
+                // From here on the inode can't become a draft.
+                let guard = self.files.changes.begin(path.clone());
+                if self.inodes.get(number).is_some_and(|it| it.is_same(&inode)) {
+                    return self.set_stored_metadata(number, path, status, changes).await;
+                }
+                drop(guard);
+                Box::pin(self.apply(request, number, changes)).await
+            }
+            Inode::Draft(draft) if draft.is_retired() => Err(Error::stale("the file was removed")),
+            Inode::Draft(_) => Box::pin(self.apply(request, number, changes)).await,
         }
     }
 
@@ -246,7 +255,6 @@ impl Vfs {
             self.inodes.rebind(number, Inode::File(path.clone(), found));
             return Ok(());
         }
-        let _guard = self.files.changes.begin(path.clone());
         let status = self.namespace.revalidate(path, status).await?;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         // Send only the changed values to a store backed by a directory. It keeps permissions and

@@ -17,7 +17,7 @@ use std::{
 
 use larder_client::{FileHandle, Grant};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
-use larder_staging::{Draft, OpenMode, Recovery, SaveTrigger, checked_end};
+use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::FallocateFlags;
 
 use crate::{
@@ -366,6 +366,29 @@ impl Vfs {
         self.release_inode(draft);
         if let Some(drafts) = &self.drafts {
             drafts.remove(draft);
+        }
+    }
+
+    /// Holds `draft`, or else makes sure that its inode refers to what has taken its place.
+    pub(crate) fn hold_or_release(self: &Arc<Self>, draft: &Arc<Draft>) -> Option<DraftHold> {
+        let hold = DraftHold::new(self, draft);
+        if hold.is_none() {
+            self.release_inode(draft);
+        }
+        hold
+    }
+
+    /// Copies an open draft to the staging disk, before its version is removed from the store. Only
+    /// a writer needs that to succeed.
+    pub(super) async fn preserve_draft(&self, draft: &Arc<Draft>) -> Result<()> {
+        match draft.source() {
+            DataSource::Stored(file) if draft.has_no_writer() => {
+                if self.files.may_copy(&file).await {
+                    _ = draft.preserve().await;
+                }
+                Ok(())
+            }
+            _ => draft.preserve().await,
         }
     }
 

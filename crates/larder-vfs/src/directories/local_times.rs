@@ -93,16 +93,16 @@ impl LocalTimes {
     }
 
     /// Ends the attempt to save `saved` and calls `then`, unless the directory has changed again.
-    /// Returns whether it did. The time is kept unless the store has it.
+    /// The time is kept unless the store has it.
     pub(super) fn finish(
         &self,
         directory: &Path,
         (saved, is_stored): (LocalTime, bool),
         then: impl FnOnce(),
-    ) -> bool {
+    ) {
         let mut table = self.lock();
         match table.directories.get_mut(directory) {
-            Some((local, _)) if *local != saved => return false,
+            Some((local, _)) if *local != saved => return,
             Some((local, slot)) if !is_stored => {
                 local.saving = Saving::Impossible;
                 slot.set_counter(Saving::Impossible as u64);
@@ -110,7 +110,6 @@ impl LocalTimes {
             _ => drop(table.directories.remove(directory)),
         }
         then();
-        true
     }
 
     /// Returns the times at or below `directory`.

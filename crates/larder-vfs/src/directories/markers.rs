@@ -6,7 +6,7 @@
 //! a program sets its time.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -16,22 +16,24 @@ use larder_client::{
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
-    Attributes, ErrorKind, Key, Path, PosixMetadata, Result, StoreKind, link::EntryOperation,
+    Attributes, ErrorKind, Key, Path, PosixMetadata, Result, RetryPolicy, StoreKind,
+    link::EntryOperation,
 };
 use larder_staging::{
     DirectoryRename,
     mount_journal::{RecordKind, Records},
 };
-use tokio::sync::MutexGuard;
+use tokio::sync::OwnedMutexGuard;
 
 use super::{
-    local_times::{LocalTime, Saving, record_key},
+    local_times::{LocalTime, Saving},
     times::Directories,
 };
 use crate::{request::current_grant, store::put_small};
 
-/// Delay before a change is saved.
-const SAVE_DELAY: Duration = Duration::from_secs(1);
+/// The delay before a change is saved, and between the attempts.
+const SAVE_BACKOFF: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of directories that one rename saves concurrently.
 const CONCURRENCY: usize = 16;
 /// The content type that object store tools use for directory markers.
@@ -91,8 +93,15 @@ impl Directories {
     }
 
     /// Keeps the marker of `directory` from being written.
-    pub(crate) async fn lock_marker(&self, directory: &Path) -> MutexGuard<'_, ()> {
-        self.marker_locks[record_key(directory) as usize % self.marker_locks.len()].lock().await
+    pub(crate) async fn lock_marker(&self, directory: &Path) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.marker_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            if locks.len() == locks.capacity() {
+                locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            }
+            Arc::clone(locks.entry(directory.clone()).or_default())
+        };
+        lock.lock_owned().await
     }
 
     /// Forgets a directory that is gone.
@@ -145,13 +154,21 @@ impl Directories {
     fn save_later(self: &Arc<Self>, directory: Path) {
         let this = Arc::clone(self);
         self.runtime.spawn(async move {
-            this.filesystem.clock().sleep(SAVE_DELAY).await;
-            if let Err(error) = this.save(&directory).await {
-                tracing::warn!(
-                    %directory,
-                    %error,
-                    "failed to write the marker of a directory; if it is empty, it may disappear"
-                );
+            let mut failures = 0;
+            loop {
+                this.filesystem.clock().sleep(SAVE_BACKOFF.base_delay(failures)).await;
+                let saved = this.save(&directory).await;
+                failures = if saved.is_ok() { 0 } else { failures + 1 };
+                if let Err(error) = saved {
+                    tracing::warn!(
+                        %directory,
+                        %error,
+                        "failed to write a directory's marker"
+                    );
+                }
+                if this.local.get(&directory).is_none_or(|it| it.saving == Saving::Impossible) {
+                    return;
+                }
             }
         });
     }
@@ -162,18 +179,11 @@ impl Directories {
         let Some(local) = local else { return Ok(()) };
         let is_native = self.filesystem.kind(&directory.mount) == StoreKind::Directory;
         let saved = self.write_marker(directory, local).await;
-        // The marker is saved again after a failure that may pass.
-        let is_finished = !saved.as_ref().is_err_and(|error| error.is_transient())
-            && self.local.finish(
-                directory,
-                (local, is_native || matches!(saved, Ok(true))),
-                || {
-                    self.emptied.remove(directory);
-                    self.expire(directory);
-                },
-            );
-        if !is_finished {
-            self.save_later(directory.clone());
+        if !saved.as_ref().is_err_and(|error| error.is_transient()) {
+            self.local.finish(directory, (local, is_native || matches!(saved, Ok(true))), || {
+                self.emptied.remove(directory);
+                self.expire(directory);
+            });
         }
         saved.map(drop)
     }

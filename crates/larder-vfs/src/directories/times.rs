@@ -46,8 +46,6 @@ const BACKOFF: Duration = Duration::from_secs(30);
 const TTL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of cached times. At the limit the cache is cleared.
 const CACHED_MAX: usize = 1 << 16;
-/// Number of locks over which the markers of all directories are spread.
-const MARKER_LOCKS: usize = 64;
 
 /// The directories of all mounts.
 #[derive(Debug)]
@@ -57,8 +55,8 @@ pub(crate) struct Directories {
     pub(super) runtime: runtime::Handle,
     pub(super) local: LocalTimes,
     pub(crate) emptied: EmptiedDirectories,
-    /// One is held while a marker is written or removed.
-    pub(super) marker_locks: [tokio::sync::Mutex<()>; MARKER_LOCKS],
+    /// A directory's lock is held while its marker is written or removed.
+    pub(super) marker_locks: Mutex<HashMap<Path, Arc<tokio::sync::Mutex<()>>>>,
     /// The time of a directory about which the store tells nothing.
     mounted: SystemTime,
     cache: Mutex<TimeCache>,
@@ -104,7 +102,7 @@ impl Directories {
             runtime,
             local: LocalTimes::new(journal.clone()),
             emptied: EmptiedDirectories::new(journal.clone()),
-            marker_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            marker_locks: Mutex::default(),
             mounted,
             cache: Mutex::default(),
         }

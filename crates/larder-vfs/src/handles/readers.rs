@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use larder_core::{ByteRange, Error, Path, Result};
-use larder_staging::StagedFile;
+use larder_staging::{StagedFile, StoredFile};
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -87,13 +87,8 @@ impl OpenFiles {
             || self.io_modes.backing(file.inode).is_some();
         let Some(staging) = self.staging.clone().filter(|_| !is_safe) else { return Ok(()) };
         let stored = self.follow_inode(file)?;
-        let length = stored.handle.status().length;
-        if length > DOWNLOADED_MAX {
-            let fits = staging.space().is_ok_and(|it| length <= it.f_bavail * it.f_frsize / 2);
-            let whole = ByteRange::new(0, length);
-            if !fits || !self.filesystem().is_cached(&stored.handle, whole).await {
-                return Ok(());
-            }
+        if !self.may_copy(&stored).await {
+            return Ok(());
         }
         let join_error = |error| Error::internal("copy task failed").with_source(error);
         self.set_copy(
@@ -101,6 +96,15 @@ impl OpenFiles {
             spawn_blocking(move || staging.copy_of(&stored)).await.map_err(join_error)??,
         );
         Ok(())
+    }
+
+    /// Returns whether a copy for the readers of `file` is worth its time and space.
+    pub(crate) async fn may_copy(&self, file: &StoredFile) -> bool {
+        let length = file.handle.status().length;
+        let space = || self.staging.as_ref()?.space().ok();
+        length <= DOWNLOADED_MAX
+            || (space().is_some_and(|it| length <= it.f_bavail * it.f_frsize / 2)
+                && self.filesystem().is_cached(&file.handle, ByteRange::new(0, length)).await)
     }
 
     /// Makes all further reads use `copy`, unless there is a copy already. Both have the same data.

@@ -98,22 +98,33 @@ impl Namespace {
     }
 
     /// Asks the store whether another writer has replaced or removed the version `saved`.
-    pub(crate) async fn is_superseded(&self, path: &Path, saved: &FileStatus) -> Result<bool> {
-        self.is_replaced(StatRequest { now: true, ..StatRequest::new(path.clone()) }, saved).await
+    pub(crate) async fn is_superseded(
+        &self,
+        path: &Path,
+        saved: &FileStatus,
+        is_exact: bool,
+    ) -> Result<bool> {
+        self.is_replaced(
+            StatRequest { now: true, ..StatRequest::new(path.clone()) },
+            saved,
+            is_exact,
+        )
+        .await
     }
 
+    /// In a directory, a new mode or link changes the version too. That counts only if `is_exact`.
     pub(crate) async fn is_replaced(
         &self,
         request: StatRequest,
         saved: &FileStatus,
+        is_exact: bool,
     ) -> Result<bool> {
-        let is_object = self.is_object_store(&request.path);
+        let is_exact = is_exact || self.is_object_store(&request.path);
         match self.filesystem.stat(&Caller::larder(), request).await {
             Ok(found) if found.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable("cannot modify a file while its store is unreachable"))
             }
-            Ok(found) if is_object => Ok(found.status.version != saved.version),
-            // In a directory, a new mode or link changes the version too.
+            Ok(found) if is_exact => Ok(found.status.version != saved.version),
             Ok(found) => {
                 Ok((found.status.length, found.status.modified) != (saved.length, saved.modified))
             }
