@@ -579,6 +579,17 @@ def mounted(make_larder, bucket, tmp_path):
     return running
 
 
+@pytest.fixture(params=["bucket", "directory"])
+def either(request, make_larder, bucket, tmp_path):
+    """Like `mounted`, once over a bucket and once over a directory."""
+    (tmp_path / "files").mkdir()
+    uri = f"s3://{bucket}" if request.param == "bucket" else f"file://{tmp_path}/files"
+    larder = make_larder({"lake": uri}, writable=["lake"], fuse=tmp_path / "mnt")
+    larder.start()
+    larder.is_directory = request.param == "directory"
+    return larder
+
+
 @pytest.fixture
 def lake(mounted):
     return mounted.fuse / "lake"

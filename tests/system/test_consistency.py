@@ -110,13 +110,13 @@ def test_explain_knows_that_an_absence_of_an_earlier_process_is_checked_again(la
 def test_a_change_of_mode_does_not_replace_the_attributes_of_a_newer_version(origin, bucket, lake):
     """Ceph ignores the condition on the source of a copy."""
     origin.s3.put_object(Bucket=bucket, Key="file", Body=b"old", Metadata={"of": "old"})
-    with pytest.raises(OSError, match="Stale"), (lake / "file").open("r+b") as file:
+    with (lake / "file").open("r+b") as file:
         time.sleep(1.1)
         origin.s3.put_object(Bucket=bucket, Key="file", Body=b"new", Metadata={"of": "new"})
         os.fchmod(file.fileno(), 0o600)
         os.fsync(file.fileno())
     reply = origin.s3.get_object(Bucket=bucket, Key="file")
-    assert reply["Body"].read().decode() == reply["Metadata"]["of"]
+    assert reply["Body"].read() == b"new" and reply["Metadata"] == {"of": "new"}
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Renames, links and gathered attributes on the mount, while others change the same files."""
 
+import concurrent.futures
 import os
 import subprocess
 import time
@@ -70,8 +71,7 @@ def test_attributes_of_an_open_file_do_not_go_to_its_successor(directory, tmp_pa
     there.unlink()
     there.write_text("latter")
     os.fchmod(file, 0o600)
-    with pytest.raises(OSError, match="Stale"):
-        os.close(file)
+    os.close(file)
     until(lambda: here.read_text() == "latter")
     assert there.stat().st_mode & 0o777 != 0o600
 
@@ -90,6 +90,35 @@ def test_a_rename_cut_short_removes_only_its_own_copies(origin, bucket, mounted,
     mounted.start()
     until(lambda: "recovered an interrupted directory rename" in mounted.log.read_text())
     assert stored() == {**before, "new/edited": b"after the crash"}
+
+
+def test_a_rename_cut_short_is_not_finished_in_another_store(origin, bucket, mounted, lake, proxy, stored):
+    other = origin.bucket()
+    for there in (bucket, other):
+        origin.s3.put_object(Bucket=there, Key="old/file", Body=b"same")
+    origin.s3.put_object(Bucket=other, Key="new/file", Body=b"same")
+    proxy.faults({"match": {"method": "DELETE", "path_contains": "old/file"}, "action": {"delay": {"ms": 600_000}}})
+    moving = subprocess.Popen(["mv", lake / "old", lake / "new"], stderr=subprocess.DEVNULL)
+    until(lambda: proxy.stats()["faults"])
+    mounted.kill()
+    moving.wait(WAIT_S)
+    proxy.faults()
+    mounted.mounts["lake"] = f"s3://{other}"
+    mounted.start()
+    assert [(lake / name / "file").read_text() for name in ("old", "new")] == ["same"] * 2
+    mounted.stop()
+    mounted.mounts["lake"] = f"s3://{bucket}"
+    mounted.start()
+    until(lambda: stored() == {"new/file": b"same"})
+    assert origin.s3.list_objects_v2(Bucket=other)["KeyCount"] == 2
+
+
+def test_an_append_that_loses_the_race_for_a_new_name_is_kept(origin, bucket, mounted, lake, stored):
+    with pytest.raises(FileExistsError), open(lake / "log", "ab", buffering=0) as file:
+        file.write(b"ours")
+        origin.s3.put_object(Bucket=bucket, Key="log", Body=b"theirs")
+    assert stored() == {"log": b"theirs"}
+    assert [it.read_text() for it in mounted.state.glob("staging/kept/*/log")] == ["ours"]
 
 
 def test_bytes_whose_record_never_came_to_disk_are_kept(mounted):
@@ -131,3 +160,57 @@ def test_s3_follows_a_link_to_a_directory_at_once(directory, tmp_path):
                          ("ln -s 2 next; mv -T next now", ["2/both", None]), ("rm now", [None, None])]:
         subprocess.run(["sh", "-ec", script], cwd=lake, check=True, timeout=WAIT_S)
         assert [read("both"), read("only")] == seen, script
+
+
+def put(directory, name, flags, data):
+    file = os.open(name, os.O_WRONLY | flags, dir_fd=directory)
+    os.write(file, data)
+    os.close(file)
+
+
+def test_changes_wait_for_the_rename_of_their_directory(lake, proxy, stored):
+    (lake / "a").mkdir()
+    for name in ("appended", "rewritten", "removed", "renamed", "open", "slow"):
+        (lake / "a" / name).write_bytes(b"old")
+    directory, file = os.open(lake / "a", os.O_RDONLY), os.open(lake / "a/open", os.O_WRONLY | os.O_APPEND)
+    os.write(file, b"+new")
+    proxy.faults({"match": {"method": "PUT", "path_contains": "b/slow"}, "action": {"delay": {"ms": 2_000}}})
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        calls = [pool.submit(os.rename, lake / "a", lake / "b")]
+        until(lambda: len(stored("b/")) >= 5)
+        with open("slow", "rb", opener=lambda *it: os.open(*it, dir_fd=directory)) as reader:
+            assert reader.read() == b"old" and not calls[0].done()
+        calls += [
+            pool.submit(os.close, file),
+            pool.submit(put, directory, "appended", os.O_APPEND, b"+new"),
+            pool.submit(put, directory, "rewritten", os.O_TRUNC, b"new"),
+            pool.submit(put, directory, "created", os.O_CREAT, b"new"),
+            pool.submit(os.unlink, "removed", dir_fd=directory),
+            pool.submit(os.rename, "renamed", "other", src_dir_fd=directory, dst_dir_fd=directory),
+        ]
+        for call in calls:
+            call.result()
+    os.close(directory)
+    assert stored() == {"b/": b"", "b/appended": b"old+new", "b/open": b"old+new", "b/rewritten": b"new",
+                        "b/created": b"new", "b/other": b"old", "b/slow": b"old"}
+
+
+def test_no_append_is_lost_while_its_directory_is_renamed(either):
+    lake, count = either.fuse / "lake", 0
+    (lake / "0").mkdir()
+    directory = os.open(lake / "0", os.O_RDONLY)
+
+    def rename():
+        for at in range(10):
+            time.sleep(0.05)
+            (lake / str(at)).rename(lake / str(at + 1))
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        renames = pool.submit(rename)
+        while not renames.done():
+            put(directory, "log", os.O_CREAT | os.O_APPEND, b"%d\n" % count)
+            assert os.listdir(directory) == ["log"]
+            count += 1
+        renames.result()
+    os.close(directory)
+    assert os.listdir(lake) == ["10"] and (lake / "10/log").read_text().split() == list(map(str, range(count)))

@@ -18,16 +18,6 @@ def sh(script, place):
     return subprocess.check_output(["bash", "-ec", script], cwd=place, text=True, timeout=580, env=clean_environment())
 
 
-@pytest.fixture(params=["bucket", "directory"])
-def either(request, make_larder, bucket, tmp_path):
-    (tmp_path / "files").mkdir()
-    uri = f"s3://{bucket}" if request.param == "bucket" else f"file://{tmp_path}/files"
-    larder = make_larder({"lake": uri}, writable=["lake"], fuse=tmp_path / "mnt")
-    larder.start()
-    larder.is_directory = request.param == "directory"
-    return larder
-
-
 def test_trees_with_links_arrive_whole(either, tmp_path):
     sh("""mkdir -p tree/d/e; cd tree; echo a >d/a; echo s >secret; echo r >run; chmod 600 secret; chmod 755 run
         ln -s d/a file; ln -s d directory; ln -s nowhere dangling; ln -s /dev/null absolute; ln -s ../.. d/e/up

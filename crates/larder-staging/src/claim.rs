@@ -4,7 +4,7 @@
 //! Programs use `O_EXCL` for locking, and append to files that other clients may be creating at the
 //! same time. So existence is checked at open, and again by a precondition on the upload. If two
 //! machines create a file concurrently, one wins. The other gets `EEXIST` on its next `fsync`,
-//! `close` or write, and its data is discarded.
+//! `close` or write. Its data is discarded if it used `O_EXCL`, and otherwise kept aside.
 //!
 //! The alternative is to reserve the name at open with an empty placeholder object, so that the
 //! second machine fails early. But `cp`, `tar` and editors create all their files exclusively. Each
@@ -20,7 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
 
-use crate::draft::Draft;
+use crate::draft::{DataSource, Draft};
 
 /// A draft's claim to its name in the store.
 #[derive(Debug, Default)]
@@ -102,6 +102,14 @@ impl Claim {
 }
 
 impl Draft {
+    /// Keeps the data of a draft that has lost its claim aside, even if it is still open.
+    pub fn keep_lost_data(&self, reason: &str) {
+        let state = self.lock();
+        if let (DataSource::Staged(staged), true) = (&state.source, state.phase.is_linked()) {
+            staged.keep_aside(&state.path, reason);
+        }
+    }
+
     /// Updates the claim from the result of an upload, and returns the effective result.
     pub(crate) async fn resolve_claim(&self, sent: Result<FileStatus>) -> Result<FileStatus> {
         let sent = match sent {

@@ -8,7 +8,11 @@
 //! `pending_requests` tracks the requests that are resent, and `changes/repeats` completes the
 //! changes among them.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use larder_core::{Error, Result};
@@ -23,6 +27,7 @@ use crate::{
     handles::{DraftHandle, DraftHandleRecord},
     inodes::{Inode, RestoredDrafts},
     listing::OpenDirectory,
+    rename_locks::Intent,
     request::Request,
     vfs::Vfs,
 };
@@ -82,6 +87,9 @@ impl Vfs {
         let recover = self.drafts.as_ref();
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;
+        let copied = recovery.iter().flat_map(Recovery::copied_renames);
+        *self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner) =
+            copied.map(|rename| self.rename_locks.begin(rename, Intent::Read)).collect();
         for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
             if draft.has_no_writer() {
                 runtime.spawn(Arc::clone(self).finalize(draft));

@@ -31,7 +31,7 @@
 //! |---|---|
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
 //! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
-//! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/` |
+//! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
 mod adoption;
@@ -51,6 +51,7 @@ mod process;
 mod read;
 mod readdir;
 mod refusal;
+mod rename_locks;
 mod request;
 mod store;
 mod vfs;

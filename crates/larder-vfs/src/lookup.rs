@@ -9,6 +9,7 @@ use larder_core::{Error, FileStatus, Path, Result};
 use crate::{
     inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
     refusal::{too_long, unmounted},
+    rename_locks::Intent,
     request::Request,
     store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs, forgotten},
@@ -20,6 +21,7 @@ impl Vfs {
         if name.name.len() > NAME_LENGTH_MAX {
             return Err(too_long());
         }
+        let _paths = self.lock_paths(Intent::Read, &[name.parent]).await;
         let resolve = pin!(async {
             let resolved = match self.is_retrying(request) {
                 true => Box::pin(self.lookup_in_retry(request, name)).await?,

@@ -19,6 +19,7 @@ use crate::{
     },
     inodes::{Entry, Inode},
     open_retry::{Pin, is_outdated, is_read_only},
+    rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     vfs::{EntryName, Vfs},
 };
@@ -51,6 +52,7 @@ impl Vfs {
         if let Some(opened) = self.repeated_open(request, number) {
             return Ok(opened);
         }
+        let _paths = self.lock_paths(Intent::Read, &[number]).await;
         let opened = self.serve(request, pin!(self.open_inode(request, number, flags))).await;
         opened.map_err(|error| self.retry_if_stale(error, request, (number, flags)))
     }
@@ -72,6 +74,7 @@ impl Vfs {
             flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
             _ => IfExists::Open,
         };
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let create = pin!(async {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {

@@ -10,6 +10,7 @@ use crate::{
     directories::{SUBDIRECTORIES_MAX, TimeSource},
     inodes::{Entry, IMMUTABLE_TTL, Inode, Stat, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
+    rename_locks::{Intent, LockGuard},
     request::Request,
     vfs::Vfs,
 };
@@ -34,6 +35,7 @@ impl Vfs {
         (inode, handle): (u64, u64),
         position: u64,
     ) -> Result<ReaddirPage> {
+        let paths = self.lock_paths(Intent::Read, &[inode]).await;
         let listing = self.current_listing(inode, handle)?;
         let window = self.serve(request, pin!(listing.window(self, position.max(DOTS)))).await?;
         let age = window.age(self.namespace.filesystem().clock());
@@ -48,6 +50,7 @@ impl Vfs {
             window,
             age,
             position,
+            _paths: paths,
         })
     }
 
@@ -97,6 +100,7 @@ pub struct ReaddirPage {
     age: Duration,
     /// Whether the page has so many directories that their times may not be fetched.
     is_wide: bool,
+    _paths: Option<LockGuard>,
 }
 
 /// One directory entry in a readdir reply.

@@ -5,13 +5,13 @@ use std::{
     ffi::OsString,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::SystemTime,
 };
 
 use larder_client::Filesystem;
 use larder_core::{Error, Path, Result};
-use larder_staging::{Drafts, Staging, mount_journal::MountJournal};
+use larder_staging::{Draft, Drafts, Staging, mount_journal::MountJournal};
 use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
 
@@ -25,6 +25,7 @@ use crate::{
     open_retry::OpenRetries,
     pending_requests::PendingRequests,
     refusal::unmounted,
+    rename_locks::{Intent, LockGuard, RenameLocks},
     request::{Callers, Request, with_grant, with_request},
     store::{MetadataPrefetcher, Namespace, RecentContentTypes, WriteProbe},
 };
@@ -43,6 +44,9 @@ pub struct Vfs {
     /// Whether a previous process mounted the file system.
     pub(crate) is_adopted: bool,
     pub(crate) requests: PendingRequests,
+    pub(crate) rename_locks: Arc<RenameLocks>,
+    /// The locks of the copied directories whose inodes a previous process may not have moved.
+    pub(crate) adopted_renames: Mutex<Vec<LockGuard>>,
     /// Set once the directory renames of a previous process are completed or rolled back.
     pub(crate) renames_recovered: SetOnce<()>,
     pub(crate) defaults: AttributeDefaults,
@@ -149,6 +153,8 @@ impl Vfs {
             device: parts.device,
             is_adopted: mounted.is_some(),
             requests: PendingRequests::new(journal.clone()),
+            rename_locks: Default::default(),
+            adopted_renames: Default::default(),
             renames_recovered: Default::default(),
             defaults,
             inodes,
@@ -226,6 +232,26 @@ impl Vfs {
             true => Box::pin(self.requests.supervise(request.id, work)).await,
             false => work.await,
         }
+    }
+
+    /// Keeps directory renames from changing the paths of `inodes` during a call.
+    pub(crate) async fn lock_paths(&self, intent: Intent, inodes: &[u64]) -> Option<LockGuard> {
+        self.drafts.as_ref()?;
+        let path = |number: &u64| match &*self.inodes.get(*number)? {
+            Inode::Directory(path) => Some(path.clone()),
+            other => other.file_path(),
+        };
+        Some(self.rename_locks.enter(intent, || inodes.iter().filter_map(path).collect()).await)
+    }
+
+    /// Runs `change` while no directory rename can change the path of `draft`.
+    pub(crate) async fn at_fixed_path<T>(
+        &self,
+        draft: &Draft,
+        change: impl Future<Output = T>,
+    ) -> T {
+        let _paths = self.rename_locks.enter(Intent::Change, || vec![draft.path()]).await;
+        change.await
     }
 
     /// Returns the directory path of an inode, or `None` for the root.

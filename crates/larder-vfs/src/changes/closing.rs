@@ -44,7 +44,7 @@ impl Vfs {
     /// Uploads a file, for fsync(2).
     pub async fn sync(&self, request: Request, handle: u64) -> Result<()> {
         let Ok(handle) = self.draft_handles.get(handle) else { return Ok(()) };
-        let save = Box::pin(self.save(&handle.draft, SaveTrigger::Program));
+        let save = Box::pin(self.save_for_program(&handle.draft));
         let saved = self.serve(request, pin!(with_grant(handle.grant.clone(), save))).await;
         // Programs take these two kinds to mean that the file needs no syncing, and go on.
         saved.map_err(|error| match error.kind() {
@@ -53,6 +53,10 @@ impl Vfs {
             }
             _ => error,
         })
+    }
+
+    async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
+        self.at_fixed_path(draft, self.save(draft, SaveTrigger::Program)).await
     }
 
     async fn close_descriptor(
@@ -76,7 +80,7 @@ impl Vfs {
         }
         let checked = draft.check_complete();
         if checked.is_ok() && !draft.is_interrupted() {
-            return self.save(draft, SaveTrigger::Program).await;
+            return self.save_for_program(draft).await;
         }
         // Abandon the draft only if this is its last writer. Otherwise that is decided when the
         // last writer is released.

@@ -14,6 +14,7 @@ use super::object_links::refused;
 use crate::{
     authorization::EntryAction,
     inodes::{Entry, Inode},
+    rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     store::put_small,
     vfs::{EntryName, Vfs},
@@ -25,6 +26,7 @@ const TARGET_MAX: u64 = 4_095;
 impl Vfs {
     /// Returns the target of a symlink.
     pub async fn read_link(&self, request: Request, number: u64) -> Result<Vec<u8>> {
+        let _paths = self.lock_paths(Intent::Read, &[number]).await;
         self.serve(request, pin!(self.link_target(number))).await
     }
 
@@ -35,6 +37,7 @@ impl Vfs {
         name: &EntryName,
         target: OsString,
     ) -> Result<Entry> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let create = pin!(self.create_once(name, Box::pin(self.make_link(name, target))));
         let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;
         Ok(self.new_entry(request, &inode))
@@ -47,6 +50,7 @@ impl Vfs {
         number: u64,
         name: &EntryName,
     ) -> Result<Entry> {
+        let _paths = self.lock_paths(Intent::Change, &[number, name.parent]).await;
         let create = pin!(self.make_hard_link(number, name, request.user));
         let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;
         Ok(self.new_entry(request, &inode))

@@ -9,7 +9,12 @@ use larder_core::{Error, ErrorKind, FileStatus, Key, Path, Result};
 use larder_staging::{CopiedFile, DirectoryRename, Draft, Drafts, SaveTrigger, name_conflict};
 
 use crate::{
-    directories::first_two, handles::DraftHold, inodes::Inode, request::current_grant, vfs::Vfs,
+    directories::first_two,
+    handles::DraftHold,
+    inodes::Inode,
+    rename_locks::{Intent, is_at_or_below},
+    request::current_grant,
+    vfs::Vfs,
 };
 
 /// Maximum number of drafts whose permissions and times are saved concurrently.
@@ -23,6 +28,10 @@ impl Vfs {
         only_if: Option<Precondition>,
     ) -> Result<()> {
         let drafts = self.drafts_of(from)?;
+        let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
+        let mut rename =
+            DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
+        let _changes = self.rename_locks.exclude(&rename, Intent::Change).await;
         self.directories.save_below(to).await?;
         let existing =
             self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
@@ -49,9 +58,6 @@ impl Vfs {
             })
             .await;
         let _guard = self.files.changes.begin(from.clone());
-        let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
-        let mut rename =
-            DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         if !self.namespace.is_object_store(from) {
             let renaming = async { self.namespace.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
@@ -73,46 +79,43 @@ impl Vfs {
         };
         rename.is_copied = true;
         journal.put(&rename)?;
+        let reads = self.rename_locks.exclude(&rename, Intent::Read).await;
         self.switch_to_copies(&rename, &copied).await?;
+        drop(reads);
         drafts.staging.finish_rename(&current_grant(), &journal, &rename).await
     }
 
-    /// Moves the drafts and inodes below the old directory to their copies.
+    /// Moves the drafts and inodes below the old directory to their copies. No call may be running
+    /// there.
     pub(super) async fn switch_to_copies(
         self: &Arc<Self>,
         rename: &DirectoryRename,
         copied: &HashMap<Key, CopiedFile>,
     ) -> Result<()> {
         let drafts = self.drafts_of(&rename.from)?;
-        // Until the inodes have their new paths, programs start more drafts at the old ones.
-        loop {
-            for draft in self.hold_drafts_below(&rename.from)? {
-                let _lock = draft.operation_lock.lock().await;
-                let path = draft.path();
-                let stored = match (copied.get(&path.key), draft.copy_source().map(|it| it.0)) {
-                    (Some(copy), own)
-                        if own.as_ref().is_none_or(|it| it.version == copy.source_version) =>
-                    {
-                        Some(copy.status.clone())
-                    }
-                    (_, Some(own)) if self.namespace.is_superseded(&path, &own, false).await? => {
-                        Some(own)
-                    }
-                    // Uploaded after the directory was copied, so copy the new version too.
-                    (_, Some(_)) => {
-                        let (filesystem, to) =
-                            (self.namespace.filesystem(), rename.new_path(&path)?);
-                        Some(filesystem.copy_to(&current_grant(), path, to).await?)
-                    }
-                    (_, None) => None,
-                };
-                move_draft(drafts, &draft, rename, stored)?;
-            }
-            self.rebind_all(rename, copied);
-            if drafts.below(&rename.from).is_empty() {
-                return Ok(());
-            }
+        for draft in self.hold_drafts_below(&rename.from)? {
+            let _lock = draft.operation_lock.lock().await;
+            let path = draft.path();
+            let stored = match (copied.get(&path.key), draft.copy_source().map(|it| it.0)) {
+                (Some(copy), own)
+                    if own.as_ref().is_none_or(|it| it.version == copy.source_version) =>
+                {
+                    Some(copy.status.clone())
+                }
+                (_, Some(own)) if self.namespace.is_superseded(&path, &own, false).await? => {
+                    Some(own)
+                }
+                // Uploaded after the directory was copied, so copy the new version too.
+                (_, Some(_)) => {
+                    let (filesystem, to) = (self.namespace.filesystem(), rename.new_path(&path)?);
+                    Some(filesystem.copy_to(&current_grant(), path, to).await?)
+                }
+                (_, None) => None,
+            };
+            move_draft(drafts, &draft, rename, stored)?;
         }
+        self.rebind_all(rename, copied);
+        Ok(())
     }
 
     /// Renames a directory with `renaming`, a native rename. Its files keep their versions.
@@ -122,6 +125,7 @@ impl Vfs {
         renaming: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let drafts = self.drafts_of(&rename.from)?;
+        let _calls = self.rename_locks.exclude(rename, Intent::Read).await;
         let (below, mut locks) = (self.hold_drafts_below(&rename.from)?, Vec::new());
         for draft in &below {
             rename.new_path(&draft.path())?;
@@ -131,8 +135,8 @@ impl Vfs {
         for draft in &below {
             move_draft(drafts, draft, rename, draft.copy_source().map(|(status, _)| status))?;
         }
-        drop(locks);
-        self.switch_to_copies(rename, &HashMap::new()).await
+        self.rebind_all(rename, &HashMap::new());
+        Ok(())
     }
 
     fn hold_drafts_below(self: &Arc<Self>, directory: &Path) -> Result<Vec<DraftHold>> {
@@ -143,12 +147,9 @@ impl Vfs {
     /// Rebinds all inodes below the old directory to their new paths.
     fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, CopiedFile>) {
         let from = &rename.from;
-        let is_below = |path: &Path| {
-            path.mount == from.mount && path.key.as_str().starts_with(from.key.as_str())
-        };
         self.directories.on_renamed(rename);
         let mut known = self.inodes.find(|inode| match inode {
-            Inode::Directory(path) | Inode::File(path, _) => is_below(path),
+            Inode::Directory(path) | Inode::File(path, _) => is_at_or_below(path, from),
             Inode::Root | Inode::Draft(_) => false,
         });
         if known.iter().any(|(_, it)| matches!(&**it, Inode::Directory(path) if path == from)) {
@@ -184,8 +185,9 @@ fn move_draft(
     stored: Option<FileStatus>,
 ) -> Result<()> {
     let path = draft.path();
-    let is_below = path.key.as_str().starts_with(rename.from.key.as_str());
-    if is_below && drafts.get(&path).is_some_and(|it| Arc::ptr_eq(&it, draft)) {
+    if is_at_or_below(&path, &rename.from)
+        && drafts.get(&path).is_some_and(|it| Arc::ptr_eq(&it, draft))
+    {
         let to = rename.new_path(&path)?;
         drafts.remove(draft);
         draft.rename(&current_grant(), to, stored, None);

@@ -19,6 +19,7 @@ use crate::{
     handles::DraftHold,
     inodes::{Entry, Inode, ROOT, child_path},
     refusal::{Refusal, read_only, too_long},
+    rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
@@ -188,22 +189,27 @@ impl Vfs {
     pub(super) fn handle_name_conflict(
         &self,
         draft: &Arc<Draft>,
-        trigger: SaveTrigger,
+        (trigger, was_exclusive): (SaveTrigger, bool),
         error: Error,
     ) -> Result<()> {
-        let path = draft.path();
-        let drafts = self.drafts_of(&path)?;
+        let reason = "another client created the file in the meantime";
+        let drafts = self.drafts_of(&draft.path())?;
         if trigger == SaveTrigger::Background && matches!(draft.source(), DataSource::Staged(_)) {
             // No program would see an error from a background upload, so keep the data aside
             // instead of discarding it.
-            if !draft.keep_aside("another client created the file in the meantime") {
+            if !draft.keep_aside(reason) {
                 return Err(error);
             }
             drafts.remove(draft);
             return Ok(());
         }
+        let is_empty = draft.claim.is_lost_empty();
+        // Without `O_EXCL`, a program expects no conflict and may ignore the error.
+        if !was_exclusive && !is_empty {
+            draft.keep_lost_data(reason);
+        }
         self.discard_draft(draft);
-        if draft.claim.is_lost_empty() { Ok(()) } else { Err(error) }
+        if is_empty { Ok(()) } else { Err(error) }
     }
 
     /// Removes a draft from the namespace and discards its staged data.
@@ -222,6 +228,7 @@ impl Vfs {
         name: &EntryName,
         mode: u16,
     ) -> Result<Entry> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let create = pin!(self.create_marker(name, mode));
         let inode =
             self.change_entry(request, (EntryAction::CreateDirectory, name), create).await?;
@@ -235,6 +242,7 @@ impl Vfs {
         name: &EntryName,
         mode: u16,
     ) -> Result<Entry> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let creation = Box::pin(async {
             let draft = self.create_draft(name, mode, IfExists::Fail).await?;
             if let Err(error) = self.save(&draft, SaveTrigger::Program).await {

@@ -15,6 +15,7 @@ use crate::{
     authorization::EntryAction,
     directories::first_two,
     inodes::{Inode, Link},
+    rename_locks::Intent,
     request::{Request, current_grant},
     vfs::{EntryName, Vfs},
 };
@@ -24,6 +25,7 @@ const HIDDEN_ENTRY: &str = "cannot remove a directory that contains a name the m
 impl Vfs {
     /// Removes a file.
     pub async fn unlink(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<()> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         self.change_entry(request, (EntryAction::Remove, name), pin!(self.remove_file(name))).await
     }
 
@@ -33,6 +35,7 @@ impl Vfs {
         request: Request,
         name: &EntryName,
     ) -> Result<()> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let remove = pin!(self.remove_if_empty(name));
         self.change_entry(request, (EntryAction::RemoveDirectory, name), remove).await
     }

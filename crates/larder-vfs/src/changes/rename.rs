@@ -18,6 +18,7 @@ use crate::{
     inodes::Inode,
     process::ProcessTask,
     refusal::Refusal,
+    rename_locks::Intent,
     request::{Request, current_grant, current_request, with_grant},
     vfs::{EntryName, Vfs},
 };
@@ -31,6 +32,7 @@ impl Vfs {
         replaces: bool,
     ) -> Result<()> {
         let only_if = (!replaces).then_some(Precondition::Absent);
+        let _paths = self.lock_paths(Intent::Change, &[old.parent, new.parent]).await;
         let rename = pin!(async {
             let grant = self.authorize_rename(old, new).await?;
             with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await

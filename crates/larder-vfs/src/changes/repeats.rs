@@ -4,7 +4,7 @@
 //! Such a *repeat* may find its change partly or wholly applied. The kernel has kept the affected
 //! directories locked all along, so only another client can have changed the same names.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use larder_client::write::Precondition;
 use larder_core::{ErrorKind, FileStatus, Path, PosixMetadata, Result};
@@ -14,6 +14,7 @@ use super::names::EntryLocation;
 use crate::{
     inodes::{Inode, parent_directory},
     process::ProcessTask,
+    rename_locks::Intent,
     request::{current_grant, current_request},
     vfs::{EntryName, Vfs},
 };
@@ -172,8 +173,9 @@ impl Vfs {
         let Some(drafts) = &self.drafts else { return };
         let mut guards = Vec::new();
         for rename in recovery.copied_renames().filter(|_| self.is_adopted) {
+            let changes = self.rename_locks.begin(rename, Intent::Change);
+            guards.push((changes, self.files.changes.begin(rename.from.clone())));
             let switched = async {
-                guards.push(self.files.changes.begin(rename.from.clone()));
                 let copied = drafts.staging.find_copies(&current_grant(), rename).await?;
                 self.switch_to_copies(rename, &copied).await
             };
@@ -182,6 +184,7 @@ impl Vfs {
                 tracing::warn!(%from, %to, %error, "failed to move the open files of a directory");
             }
         }
+        self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner).clear();
         recovery.finish_renames(drafts).await;
         let _ = self.renames_recovered.set(());
     }

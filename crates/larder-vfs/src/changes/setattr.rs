@@ -24,6 +24,7 @@ use rustix::fs::{Access, OFlags};
 use crate::{
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
+    rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
 };
@@ -50,6 +51,7 @@ impl Vfs {
         number: u64,
         changes: AttributeChanges,
     ) -> Result<Stat> {
+        let _paths = self.lock_paths(Intent::Change, &[number]).await;
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         let applied = self.serve(request, apply).await;
@@ -176,7 +178,7 @@ impl Vfs {
         if draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path()) {
             self.namespace.filesystem().clock().sleep(BATCH_WINDOW).await;
         }
-        self.save_metadata_now(draft).await;
+        self.at_fixed_path(draft, self.save_metadata_now(draft)).await;
     }
 
     /// Saves permissions and times immediately, if they are the only unsaved changes and the draft

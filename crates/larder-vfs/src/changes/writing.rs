@@ -255,7 +255,7 @@ impl Vfs {
             false => None,
         };
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
-        let modified = draft.stat().modified;
+        let (modified, was_exclusive) = (draft.stat().modified, draft.claim.is_exclusive());
         let saved = draft.save(&current_grant(), trigger).await;
         if saved.is_err() && self.forget_if_abandoned(draft) {
             return if trigger == SaveTrigger::Background { Ok(()) } else { saved };
@@ -300,7 +300,7 @@ impl Vfs {
         }
         match saved {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                self.handle_name_conflict(draft, trigger, error)
+                self.handle_name_conflict(draft, (trigger, was_exclusive), error)
             }
             saved => saved,
         }
@@ -341,11 +341,15 @@ impl Vfs {
     /// Uploads a draft that has no writer, retrying indefinitely. Usually it is uploaded already.
     /// If it has no reader either, the stored version then takes its place.
     pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
-        self.finish_links(&draft).await;
+        self.at_fixed_path(&draft, self.finish_links(&draft)).await;
         self.save_metadata(&draft).await;
-        draft.save_in_background(|| self.save_closed(&draft, SaveTrigger::Background)).await;
-        self.release_name(&draft).await;
-        self.retire(&draft);
+        let save = || self.at_fixed_path(&draft, self.save_closed(&draft, SaveTrigger::Background));
+        draft.save_in_background(save).await;
+        let end = async {
+            self.release_name(&draft).await;
+            self.retire(&draft);
+        };
+        self.at_fixed_path(&draft, end).await;
     }
 
     /// Completes the uploads and renames left by a previous process.
