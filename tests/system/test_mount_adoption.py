@@ -21,7 +21,7 @@ import time
 
 import mount_load
 import pytest
-from conftest import WAIT_S, clean_environment, rounds, until
+from conftest import BINARIES, FULL, ROOT, WAIT_S, clean_environment, rounds, until
 
 MIB = 1 << 20
 PIDFD_GETFD = 438
@@ -164,6 +164,53 @@ def test_open_files_keep_their_version(mounted, lake, origin, bucket):
         assert (lake / "uncached").read_bytes() == new
         assert pathlib.Path(f"/proc/self/fd/{only_path}").read_bytes() == old
     until(lambda: not staged(mounted))
+
+
+@FULL
+def test_a_mount_of_the_previous_release_is_adopted(make_larder, origin, bucket, stored, tmp_path):
+    if not (previous := ROOT / ".tools" / "larder-b9798b44").exists():
+        pytest.skip("the previous release is built from the history, which this checkout lacks")
+    large = os.urandom(2 * MIB)
+    before = {f"d/{name}": large for name in ("cached", "uncached", "removed")} | {"d/small": b"small"}
+    for key, body in before.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    larder = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt", binary=previous)
+    larder.start()
+    larder.cli("load", "/lake/d/cached")
+    keeper, d = larder.keeper(), larder.fuse / "lake/d"
+    with contextlib.ExitStack() as stack:
+        readers = {key: stack.enter_context(open(d.parent / key, "rb", buffering=0)) for key in before}
+        directory = os.open(d, os.O_RDONLY)
+        stack.callback(os.close, directory)
+        # Not this process: its children would flush the files while no server runs.
+        script = 'exec 3>new 4>synced; while read -r it; do printf $it >&3; printf $it >&4; echo; done'
+        writer = stack.enter_context(subprocess.Popen(["bash", "-ec", script], cwd=d, bufsize=0,
+                                                      stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+
+        def write(data):
+            writer.stdin.write(data + b"\n")
+            assert writer.stdout.readline()
+
+        write(b"before")
+        follower = stack.enter_context(open(d / "synced", "rb", buffering=0))
+        os.fsync(follower.fileno())
+        (d / "removed").unlink()
+        larder.binary = BINARIES / "larder"
+        for _ in range(2):  # The second adoption reads what the new release has added to the journal.
+            crash_and_adopt(larder)
+            write(b",after")
+        assert larder.keeper() == keeper
+        assert {key: it.read() for key, it in readers.items()} == before
+        assert follower.read() == b"before,after,after"
+        assert sorted(os.listdir(directory)) == ["cached", "new", "small", "synced", "uncached"]
+        with open(d / "small", "ab") as file:
+            file.write(b"er")
+        assert readers["d/small"].read() == b"er"
+    (d / "cached").write_bytes(b"short")
+    written = dict.fromkeys(("d/new", "d/synced"), b"before,after,after")
+    assert stored("d/") == written | {"d/cached": b"short", "d/small": b"smaller", "d/uncached": large}
+    until(lambda: not staged(larder))
+    assert " ERROR " not in larder.log.read_text()
 
 
 def test_a_listing_continues_although_its_entries_are_gone(make_larder, tmp_path):

@@ -2,6 +2,7 @@
 """Renames, links and gathered attributes on the mount, while others change the same files."""
 
 import concurrent.futures
+import contextlib
 import os
 import subprocess
 import time
@@ -214,3 +215,21 @@ def test_no_append_is_lost_while_its_directory_is_renamed(either):
         renames.result()
     os.close(directory)
     assert os.listdir(lake) == ["10"] and (lake / "10/log").read_text().split() == list(map(str, range(count)))
+
+
+@pytest.mark.parametrize("count", [2, 2_500])
+def test_a_listing_continues_when_its_directory_is_renamed(directory, tmp_path, count):
+    lake, names = directory.fuse / "lake", [f"{at:04}{'x' * 100}" for at in range(count)]
+    (tmp_path / "files/0").mkdir()
+    for name in names:
+        (tmp_path / "files/0" / name).touch()
+    seen = []
+    with os.scandir(lake / "0") as entries, contextlib.ExitStack() as stack:
+        for entry in entries:
+            if len(seen) % 1_200 == 0:
+                # A file that is being written is listed first, which must not shift the others.
+                here = lake / str(len(seen))
+                stack.enter_context(open(here / names[len(seen)], "ab"))
+                here.rename(lake / str(len(seen) + 1_200))
+            seen.append(entry.name)
+    assert sorted(seen) == names

@@ -24,7 +24,7 @@ use larder_core::{Clock, Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 
 use crate::{
-    inodes::{Inode, RestoredDrafts},
+    inodes::{Inode, RestoredDrafts, child_path},
     request::{current_grant, with_grant},
     vfs::Vfs,
 };
@@ -32,7 +32,8 @@ use crate::{
 /// The number of positions taken by `.` and `..`, which precede the first page.
 pub(crate) const DOTS: u64 = 2;
 
-/// The age of a page that a previous process fetched. The kernel does not cache names this old.
+/// The age of a page that was fetched by a previous process or under a previous name. The kernel
+/// does not cache names this old.
 const RESTORED_AGE: Duration = Duration::from_secs(365 * 86_400);
 
 /// A directory that a program has open.
@@ -140,6 +141,45 @@ impl OpenDirectory {
         Ok(listing)
     }
 
+    /// Returns this listing for the directory's new path `to`. It keeps its page, and continues
+    /// after that page's last name, because the store's token belongs to the old path.
+    pub(crate) async fn moved(&self, vfs: &Vfs, to: &Path) -> Result<Self> {
+        let moved =
+            Self { number: self.number, directory: Some(to.clone()), window: Mutex::default() };
+        let Some(old) = self.cached_window() else {
+            moved.set_window(&vfs.journal, None);
+            return Ok(moved);
+        };
+        let rebase = |(name, inode): &(String, Inode)| {
+            let inode = match inode {
+                Inode::File(_, status) => Inode::File(child_path(to, name)?, status.clone()),
+                Inode::Directory(_) => Inode::Directory(child_path(to, &format!("{name}/"))?),
+                Inode::Root | Inode::Draft(_) => inode.clone(),
+            };
+            Ok((name.clone(), inode))
+        };
+        let extra: Arc<[_]> = old.extra.iter().map(rebase).collect::<Result<_>>()?;
+        let key = |it: &DirectoryEntry| {
+            [it.name.as_str(), if it.node == Node::Directory { "/" } else { "" }].concat()
+        };
+        let mut page = DirectoryPage { next: None, age: RESTORED_AGE, ..old.page.clone() };
+        let last = page.entries.last().map(key).unwrap_or_default();
+        let mut has_more = old.page.next.is_some();
+        while has_more {
+            let fetched = moved.fetch(vfs, 0, Arc::default(), page.next).await?.page;
+            page.entries.extend(fetched.entries.into_iter().filter(|it| key(it) > last));
+            page.next = fetched.next;
+            has_more = page.next.is_some() && page.entries.len() == old.page.entries.len();
+        }
+        let window = ListingWindow { extra, start: old.start, page, fetched: old.fetched };
+        moved.set_window(&vfs.journal, Some(Arc::new(window)));
+        Ok(moved)
+    }
+
+    fn cached_window(&self) -> Option<Arc<ListingWindow>> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+    }
+
     fn set_window(&self, journal: &MountJournal, window: Option<Arc<ListingWindow>>) {
         let slot = journal.put((RecordKind::OpenDirectory, self.number), 0, |out| {
             self.directory.encode(out);
@@ -160,7 +200,7 @@ impl OpenDirectory {
     /// # Errors
     /// If the listing is denied or the store fails.
     pub(crate) async fn window(&self, vfs: &Vfs, position: u64) -> Result<Arc<ListingWindow>> {
-        let cached = self.window.lock().unwrap_or_else(PoisonError::into_inner).1.clone();
+        let cached = self.cached_window();
         // Reading from the start refreshes the listing, as rewinddir(3) requires.
         let cached = cached.filter(|cached| position > DOTS && cached.can_reach(position));
         let mut window = match cached.clone() {

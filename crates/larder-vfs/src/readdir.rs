@@ -36,8 +36,11 @@ impl Vfs {
         position: u64,
     ) -> Result<ReaddirPage> {
         let paths = self.lock_paths(Intent::Read, &[inode]).await;
-        let listing = self.current_listing(inode, handle)?;
-        let window = self.serve(request, pin!(listing.window(self, position.max(DOTS)))).await?;
+        let read = pin!(async {
+            let listing = self.current_listing(inode, handle).await?;
+            Ok((listing.window(self, position.max(DOTS)).await?, listing))
+        });
+        let (window, listing) = self.serve(request, read).await?;
         let age = window.age(self.namespace.filesystem().clock());
         let directory = listing.directory().cloned();
         let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);
@@ -74,12 +77,12 @@ impl Vfs {
         files.chain(directories).collect()
     }
 
-    /// Returns an open directory. If it was renamed, its listing restarts under the new name.
-    fn current_listing(&self, inode: u64, handle: u64) -> Result<Arc<OpenDirectory>> {
+    /// Returns an open directory. If it was renamed, its listing continues under the new name.
+    async fn current_listing(&self, inode: u64, handle: u64) -> Result<Arc<OpenDirectory>> {
         let listing = self.listings.get(handle)?;
         match &*self.inode(inode)? {
             Inode::Directory(path) if listing.directory() != Some(path) => {
-                let moved = Arc::new(OpenDirectory::new(&self.journal, handle, Some(path.clone())));
+                let moved = Arc::new(Box::pin(listing.moved(self, path)).await?);
                 self.listings.insert(handle, Arc::clone(&moved));
                 Ok(moved)
             }
