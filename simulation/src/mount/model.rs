@@ -44,6 +44,8 @@ pub(crate) struct File {
     pub(crate) is_conditional: bool,
     /// Whether another writer has replaced or removed it.
     pub(crate) is_superseded: bool,
+    /// Whether another writer has changed its name while it had a writer here.
+    pub(crate) is_overtaken: bool,
     /// Whether reads may fail, because no copy could be made for them.
     pub(crate) may_be_stale: bool,
     /// The open file that this one was linked from, and gets the saves of.

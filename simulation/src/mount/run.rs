@@ -135,6 +135,14 @@ impl Run<'_> {
                 }) && !flags.contains(rustix::fs::OFlags::EXCL)
             }
             (_, Fault::Race(_)) => false,
+            // Without the store, the name may still show the open file. A failed close loses to
+            // the other writer.
+            (_, Fault::Outage(_))
+                if (0..model.files.len())
+                    .any(|it| model.files[it].is_overtaken && model.has_writer(it)) =>
+            {
+                false
+            }
             _ => model.files.iter().all(|it| it.follows.is_none()),
         }
     }
@@ -205,7 +213,12 @@ impl Run<'_> {
                 };
                 return self.repeat(rest, expected, Some(ErrorKind::NotFound));
             }
-            Call::Unlink(_) | Call::RemoveDirectory(_) => Some(ErrorKind::NotFound),
+            Call::Unlink(name) => {
+                // If the store has removed it nevertheless, that looks like another writer's work.
+                before.file_at(name).inspect(|it| self.model.files[*it].is_superseded = true);
+                Some(ErrorKind::NotFound)
+            }
+            Call::RemoveDirectory(_) => Some(ErrorKind::NotFound),
             Call::MakeDirectory(_) | Call::Symlink(_) | Call::Link(..) => {
                 Some(ErrorKind::AlreadyExists)
             }
@@ -262,7 +275,10 @@ impl Run<'_> {
         self.kernel.server.wait(BATCH_TIME);
         let file = self.model.file_at(name).map(|it| (it, &self.model.files[it]));
         let is_contested = file.is_some_and(|(at, it)| {
-            it.is_conditional
+            let is_open = self.model.descriptors.iter().flatten().any(|it| it.file == at);
+            // A later empty file would have the same digest, and so be the same version.
+            (self.sequence.has_digests && is_open && it.data.is_empty() && !it.is_unsaved)
+                || it.is_conditional
                 || it.follows.is_some()
                 || self.model.files.iter().any(|it| it.follows == Some(at))
         });
@@ -274,8 +290,10 @@ impl Run<'_> {
             return self.note("    skipped".into());
         }
         let data = content.map(Content::bytes);
+        let file = file.map(|(at, it)| (at, it.is_unsaved));
+        file.inspect(|(at, _)| self.model.files[*at].is_overtaken = true);
         // The last close wins.
-        if file.is_none_or(|(_, it)| !it.is_unsaved) {
+        if file.is_none_or(|(_, is_unsaved)| !is_unsaved) {
             self.model.replace(name, data.clone(), Some(MODE));
         }
         if is_at_store {
