@@ -11,6 +11,7 @@ import threading
 import time
 from io import FileIO
 
+import pytest
 from conftest import WAIT_S, until
 
 MIB = 1 << 20
@@ -103,7 +104,7 @@ def test_only_what_was_closed_or_synced_takes_the_place_of_a_file(
     assert len(report()) == len(kept) - 1
 
 
-def test_a_staged_file_follows_its_directory(mounted, lake, proxy, stored):
+def test_a_closing_file_holds_back_the_rename_of_its_directory(mounted, lake, proxy, stored):
     (lake / "old").mkdir()
     for name in ["other", "slow"]:
         (lake / "old" / name).write_text("former")
@@ -112,15 +113,14 @@ def test_a_staged_file_follows_its_directory(mounted, lake, proxy, stored):
     closing.start()
     until(lambda: proxy.stats()["faults"] == 1)
     moving = subprocess.Popen(["mv", lake / "old", lake / "new"], stderr=subprocess.PIPE)
-    # The new directory counts, and the file still waits for its store.
-    notes = lambda: [note.read_text() for note in (mounted.state / "staging").glob("*.rename")]
-    until(lambda: any('"is_copied":true' in note for note in notes()))
+    with pytest.raises(subprocess.TimeoutExpired):
+        moving.wait(1)
     mounted.kill()
     closing.join(WAIT_S)
     moving.wait(WAIT_S)
     proxy.faults()
     mounted.start()
-    expected = {"new/": b"", "new/other": b"former", "new/slow": b"closing"}
+    expected = {"old/": b"", "old/other": b"former", "old/slow": b"closing"}
     until(lambda: stored() == expected)
 
 

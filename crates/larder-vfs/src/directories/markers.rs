@@ -82,13 +82,19 @@ impl Directories {
         directory: &Path,
         time: SystemTime,
     ) -> Result<()> {
+        self.set_native_time(directory, time).await?;
+        self.change(directory, time, Saving::Always);
+        Ok(())
+    }
+
+    /// Sets the time of `directory` if it is one of a `file://` mount.
+    async fn set_native_time(&self, directory: &Path, time: SystemTime) -> Result<()> {
         let name = Key::new(directory.key.as_str().trim_end_matches('/'))?;
         if self.filesystem.kind(&directory.mount) == StoreKind::Directory && !name.is_root() {
             let (path, call) =
                 (Path::new(directory.mount.clone(), name), EntryOperation::SetTime(time));
             self.filesystem.writer().by_name(&current_grant(), path, call).await?;
         }
-        self.change(directory, time, Saving::Always);
         Ok(())
     }
 
@@ -192,6 +198,10 @@ impl Directories {
     async fn write_marker(&self, directory: &Path, local: LocalTime) -> Result<bool> {
         if directory.key.is_root() {
             return Ok(false);
+        }
+        // Keep the time that programs have seen. Only the directory's owner may do that.
+        if let Err(error) = self.set_native_time(directory, local.time).await {
+            tracing::debug!(%directory, %error, "cannot set the time of a directory");
         }
         let has_markers = self.filesystem.kind(&directory.mount) == StoreKind::Objects;
         if has_markers {
