@@ -70,7 +70,9 @@ impl Writer {
                     Err(_) => Vec::new(),
                 };
                 this.invalidate_with_suffixes(&mount, &names, &["", "/"]).await;
-                this.invalidate_cached_below(&mount, &names).await;
+                if !matches!(call, EntryOperation::SetTime(_)) {
+                    this.invalidate_cached_below(&mount, &names).await;
+                }
                 if matches!(call, EntryOperation::Rename { .. }) {
                     this.invalidate_renamed_tree(&mount, &names).await;
                 }
