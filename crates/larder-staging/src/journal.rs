@@ -43,6 +43,7 @@ impl Staging {
     pub fn journal_rename(&self, rename: &DirectoryRename) -> Result<RenameJournal> {
         let journal = RenameJournal(self.new_path().with_extension(EXTENSION));
         journal.put(rename)?;
+        journal.touch(self.now());
         Ok(journal)
     }
 
