@@ -249,12 +249,7 @@ impl Vfs {
         if requested == now {
             return Ok(());
         }
-        // In some stores, the copy made by a previous process has changed the version.
-        if self.begin_change()
-            && let Ok(found) = self.namespace.revalidated_status(path).await
-            && self.defaults.stat(&found, UsePosixMetadata::Yes) == requested
-        {
-            self.inodes.rebind(number, Inode::File(path.clone(), found));
+        if self.begin_change() && self.rebind_if_applied(number, path, requested).await {
             return Ok(());
         }
         let status = self.namespace.revalidate(path, status).await?;
@@ -279,8 +274,20 @@ impl Vfs {
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid) => {
                 tracing::debug!(%path, %error, "the store cannot update permissions or times");
             }
-            Err(error) => return Err(error),
+            Err(error) => {
+                if !error.is_transient() || !self.rebind_if_applied(number, path, requested).await {
+                    return Err(error);
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether a copy whose response was lost has given the file the `requested` metadata.
+    /// In some stores it has then changed the version, which the inode follows.
+    async fn rebind_if_applied(&self, number: u64, path: &Path, requested: StatFields) -> bool {
+        let found = self.namespace.revalidated_status(path).await.ok();
+        let found = found.filter(|it| self.defaults.stat(it, UsePosixMetadata::Yes) == requested);
+        found.map(|it| self.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }
 }
