@@ -28,11 +28,11 @@ mod world;
 use std::{
     env,
     process::{Command, ExitCode},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
 };
 
 use clap::Parser;
+use larder_simulation::Seeds;
 
 /// Runs simulated histories and checks them against the consistency model.
 #[derive(Parser)]
@@ -43,24 +43,17 @@ struct Arguments {
     /// With --seed, print the whole history.
     #[arg(long)]
     trace: bool,
-    /// The number of seeds to run.
-    #[arg(long, default_value_t = 1_000)]
-    count: u64,
-    /// The first of them.
-    #[arg(long, default_value_t = 0)]
-    first: u64,
-    /// Stop after this many have failed.
-    #[arg(long, default_value_t = 1)]
-    failures: u64,
+    #[command(flatten)]
+    seeds: Seeds,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let has_passed = match arguments.seed {
-        Some(seed) => replay(seed, arguments.trace),
-        None => run_seeds(&arguments),
-    };
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    match arguments.seed {
+        Some(seed) if replay(seed, arguments.trace) => ExitCode::SUCCESS,
+        Some(_) => ExitCode::FAILURE,
+        None => arguments.seeds.run("histories", run_in_process),
+    }
 }
 
 fn replay(seed: u64, prints_all: bool) -> bool {
@@ -76,26 +69,13 @@ fn replay(seed: u64, prints_all: bool) -> bool {
     false
 }
 
-fn run_seeds(arguments: &Arguments) -> bool {
+fn run_in_process(seed: u64) -> Result<(), String> {
     let program = env::current_exe().expect("the program has a path");
-    let (next, ran, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let work = || {
-        while failed.load(Relaxed) < arguments.failures
-            && let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|n| *n < arguments.count)
-        {
-            let seed = (arguments.first + number).to_string();
-            let output = Command::new(&program).args(["--seed", &seed]).output();
-            let output = output.expect("the program can start itself");
-            ran.fetch_add(1, Relaxed);
-            if !output.status.success() {
-                failed.fetch_add(1, Relaxed);
-                let text = [output.stdout, output.stderr].concat();
-                println!("simulate --seed {seed}: {}", String::from_utf8_lossy(&text));
-            }
-        }
-    };
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
-    println!("{} histories, {} failed", ran.load(Relaxed), failed.load(Relaxed));
-    failed.load(Relaxed) == 0
+    let output = Command::new(program).args(["--seed", &seed.to_string()]).output();
+    let output = output.expect("the program can start itself");
+    if output.status.success() {
+        return Ok(());
+    }
+    let text = [output.stdout, output.stderr].concat();
+    Err(format!("simulate --seed {seed}: {}", String::from_utf8_lossy(&text)))
 }

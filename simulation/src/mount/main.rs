@@ -22,29 +22,18 @@ mod server;
 mod step;
 mod store;
 
-use std::{
-    panic::catch_unwind,
-    process::ExitCode,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    thread,
-};
+use std::{panic::catch_unwind, process::ExitCode};
 
 use clap::Parser;
+use larder_simulation::Seeds;
 
 use crate::step::{Sequence, Step};
 
 /// Runs random sequences of file system calls and checks them against a model.
 #[derive(Parser)]
 struct Arguments {
-    /// The number of seeds to run.
-    #[arg(long, default_value_t = 1_000)]
-    count: u64,
-    /// The first of them.
-    #[arg(long, default_value_t = 0)]
-    first: u64,
-    /// Stop after this many have failed.
-    #[arg(long, default_value_t = 1)]
-    failures: u64,
+    #[command(flatten)]
+    seeds: Seeds,
 }
 
 fn main() -> ExitCode {
@@ -52,24 +41,11 @@ fn main() -> ExitCode {
     if let Err(error) = disk::enter_mount_namespace() {
         println!("no mount namespace, so the staging disk never fills up: {error}");
     }
-    let (next, ran, failed) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let work = || {
-        while failed.load(Relaxed) < arguments.failures
-            && let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|n| *n < arguments.count)
-        {
-            let seed = arguments.first + number;
-            let sequence = Sequence::draw(seed);
-            if let Err(report) = try_run(&sequence) {
-                failed.fetch_add(1, Relaxed);
-                println!("--first {seed} --count 1\n{}\n", shrink(sequence, report));
-            }
-            ran.fetch_add(1, Relaxed);
-        }
-    };
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
-    println!("{} sequences, {} failed", ran.load(Relaxed), failed.load(Relaxed));
-    if failed.load(Relaxed) == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    arguments.seeds.run("sequences", |seed| {
+        let sequence = Sequence::draw(seed);
+        try_run(&sequence)
+            .map_err(|report| format!("--first {seed} --count 1\n{}\n", shrink(sequence, report)))
+    })
 }
 
 fn try_run(sequence: &Sequence) -> Result<(), String> {
