@@ -54,6 +54,16 @@ impl Vfs {
         Ok(drafts.get(path))
     }
 
+    /// Returns whether any name below `directory` resolves to a draft.
+    pub(super) async fn has_drafts_below(&self, drafts: &Drafts, directory: &Path) -> bool {
+        for (path, _) in drafts.below(directory) {
+            if self.current_draft(drafts, &path).await.is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Displaces the drafts in `directory` that other writers have replaced or removed.
     pub(crate) async fn displace_replaced_in(&self, directory: &Path) {
         let Some(drafts) = &self.drafts else { return };

@@ -39,7 +39,7 @@ impl Vfs {
             return Err(name_conflict(to));
         }
         let is_taken = existing.entries.iter().any(|entry| entry.key != to.key);
-        if is_taken || !drafts.below(to).is_empty() {
+        if is_taken || self.has_drafts_below(drafts, to).await {
             return Err(Error::not_empty(format!("{to} is not empty")));
         }
         self.directories.save_below(from).await?;

@@ -89,7 +89,7 @@ impl Vfs {
         let location = self.locate(name)?;
         let directory = location.as_directory()?;
         let not_empty = || Err(Error::not_empty(format!("{directory} is not empty")));
-        if !location.drafts.below(&directory).is_empty()
+        if self.has_drafts_below(location.drafts, &directory).await
             || !self.directories.emptied.child_names(&directory).is_empty()
         {
             return not_empty();
