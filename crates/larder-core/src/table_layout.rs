@@ -90,7 +90,9 @@ pub fn is_generated_name(key: &str) -> bool {
 #[must_use]
 pub fn has_uuid(key: &str) -> bool {
     let name = key.rsplit('/').next().unwrap_or(key);
-    name.char_indices().any(|(at, _)| strip_shape(&name[at..], UUID).is_some())
+    // The first hyphen follows eight digits.
+    let mut starts = name.match_indices('-').filter_map(|(at, _)| name.get(at.checked_sub(8)?..));
+    starts.any(|rest| strip_shape(rest, UUID).is_some())
 }
 
 fn is_named(directory: &str, name: &str) -> bool {

@@ -26,6 +26,17 @@ pub enum PathState {
     Absent,
 }
 
+impl PathState {
+    /// Returns the file's metadata, if there is a file.
+    #[must_use]
+    pub fn status(&self) -> Option<&FileStatus> {
+        match self {
+            Self::Present(status) => Some(status),
+            Self::Absent => None,
+        }
+    }
+}
+
 impl MetadataEntry {
     /// Creates an entry. Only a file can be a leaf.
     #[must_use]

@@ -6,7 +6,13 @@
 //! reader that checks the overlay before opening its transaction therefore always finds the change,
 //! either in the overlay or in the database.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    iter::Peekable,
+    ops::{Bound, ControlFlow},
+    sync::Arc,
+    vec,
+};
 
 /// Which tree a record belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +71,48 @@ impl PendingChange {
             Self::Put(record) => record.len(),
             Self::Remove => 0,
         }
+    }
+}
+
+/// Merges a [window](Overlay::window) of changes into the first records of a scan.
+pub(crate) struct ScanMerge {
+    changes: Peekable<vec::IntoIter<(Vec<u8>, PendingChange)>>,
+    found: Vec<(Vec<u8>, Vec<u8>)>,
+    limit: usize,
+}
+
+impl ScanMerge {
+    pub(crate) fn new(window: Vec<(Vec<u8>, PendingChange)>, limit: usize) -> Self {
+        Self { changes: window.into_iter().peekable(), found: Vec::new(), limit }
+    }
+
+    /// Adds the database's next record, unless there are enough.
+    pub(crate) fn push(&mut self, key: &[u8], record: &[u8]) -> ControlFlow<()> {
+        if self.found.len() >= self.limit {
+            return ControlFlow::Break(());
+        }
+        let mut is_changed = false;
+        while let Some(change) = self.changes.next_if(|it| *it.0 <= *key) {
+            is_changed = change.0 == key;
+            self.found.extend(record_of(change));
+        }
+        if !is_changed {
+            self.found.push((key.to_vec(), record.to_vec()));
+        }
+        ControlFlow::Continue(())
+    }
+
+    pub(crate) fn finish(mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        self.found.extend(self.changes.filter_map(record_of));
+        self.found.truncate(self.limit);
+        self.found
+    }
+}
+
+fn record_of((key, change): (Vec<u8>, PendingChange)) -> Option<(Vec<u8>, Vec<u8>)> {
+    match change {
+        PendingChange::Put(record) => Some((key, record)),
+        PendingChange::Remove => None,
     }
 }
 
@@ -129,11 +177,11 @@ impl Overlay {
         start: Bound<&[u8]>,
         prefix: &[u8],
         puts: usize,
-    ) -> BTreeMap<Vec<u8>, PendingChange> {
+    ) -> Vec<(Vec<u8>, PendingChange)> {
         let range = (start, Bound::Unbounded);
         let mut newer = self.pending.table(table).range::<[u8], _>(range).peekable();
         let mut older = self.writing.table(table).range::<[u8], _>(range).peekable();
-        let mut window = BTreeMap::new();
+        let mut window = Vec::new();
         let mut found = 0;
         while found < puts {
             let from_older = match (newer.peek(), older.peek()) {
@@ -150,7 +198,7 @@ impl Overlay {
                 break;
             };
             found += usize::from(*change != PendingChange::Remove);
-            window.insert(key.clone(), change.clone());
+            window.push((key.clone(), change.clone()));
         }
         window
     }

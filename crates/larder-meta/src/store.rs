@@ -10,7 +10,6 @@
 //! documentation says so, and then with a timeout.
 
 use std::{
-    collections::BTreeMap,
     ops::{Bound, ControlFlow},
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
@@ -25,7 +24,7 @@ use crate::{
     database::{Database, LastRun, OpenError, convert_error},
     directory::MetaDirectory,
     key,
-    overlay::{MetaTable, Overlay, PendingChange},
+    overlay::{MetaTable, Overlay, PendingChange, ScanMerge},
     record,
     writer::{self, WriterShared},
 };
@@ -121,7 +120,20 @@ impl MetaStore {
     pub fn put_status(&self, path: &Path, entry: MetadataEntry) -> Result<()> {
         // Failing to read the previous entry must not prevent caching the new one.
         let before = if entry.is_incomplete() { self.status(path).unwrap_or(None) } else { None };
-        let entry = match before {
+        self.replace_status(path, before, entry)
+    }
+
+    /// Like [`MetaStore::put_status`], for a caller that has read the entry `before`.
+    ///
+    /// # Errors
+    /// As [`MetaStore::put_status`].
+    pub fn replace_status(
+        &self,
+        path: &Path,
+        before: Option<MetadataEntry>,
+        entry: MetadataEntry,
+    ) -> Result<()> {
+        let entry = match before.filter(|_| entry.is_incomplete()) {
             Some(before) => entry.merged(before),
             None => entry,
         };
@@ -167,7 +179,7 @@ impl MetaStore {
             let wanted = limit - found.len();
             let records = self.scan(MetaTable::Statuses, &prefix, last.as_deref(), wanted)?;
             let is_end = records.len() < wanted;
-            last = records.last_key_value().map(|(key, _)| key.clone());
+            last = records.last().map(|(key, _)| key.clone());
             for (bytes, record) in records {
                 let Some(entry) = self.decode_or_warn(&bytes, &record) else { continue };
                 let Some(key) = key::raw_key(&bytes) else { continue };
@@ -187,7 +199,7 @@ impl MetaStore {
     pub fn mounts(&self, start: &str) -> Result<Vec<MountName>> {
         let (mut names, mut after) = (Vec::new(), None::<Vec<u8>>);
         while let Some((key, _)) =
-            self.scan(MetaTable::Statuses, start.as_bytes(), after.as_deref(), 1)?.pop_first()
+            self.scan(MetaTable::Statuses, start.as_bytes(), after.as_deref(), 1)?.pop()
         {
             let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
             names.extend(str::from_utf8(name).ok().and_then(|it| MountName::new(it).ok()));
@@ -224,7 +236,7 @@ impl MetaStore {
     ) -> Result<()> {
         self.shared.wait_for_capacity()?;
         let records = self.scan(MetaTable::Statuses, &[], cursor.0.as_deref(), limit)?;
-        cursor.0 = match records.last_key_value() {
+        cursor.0 = match records.last() {
             Some((last, _)) if records.len() == limit => Some(last.clone()),
             _ => None,
         };
@@ -373,9 +385,9 @@ impl MetaStore {
         loop {
             self.shared.wait_for_capacity()?;
             let records = self.scan(MetaTable::Statuses, &prefix, last.as_deref(), VISIT_STEP)?;
-            let Some((key, _)) = records.last_key_value() else { return self.flush() };
+            let Some((key, _)) = records.last() else { return self.flush() };
             last = Some(key.clone());
-            for key in records.into_keys() {
+            for (key, _) in records {
                 self.shared.enqueue(MetaTable::Statuses, key, PendingChange::Remove)?;
             }
         }
@@ -422,7 +434,7 @@ impl MetaStore {
         prefix: &[u8],
         after: Option<&[u8]>,
         limit: usize,
-    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             // LMDB rejects empty keys, even as the start of a range.
@@ -430,27 +442,12 @@ impl MetaStore {
             _ => Bound::Included(prefix),
         };
         let window = |overlay: &Overlay| overlay.window(table, start, prefix, limit);
-        let changes = self.shared.in_overlay(window).unwrap_or_default();
-        let mut found = BTreeMap::new();
+        let mut merge = ScanMerge::new(self.shared.in_overlay(window).unwrap_or_default(), limit);
         let scanned = self.shared.database.scan(table, start, |key, record| {
-            if found.len() >= limit || !key.starts_with(prefix) {
-                return ControlFlow::Break(());
-            }
-            if !changes.contains_key(key) {
-                found.insert(key.to_vec(), record.to_vec());
-            }
-            ControlFlow::Continue(())
+            if key.starts_with(prefix) { merge.push(key, record) } else { ControlFlow::Break(()) }
         });
         scanned.map_err(|error| self.shared.handle_error("reading metadata", error))?;
-        for (key, change) in changes {
-            if let PendingChange::Put(record) = change {
-                found.insert(key, record);
-            }
-        }
-        while found.len() > limit {
-            found.pop_last();
-        }
-        Ok(found)
+        Ok(merge.finish())
     }
 }
 
