@@ -37,7 +37,7 @@ MUTANTS = [
     Mutant(
         "a writer does not notify its peers",
         "write/change.rs",
-        "self.notifier.notify(mount, keys, PeerOperation::Changed).await;",
+        "self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await;",
     ),
     Mutant(
         "a store's notification expires nothing",
@@ -47,7 +47,7 @@ MUTANTS = [
     Mutant(
         "a missed notification is not sent again",
         "write/notifier.rs",
-        "lock(&self.log).record_missed(&notified, time);",
+        "lock(&self.log).record_missed(&current, time);",
     ),
     Mutant(
         "a node that was frozen does not catch up",
@@ -72,7 +72,7 @@ MUTANTS = [
     Mutant(
         "a new answer leaves the listings that it contradicts",
         "invalidation/answers.rs",
-        "self.listings.expire_contradicted(path, &state, sent)\n            || (differs",
+        "may_contradict && self.listings.expire_contradicted(path, &state, sent)",
     ),
     Mutant(
         "a listing leaves the files that it no longer has",
@@ -88,6 +88,26 @@ MUTANTS = [
         "an absence outlives a newer file",
         "mount/verdict.rs",
         "checked < evidence.watermark",
+    ),
+    Mutant(
+        "an answer is cached without a lease",
+        "invalidation/answers.rs",
+        "!self.interests.covers(Need::file(mount, &path.key), sent)",
+    ),
+    Mutant(
+        "a registrar forgets when a topic has changed",
+        "interest/registry.rs",
+        "record_change(&mut self.changes, *topic, now.saturating_sub(age));",
+    ),
+    Mutant(
+        "a writer does not tell the holders",
+        "interest/audience.rs",
+        "nodes.extend(holders);",
+    ),
+    Mutant(
+        "a released lease is still used",
+        "interest/holding.rs",
+        "state.leases.release((topic, sequence), now);",
     ),
 ]
 

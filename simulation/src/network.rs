@@ -225,6 +225,14 @@ impl Peers for Network {
         self.members(|it, now| !it.is_dead || it.heard_ms.is_some_and(|at| now < at + PRESENCE_MS))
     }
 
+    fn is_silent(&self, node: WorkerId) -> bool {
+        self.world.lock().nodes[self.node].views[node.0 as usize - 1].is_dead
+    }
+
+    fn broadcast_max(&self) -> usize {
+        self.world.settings.broadcast_max
+    }
+
     fn record_contact(&self, node: WorkerId) {
         let mut state = self.world.lock();
         let view = PeerView { is_dead: false, heard_ms: Some(state.now.ms) };
@@ -242,7 +250,7 @@ fn summary(request: &PeerRequest) -> String {
     format!("{:?}", request.operation)
 }
 
-async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Result<PieceReply> {
+pub(crate) async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Result<PieceReply> {
     let (cached, missing) = endpoint.worker.cached_prefix(&request)?;
     let ByteRange { start, end } = request.range;
     let range = ByteRange::new(start, if request.cached_only { start + cached } else { end });

@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     pub(crate) store_errors: u64,
     /// How many of a thousand messages are lost, and how many are late.
     pub(crate) message_faults: u64,
+    /// With 0, even these few nodes register their interests.
+    pub(crate) broadcast_max: usize,
 }
 
 /// The nodes of one history.
@@ -71,22 +73,18 @@ impl Settings {
             store_skew_ms: pick(random, &[0, 0, -3_600_000, 3_600_000]),
             store_errors: pick(random, &[0, 0, 0, 20]),
             message_faults: pick(random, &[0, 0, 0, 5]),
+            broadcast_max: pick(random, &[0, 0, NODES_MAX]),
         }
     }
 }
 
 impl Cluster {
     fn new(world: &Arc<World>) -> Self {
-        let shared_memory = Some(Path::new("/dev/shm")).filter(|it| it.is_dir());
-        let (mut builder, prefix) = (tempfile::Builder::new(), format!("larder-{}", process::id()));
-        builder.prefix(&prefix);
-        let directory =
-            shared_memory.map_or_else(|| builder.tempdir(), |it| builder.tempdir_in(it));
         Self {
             world: Arc::clone(world),
             store: ModelStore::new(world),
             machines: <_>::default(),
-            directory: directory.expect("a temporary directory can be created"),
+            directory: temporary_directory(),
         }
     }
 
@@ -150,6 +148,15 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Creates a directory, in memory if possible.
+pub(crate) fn temporary_directory() -> TempDir {
+    let shared_memory = Some(Path::new("/dev/shm")).filter(|it| it.is_dir());
+    let (mut builder, prefix) = (tempfile::Builder::new(), format!("larder-{}", process::id()));
+    builder.prefix(&prefix);
+    let directory = shared_memory.map_or_else(|| builder.tempdir(), |it| builder.tempdir_in(it));
+    directory.expect("a temporary directory can be created")
 }
 
 /// Runs the history of `seed`.

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Three nodes on MinIO, used over S3 and on the mount while they are killed, frozen and cut off.
 
-`LARDER_TEST_HISTORIES=100` records that many histories of half a minute each.
+`LARDER_TEST_HISTORIES=100` records that many histories of half a minute each. With
+`LARDER_TEST_HISTORY_NODES=5`, the nodes register their interests instead of telling all.
 """
 
 import collections
@@ -24,6 +25,7 @@ from stores import mount
 FRESHNESS_S = {"lake": 60, "quick": 2}
 CALM_S, FAULTY_S = 8, 22
 HISTORIES = int(os.environ.get("LARDER_TEST_HISTORIES", "1"))
+NODES = int(os.environ.get("LARDER_TEST_HISTORY_NODES", "3"))
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +33,7 @@ def site(tmp_path_factory):
     """The machines, the store and the nodes."""
     mounts = mount("s3://lake", shared=True, writable=True)
     mounts += mount("s3://quick", "quick", shared=True, writable=True, freshness=f"{FRESHNESS_S['quick']}s")
-    with Machines(3) as machines:
+    with Machines(NODES) as machines:
         store = Minio(tmp_path_factory.mktemp("minio"), machines.bridge_address)
         try:
             for bucket in FRESHNESS_S:
@@ -106,7 +108,7 @@ def record_history(site, seed):
 
 @pytest.mark.parametrize("seed", range(HISTORIES))
 def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
-    until(lambda: all(others(node) == ["ok", "ok"] for node in site[2]))
+    until(lambda: all(others(node) == ["ok"] * (NODES - 1) for node in site[2]))
     history = record_history(site, seed)
     found = collections.defaultdict(list)
     for reason, event in history.violations():

@@ -71,6 +71,7 @@ fn classify(operation: &PeerOperation) -> (RequestClass, &'static str) {
         PeerOperation::Announce(_) | PeerOperation::Watermark(_) => {
             (RequestClass::Other, "announce")
         }
+        PeerOperation::Declare(_) | PeerOperation::Interest(_) => (RequestClass::Other, "interest"),
         PeerOperation::Free(_) => (RequestClass::Other, "free"),
         PeerOperation::CachedBytes { .. } => (RequestClass::Other, "cached_bytes"),
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
+    interest::Interests,
     invalidation::Invalidator,
     listing_cache::ListingState,
     metadata::MetadataCache,
@@ -25,6 +26,7 @@ pub(crate) struct Foundation {
     pub(crate) copies: Arc<Copies>,
     pub(crate) replaced: Arc<ReplacedVersions>,
     pub(crate) inheritance: Arc<PageInheritance>,
+    pub(crate) interests: Arc<Interests>,
     pub(crate) invalidator: Arc<Invalidator>,
 }
 
@@ -41,7 +43,18 @@ impl Foundation {
         let copies = Copies::new(resources, &rules, &sinks);
         let replaced = ReplacedVersions::new(resources, &metadata, &copies);
         let inheritance = PageInheritance::new(resources, &metadata, &router);
-        let invalidator = Invalidator::new(resources, listing, &metadata, &replaced, &router);
-        Self { metadata, router, rules, sinks, copies, replaced, inheritance, invalidator }
+        let interests = Interests::new(resources, listing, &router);
+        let invalidator = Invalidator::new(resources, listing, &metadata, &replaced, &interests);
+        Self {
+            metadata,
+            router,
+            rules,
+            sinks,
+            copies,
+            replaced,
+            inheritance,
+            interests,
+            invalidator,
+        }
     }
 }

@@ -15,8 +15,9 @@
 //! | `read`, `listing` | read requests; list requests |
 //! | `open` | resolves the current version of a file |
 //! | `miss` | fetches uncached data from peers or the store |
-//! | `foundation` | creates the components of the next five rows |
+//! | `foundation` | creates the components of the next six rows |
 //! | `invalidation` | keeps metadata, listings and pages consistent |
+//! | `interest` | who must be told of a change |
 //! | `replaced` | disposes of superseded versions |
 //! | `reuse` | caches a version from bytes that this node already has |
 //! | `peers`, `rules` | owners of pieces; per-path cache policies |
@@ -31,6 +32,7 @@
 
 mod advisor;
 mod foundation;
+mod interest;
 mod invalidation;
 mod listing;
 mod listing_cache;

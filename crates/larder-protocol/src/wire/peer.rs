@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     batch::{PeerAnswers, PeerCall},
+    interest::{Declaration, InterestReply, InterestRequest},
     message::{FreeReply, FreeRequest, ListPage, ListRequest, LoadReply},
 };
 use crate::{member::WorkerId, ring::Slot};
@@ -196,6 +197,10 @@ pub enum PeerOperation {
         /// How far back to look.
         age: Duration,
     },
+    /// Record how the requester wants to learn of the changes to all mounts.
+    Declare(Declaration),
+    /// Register interests, and return the nodes that hold some.
+    Interest(InterestRequest),
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
     CachedBytes {
@@ -240,6 +245,8 @@ pub enum PeerResponse {
     CachedBytes(u64),
     /// Files that were changed. The root of a mount stands for all of its files.
     Changed(Vec<Path>),
+    /// A registrar's response.
+    Interest(InterestReply),
     /// A cached listing has returned a different version from the one that is about to be read.
     Conflict,
     /// An acknowledgement without data.
@@ -329,6 +336,17 @@ pub trait Peers: Debug + Send + Sync {
 
     /// Returns the peers that are believed to be reachable, or were very recently.
     fn reachable(&self) -> Vec<WorkerId>;
+
+    /// Returns whether a peer has missed so many probes that requests to it fail.
+    fn is_silent(&self, _node: WorkerId) -> bool {
+        false
+    }
+
+    /// Returns the number of peers up to which it is cheaper to tell all of them of each change
+    /// than to find out who is interested.
+    fn broadcast_max(&self) -> usize {
+        3
+    }
 
     /// Records that a peer is alive, although it may have missed its heartbeats.
     fn record_contact(&self, _node: WorkerId) {}

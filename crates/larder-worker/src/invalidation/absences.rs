@@ -3,9 +3,9 @@
 //!
 //! A table's commit names data files that were written before it. Whoever can read the commit must
 //! find them, even if a negative entry or a cached listing says that they do not exist. So a file
-//! version that is seen for the first time raises the mount's watermark, here and on all peers,
-//! before any reader gets it. Nothing is dropped: an absence from before the watermark is checked
-//! with the store when it is next needed.
+//! version that is seen for the first time raises the mount's watermark, here and on the
+//! peers that cache absences, before any reader gets it. Nothing is dropped: an absence from before
+//! the watermark is checked with the store when it is next needed.
 //!
 //! A version that was written through this node or a peer does not raise the watermark, because
 //! that write has dropped the absences of its name. Otherwise each new file of `cp -r` would cost a
@@ -24,6 +24,7 @@ use larder_ufs::Fingerprint;
 
 use super::invalidator::Invalidator;
 use crate::{
+    interest::Touched,
     listing_cache::{CachedListing, ListingLookup, is_same_content},
     mount::{Mount, WatermarkRise},
     peers::peer_request,
@@ -85,26 +86,28 @@ impl Invalidator {
         Some(rise)
     }
 
-    /// Has all peers raise their watermarks too. One broadcast is in flight for each mount, and the
-    /// next covers all rises that have waited for it.
+    /// Has the peers that cache absences raise their watermarks too. One rise is on its way for
+    /// each mount, and the next covers all that have waited for it.
     pub(crate) async fn share_watermark(&self, mount: &Mount, rise: WatermarkRise) {
         let Some(peers) = self.router.peers(mount) else { return };
         let watermark = &mount.history.watermark;
         let mut shared = watermark.shared.lock().await;
         if *shared < rise.to {
             let to = watermark.get();
-            self.broadcast_watermark(mount, peers, to).await;
+            self.send_watermark(mount, peers, to).await;
             *shared = to;
         }
     }
 
-    /// Sends a watermark to all peers. Errors are ignored, because nodes of older releases reject
+    /// Sends a watermark to the peers. Errors are ignored, because nodes of older releases reject
     /// the request. A peer that has timed out is not waited for until it responds in time again.
-    async fn broadcast_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Timestamp) {
+    async fn send_watermark(&self, mount: &Mount, peers: &Arc<dyn Peers>, to: Timestamp) {
+        let touched = || Touched::by_watermark(mount, self.clock.timestamp().since(to));
+        let audience = self.interests.audience(mount, &[], touched).await;
         let (now, age) = (self.clock.elapsed(), self.clock.timestamp().since(to));
         let request = peer_request(mount, PeerOperation::Watermark(age));
         let mut awaited = Vec::new();
-        for node in peers.reachable() {
+        for node in self.interests.select(&audience, peers.reachable()) {
             let late = Arc::clone(&mount.history.watermark.late_peers);
             let is_late = late.contains(node, now) || mount.unresponsive_peers.contains(node, now);
             let (peers, request, clock) = (Arc::clone(peers), request.clone(), self.clock.clone());

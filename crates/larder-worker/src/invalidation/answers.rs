@@ -15,6 +15,7 @@ use larder_protocol::wire::message::ListEntry;
 
 use super::invalidator::Invalidator;
 use crate::{
+    interest::Need,
     listing_cache::{CachedListing, ListKey, is_same_content},
     mount::Mount,
 };
@@ -28,10 +29,30 @@ struct FileAnswer<'a> {
     sent: Timestamp,
     /// Whether the file may have changed since the request was sent.
     is_outdated: bool,
+    /// Whether a cached listing page may contradict it.
+    may_contradict: bool,
 }
 
 impl Invalidator {
-    /// Caches the answer to a request that was `sent` at that time.
+    /// Takes the leases that an answer about a file needs.
+    pub(crate) async fn hold(&self, mount: &Mount, path: &Path, exists: bool) {
+        let needs = [Need::file(mount, &path.key), Need::absences(mount)];
+        self.interests.hold(&needs[..if exists { 1 } else { 2 }]).await;
+    }
+
+    /// Like [`Self::cache_metadata`], but takes the leases first.
+    pub(crate) async fn hold_and_cache(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        state: PathState,
+        sent: Timestamp,
+    ) {
+        self.hold(mount, path, state != PathState::Absent).await;
+        self.cache_metadata(mount, path, state, sent);
+    }
+
+    /// Caches the answer to a request that was `sent` at that time. Without a lease it expires.
     pub(crate) fn cache_metadata(
         &self,
         mount: &Mount,
@@ -43,8 +64,11 @@ impl Invalidator {
             self.observe_file(mount, path, status);
         }
         let _learning = mount.history.lock();
-        let is_outdated = mount.history.timeline.last_change(&path.key) > sent;
-        let answer = FileAnswer { path, state, is_leaf: None, sent, is_outdated };
+        let is_outdated = mount.history.timeline.last_change(&path.key) > sent
+            || !self.interests.covers(Need::file(mount, &path.key), sent)
+            || (state == PathState::Absent && !self.interests.covers(Need::absences(mount), sent));
+        let answer =
+            FileAnswer { path, state, is_leaf: None, sent, is_outdated, may_contradict: true };
         if !mount.forgets_answers_from(sent) {
             self.learn(mount, answer);
             mount.history.timeline.record_answer(&path.key, self.clock.timestamp());
@@ -59,16 +83,22 @@ impl Invalidator {
         if mount.forgets_answers_from(sent) {
             return false;
         }
-        let has_changes = timeline.last_change_below(&key.1.prefix) > sent;
+        let [has_lease, others @ ..] =
+            Need::page(mount, &key.1, &listed.page).map(|it| self.interests.covers(it, sent));
+        let has_changes = timeline.last_change_below(&key.1.prefix) > sent
+            || !has_lease
+            || others.contains(&false);
         let mut is_current = self.expire_unlisted(mount, &key.1, listed) && !has_changes;
         let files = listed.page.entries.iter().filter(|entry| entry.status.version.is_known());
+        let contradicted = self.listings.contradicted(&key.1.mount, &listed.page.entries);
         for ListEntry { key, status, .. } in files.clone() {
             let answer = FileAnswer {
                 path: &Path::new(mount.record.name.clone(), key.clone()),
                 state: PathState::Present(status.clone()),
                 is_leaf: listed.page.is_leaf(key.as_str()).filter(|_| !has_changes),
                 sent,
-                is_outdated: has_changes && timeline.last_change(key) > sent,
+                is_outdated: !has_lease || (has_changes && timeline.last_change(key) > sent),
+                may_contradict: contradicted.contains(key),
             };
             is_current &= self.learn(mount, answer);
         }
@@ -96,6 +126,7 @@ impl Invalidator {
         let known = self.metadata.cached_metadata(path);
         let known_from = mount.distrusted_at().max(self.router.last_clock_step());
         mount.history.timeline.last_change(&path.key).max(known_from) < sent
+            && self.interests.covers(Need::file(mount, &path.key), sent)
             && known.is_none_or(|known| agree(&known.state, &state))
             && !self.listings.expire_contradicted(path, &state, sent)
     }
@@ -124,7 +155,7 @@ impl Invalidator {
 
     /// Caches an answer, and returns whether it is the newest that this node knows.
     fn learn(&self, mount: &Mount, answer: FileAnswer<'_>) -> bool {
-        let FileAnswer { path, state, is_leaf, sent, is_outdated } = answer;
+        let FileAnswer { path, state, is_leaf, sent, is_outdated, may_contradict } = answer;
         let (timeline, known) = (&mount.history.timeline, self.metadata.cached_metadata(path));
         let differs = known.as_ref().is_some_and(|known| !agree(&known.state, &state));
         let current = known.as_ref().filter(|known| !known.is_expired() && !differs);
@@ -135,17 +166,23 @@ impl Invalidator {
             }
             return !is_outdated;
         }
-        let has_conflict = self.listings.expire_contradicted(path, &state, sent)
+        let has_conflict = (may_contradict
+            && self.listings.expire_contradicted(path, &state, sent))
             || (differs && (is_outdated || timeline.last_answer(&path.key) > sent));
         match known {
             Some(known) if has_conflict || is_outdated => self.expire_entry(path, known),
             None if has_conflict || is_outdated => {
                 self.put_entry(path, MetadataEntry::new(state, UnixMillis(0), false));
             }
-            known => {
-                let is_leaf = is_leaf.or(known.as_ref().map(|it| it.is_leaf)) == Some(true);
-                if let Some(PathState::Present(old)) = known.filter(|_| differs).map(|it| it.state)
-                {
+            None => {
+                let entry = MetadataEntry::new(state, sent.millis(), is_leaf == Some(true));
+                self.metadata.insert_metadata(path, entry);
+                self.sweeper.sweep_if_due();
+                return true;
+            }
+            Some(known) => {
+                let is_leaf = is_leaf.unwrap_or(known.is_leaf);
+                if differs && let PathState::Present(old) = known.state {
                     self.served.record_change(path, sent);
                     self.replaced.drop_replaced(path, old);
                 }

@@ -5,7 +5,7 @@ use larder_core::{FileStatus, Path, Timestamp, UnixMillis, Version};
 use larder_meta::{MetadataEntry, PathState};
 
 use super::{answers::agree, invalidator::Invalidator};
-use crate::mount::Mount;
+use crate::{interest::Need, mount::Mount};
 
 /// The state of a file after a change.
 #[derive(Debug, Clone)]
@@ -36,7 +36,9 @@ impl Invalidator {
         let has_conflict = self.listings.apply_change(path, known);
         let entry = match now {
             NewFileState::Known(PathState::Present(status), sent) => {
-                Some((status, if has_conflict { UnixMillis(0) } else { sent.millis() }))
+                let need = Need::written_file(mount, &path.key);
+                let is_current = !has_conflict && self.interests.covers(need, sent);
+                Some((status, if is_current { sent.millis() } else { UnixMillis(0) }))
             }
             // Cache the new version as already expired, so that the next access revalidates its
             // metadata without downloading its pages again.

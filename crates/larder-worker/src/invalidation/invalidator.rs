@@ -9,6 +9,7 @@ use larder_pages::{ContentClass, PageStore};
 use quick_cache::sync::Cache;
 
 use crate::{
+    interest::Interests,
     listing_cache::{ListingCache, ListingState, ServedVersions},
     metadata::{MetadataCache, MetadataSweeper},
     mount::{FileVersion, Mount, Subject},
@@ -30,9 +31,10 @@ pub(crate) struct Invalidator {
     pub(super) listings: Arc<ListingCache>,
     pub(crate) served: Arc<ServedVersions>,
     pub(super) metadata: Arc<MetadataCache>,
-    sweeper: Arc<MetadataSweeper>,
+    pub(super) sweeper: Arc<MetadataSweeper>,
     pub(super) replaced: Arc<ReplacedVersions>,
     pub(super) router: Arc<PeerRouter>,
+    pub(crate) interests: Arc<Interests>,
     /// When peers reported that they had changed a file.
     pub(super) peer_writes: Cache<Path, UnixMillis>,
 }
@@ -43,7 +45,7 @@ impl Invalidator {
         listing: &ListingState,
         metadata: &Arc<MetadataCache>,
         replaced: &Arc<ReplacedVersions>,
-        router: &Arc<PeerRouter>,
+        interests: &Arc<Interests>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(&resources.meta),
@@ -54,7 +56,8 @@ impl Invalidator {
             metadata: Arc::clone(metadata),
             sweeper: MetadataSweeper::new(resources),
             replaced: Arc::clone(replaced),
-            router: Arc::clone(router),
+            router: Arc::clone(&interests.router),
+            interests: Arc::clone(interests),
             peer_writes: Cache::new(PEER_WRITES_MAX),
         })
     }

@@ -25,16 +25,15 @@ use larder_protocol::wire::{
 use super::announced::AnnouncedVersions;
 use crate::{
     foundation::Foundation,
+    interest::Touched,
     invalidation::Invalidator,
     listing_cache::{CachedListing, ListingState, PLAN_LIFETIME, ServedVersions},
     metadata::MetadataCache,
     mount::{Mount, WorkerMounts},
-    peers::{PeerRouter, peer_request},
+    peers::PeerRouter,
     resources::Resources,
 };
 
-/// Timeout for a peer's response to an announcement.
-const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The pauses before a read is refused. The new version may have been written through Larder, by a
 /// node whose notification is still on its way.
 const REFUSAL_PAUSES_MS: [u64; 5] = [10, 40, 150, 300, 500];
@@ -177,22 +176,18 @@ impl PlanGuard {
                 != Some(mount.content_id(key, &status.version))
     }
 
-    /// Sends an announcement to all reachable peers. Returns whether any reports a conflict.
+    /// Sends an announcement to the interested peers. Returns whether any reports a conflict.
     async fn announce(&self, mount: &Mount, announcement: Announcement) -> bool {
         let Some(peers) = self.router.peers(mount) else { return false };
-        let request = peer_request(mount, PeerOperation::Announce(announcement.clone()));
-        let responses = peers.reachable().into_iter().map(|node| {
-            let response = peers.send_request(node, request.clone());
-            async {
-                tokio::select! {
-                    // An error counts as no conflict, because nodes running older releases reject
-                    // announcements.
-                    response = response => matches!(response, Ok(PeerResponse::Conflict)),
-                    () = self.clock.sleep(ANNOUNCE_WAIT_MAX) => false,
-                }
-            }
-        });
-        let has_conflict = join_all(responses).await.contains(&true);
+        let interests = &self.invalidator.interests;
+        let touched = || Touched::by_question(mount, announcement.files.iter().map(|it| &it.0));
+        let nodes =
+            interests.select(&interests.audience(mount, &[], touched).await, peers.reachable());
+        let ask =
+            |node| self.router.tell(mount, node, PeerOperation::Announce(announcement.clone()));
+        // An error counts as no conflict, because earlier releases reject announcements.
+        let responses = join_all(nodes.into_iter().map(ask)).await;
+        let has_conflict = responses.iter().any(|it| matches!(it, Ok(PeerResponse::Conflict)));
         if !has_conflict {
             for (key, status) in &announcement.files {
                 self.record_announced(mount, key, status);

@@ -22,6 +22,7 @@ use larder_ufs::{
 use super::consistency::PlanGuard;
 use crate::{
     foundation::Foundation,
+    interest::Need,
     invalidation::Invalidator,
     listing_cache::{CachedListing, ListKey, ListingCache, ListingState, ServedVersions},
     mount::{LOG_LISTING_AGE_MAX, Mount, Subject, WorkerMounts},
@@ -364,8 +365,10 @@ impl Lister {
             return Ok(listed);
         }
         let started = self.clock.timestamp();
-        let relayed = self.fetch_listing_from_owner(&mount, &key.1, recency).await;
-        if let Some(listed) = relayed {
+        // A page of the owner may be older than a change of which only the registrar knows.
+        for recency in [recency, ListingRecency::Since(started)] {
+            let relayed = self.fetch_listing_from_owner(&mount, &key.1, recency).await;
+            let Some(listed) = relayed else { break };
             let listed = self.cache_listing(&mount, &key, listed, (started, requester)).await;
             if listed.is_current || listed.sent >= started {
                 return Ok(listed);
@@ -383,6 +386,7 @@ impl Lister {
         mut listed: CachedListing,
         (started, requester): (Timestamp, Requester),
     ) -> CachedListing {
+        self.invalidator.interests.hold(&Need::page(mount, &key.1, &listed.page)).await;
         let (request, before, age) = (&key.1, self.listings.get(key), started.since(listed.sent));
         let rise =
             self.invalidator.observe_page(mount, request, (before.as_ref(), &mut listed), age);

@@ -9,7 +9,7 @@
 //! acquired while it is held is the cache's internal lock.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     ops::Bound,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -68,6 +68,15 @@ pub(crate) enum ListingLookup<'a> {
     Absent,
 }
 
+impl ListingCoverage {
+    /// Returns whether a name from `first` to `last` may be covered.
+    fn may_cover(&self, first: &str, last: &str) -> bool {
+        // A name counts as its common prefix, which is less.
+        *last > *self.after
+            && self.end.as_ref().is_none_or(|end| *first <= **end || first.starts_with(&**end))
+    }
+}
+
 impl CachedListing {
     /// Looks up `name` in this response to `request`. `name` must start with the request's prefix.
     pub(crate) fn lookup<'a>(&'a self, request: &ListRequest, name: &'a str) -> ListingLookup<'a> {
@@ -123,17 +132,19 @@ impl CachedListing {
         is_valid.then(|| Self { page: Arc::new(page), ..self.clone() })
     }
 
-    fn conflicts_with(&self, request: &ListRequest, name: &str, observed: &PathState) -> bool {
+    fn conflicts_with(
+        &self,
+        request: &ListRequest,
+        name: &str,
+        observed: Option<&FileStatus>,
+    ) -> bool {
         match (self.lookup(request, name), observed) {
-            (ListingLookup::File(shown), PathState::Present(status)) => {
-                !is_same_content(shown, status)
-            }
-            (ListingLookup::File(_), PathState::Absent)
-            | (ListingLookup::Absent, PathState::Present(_)) => true,
+            (ListingLookup::File(shown), Some(status)) => !is_same_content(shown, status),
+            (ListingLookup::File(_), None) | (ListingLookup::Absent, Some(_)) => true,
             // A name under a common prefix never conflicts, since the page does not show which
             // files the prefix contains.
             (ListingLookup::NotCovered | ListingLookup::InPrefix(_), _)
-            | (ListingLookup::Absent, PathState::Absent) => false,
+            | (ListingLookup::Absent, None) => false,
         }
     }
 }
@@ -232,7 +243,7 @@ impl ListingCache {
         }
         self.pages.insert(key, listed);
         // The cache does not report evictions, so prune the index periodically.
-        if by_prefix.count > 2 * self.pages.len() + 1_024 {
+        if by_prefix.count > 2 * self.pages.len() + 64 {
             by_prefix.retain(|key| self.pages.contains_key(key));
         }
     }
@@ -256,6 +267,28 @@ impl ListingCache {
         self.pages.remove(key);
     }
 
+    /// Returns whether a page may be served whose prefix is directly in `directory`.
+    pub(crate) fn has_pages(&self, mount: &MountName, directory: &str) -> bool {
+        let (by_prefix, first) = (self.lock(), index_key(mount, directory));
+        let mut from = first.clone();
+        while let Some((prefix, keys)) = by_prefix.cached.range(from..).next()
+            && let Some(rest) = prefix.strip_prefix(&*first)
+        {
+            from = match rest.iter().position(|byte| *byte == b'/') {
+                // Skip the subdirectory: `0` follows the slash.
+                Some(slash) => [&first, &rest[..slash], b"0"].concat(),
+                None if keys
+                    .iter()
+                    .any(|it| self.pages.peek(it).is_some_and(|it| it.is_current)) =>
+                {
+                    return true;
+                }
+                None => [prefix, &b"\0"[..]].concat(),
+            };
+        }
+        false
+    }
+
     /// Expires the pages that contradict the `state` of `path`, which was requested at `sent`.
     /// Returns whether one of them may be newer.
     pub(crate) fn expire_contradicted(
@@ -266,11 +299,37 @@ impl ListingCache {
     ) -> bool {
         let (name, mut has_conflict) = (path.key.as_str(), false);
         self.update_pages(path, |request, listed| {
-            let differs = listed.conflicts_with(request, name, state);
+            let differs = listed.conflicts_with(request, name, state.status());
             has_conflict |= differs && listed.received > sent;
             (differs && listed.is_current).then_some(CachedListing { is_current: false, ..listed })
         });
         has_conflict
+    }
+
+    /// Returns those of `entries` that a cached page contradicts. A large directory has
+    /// hundreds of cached pages, so this looks at each page once instead of once for each entry.
+    pub(crate) fn contradicted<'a>(
+        &self,
+        mount: &MountName,
+        entries: &'a [ListEntry],
+    ) -> HashSet<&'a Key> {
+        let mut found = HashSet::new();
+        let names = entries.iter().map(|entry| entry.key.as_str());
+        let Some((first, last)) = names.clone().min().zip(names.max()) else { return found };
+        let (by_prefix, from, to) = (self.lock(), index_key(mount, first), index_key(mount, last));
+        let above = by_prefix.prefixes_of(&from);
+        let within = by_prefix.cached.range(from..=to).map(|(_, keys)| keys);
+        for key in above.iter().map(|prefix| &by_prefix.cached[prefix]).chain(within).flatten() {
+            let Some(listed) = self.pages.peek(key).filter(|it| it.coverage.may_cover(first, last))
+            else {
+                continue;
+            };
+            let below = entries.iter().filter(|it| it.key.as_str().starts_with(&key.1.prefix));
+            let differs =
+                |it: &&ListEntry| listed.conflicts_with(&key.1, it.key.as_str(), Some(&it.status));
+            found.extend(below.filter(differs).map(|it| &it.key));
+        }
+        found
     }
 
     /// Handles a write to or removal of `path`. Pages that cover it are updated in place if the
@@ -280,7 +339,7 @@ impl ListingCache {
         let (name, mut has_conflict) = (path.key.as_str(), false);
         self.update_pages(path, |request, listed| {
             let conflicts = known.is_some_and(|(state, sent)| {
-                listed.received > sent && listed.conflicts_with(request, name, state)
+                listed.received > sent && listed.conflicts_with(request, name, state.status())
             });
             has_conflict |= conflicts;
             if !listed.is_current || listed.lookup(request, name) == ListingLookup::NotCovered {

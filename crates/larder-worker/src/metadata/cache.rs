@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, ErrorKind, Path, UnixMillis};
+use larder_core::{Clock, ErrorKind, Path, Result, UnixMillis};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::PageStore;
 
@@ -65,10 +65,18 @@ impl MetadataCache {
     /// Writes a metadata entry and returns whether that succeeded. On failure the old entry
     /// remains.
     pub(crate) fn put_metadata(&self, path: &Path, known: MetadataEntry) -> bool {
-        let result = self.meta.put_status(path, known);
+        Self::is_stored(path, &self.meta.put_status(path, known))
+    }
+
+    /// Writes the entry of a file that has none.
+    pub(crate) fn insert_metadata(&self, path: &Path, known: MetadataEntry) {
+        Self::is_stored(path, &self.meta.replace_status(path, None, known));
+    }
+
+    fn is_stored(path: &Path, result: &Result<()>) -> bool {
         // Don't log `Exhausted` (the disk cannot keep up): the metadata store already logs that
         // once.
-        if let Err(error) = &result
+        if let Err(error) = result
             && error.kind() != ErrorKind::Exhausted
         {
             tracing::warn!(%path, %error, "failed to cache file metadata");

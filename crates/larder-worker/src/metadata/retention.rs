@@ -84,8 +84,10 @@ impl MetadataSweeper {
             PathState::Absent => usable,
             PathState::Present(status) => {
                 let may_serve_stale = mount.allows_stale(age) && !crowded;
-                let content = mount.content(&path.key, status);
-                usable || may_serve_stale || age < RETENTION_MIN || self.may_be_cached(content)
+                usable
+                    || may_serve_stale
+                    || age < RETENTION_MIN
+                    || self.may_be_cached(mount.content(&path.key, status))
             }
         }
     }

@@ -22,6 +22,6 @@ pub(crate) use state::Mount;
 pub use state::OpenedMount;
 pub(crate) use streams::StreamTracker;
 pub(crate) use table::WorkerMounts;
-pub(crate) use verdict::{LOG_LISTING_AGE_MAX, Reason, Subject, Verdict};
+pub(crate) use verdict::{LOG_LISTING_AGE_MAX, Reason, Subject, Verdict, WRITE_ONCE_AGE_MAX};
 pub(crate) use version::FileVersion;
 pub(crate) use watermark::WatermarkRise;

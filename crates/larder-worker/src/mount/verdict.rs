@@ -11,7 +11,7 @@ use std::time::Duration;
 use larder_core::{Freshness, UnixMillis, freshness::DEFAULT_MAX_AGE};
 
 /// The maximum age of the metadata of a file that is never written twice.
-const WRITE_ONCE_AGE_MAX: Duration = Duration::from_secs(86_400);
+pub(crate) const WRITE_ONCE_AGE_MAX: Duration = Duration::from_secs(86_400);
 /// For how long a listing of a Delta log revalidates its entries.
 pub(crate) const LOG_LISTING_AGE_MAX: Duration = Duration::from_secs(5);
 /// Metadata from further in the future was cached before the clock was reset.

@@ -78,7 +78,7 @@ impl Opener {
     ) -> Result<ResolvedFile> {
         let FileToOpen { mount, path, .. } = &file;
         let known = self.metadata.cached_metadata(path);
-        let before = known.as_ref().and_then(present_status);
+        let before = known.as_ref().and_then(|it| it.state.status().cloned());
         let requested_at = self.clock.timestamp();
         let request = self.send_open_request(&file, before.as_ref(), &priority);
         let present = known.as_ref().filter(|_| before.is_some());
@@ -93,6 +93,7 @@ impl Opener {
         };
         self.raise_watermark(&file, result.as_ref().ok().and_then(OpenResponse::new_status)).await;
         let (result, requested_at) = resolve_peer_response(path, result, requested_at);
+        self.hold_for(&file, result.as_ref().err().map(Error::kind)).await;
         // Return validation errors immediately: a length mismatch is not an outage, so it must not
         // fall back to stale metadata.
         let result = match mount.record_result(result) {
@@ -140,6 +141,13 @@ impl Opener {
         }
     }
 
+    /// Takes the leases for the answer to an open, unless that has failed.
+    async fn hold_for(&self, file: &FileToOpen, error: Option<ErrorKind>) {
+        if error.is_none_or(|kind| kind == ErrorKind::NotFound) {
+            self.invalidator.hold(&file.mount, &file.path, error.is_none()).await;
+        }
+    }
+
     /// Records that a range read has got another version than the one it may have been planned for.
     fn compare_versions(&self, file: &FileToOpen, before: Option<&FileStatus>, now: &OpenResponse) {
         if let Some((old, new)) = before.zip(now.new_status())
@@ -159,7 +167,11 @@ impl Opener {
     ) -> Result<OpenResponse> {
         let FileToOpen { mount, path, intent, .. } = file;
         let began = self.clock.timestamp();
-        match self.choose_open_strategy(file).await {
+        let strategy = self.choose_open_strategy(file).await;
+        if let OpenStrategy::FromPeer(reported, _) = &strategy {
+            self.invalidator.hold(mount, path, reported.is_some()).await;
+        }
+        match strategy {
             OpenStrategy::FromPeer(reported, age)
                 if age.is_zero()
                     || self.invalidator.may_be_newest(
@@ -378,13 +390,6 @@ fn prediction(intent: OpenIntent, length: u64) -> (Predictor, ByteRange) {
     let read = intent.span.and_then(|span| span.resolve(length));
     let footer = ByteRange::new(0, read.map_or(0, |read| page::align(read, length).start));
     intent.predictor.map_or((Predictor::Footer, footer), |it| (it, ByteRange::new(0, length)))
-}
-
-fn present_status(known: &MetadataEntry) -> Option<FileStatus> {
-    match &known.state {
-        PathState::Present(status) => Some(status.clone()),
-        PathState::Absent => None,
-    }
 }
 
 /// Converts metadata relayed by a peer into an ordinary store response, backdating `requested_at`

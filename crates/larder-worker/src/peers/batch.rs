@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Combines the opens and small reads of batch entries into one request for each peer.
+//! Combines the opens and small reads of batch entries, and notifications under load, into one
+//! request for each peer.
 //!
 //! A call waits a moment for others to the same peer. If the combined request fails, or the peer's
 //! release does not serve it, each call is sent by itself and fails over like any other.
 //!
-//! Locking: one lock guards the waiting calls, and is held only to add or take them.
+//! Locking: each lock guards one table, and is held only to add or take an entry.
 
 use std::{
     collections::HashMap,
@@ -30,6 +31,8 @@ use tokio::sync::oneshot;
 const LINGER: Duration = Duration::from_millis(1);
 /// Maximum number of times that calls wait for [`LINGER`].
 const LINGERS_MAX: u32 = 5;
+/// Maximum number of notifications to one peer that are in flight by themselves.
+const ALONE_MAX: usize = 4;
 /// Timeout for all answers of one request. Their callers give up earlier.
 const ANSWERS_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -39,12 +42,14 @@ type WaitingCall = (PeerCall, oneshot::Sender<Result<PeerAnswer>>);
 #[derive(Debug)]
 pub(crate) struct CallBatcher {
     waiting: Mutex<HashMap<WorkerId, Vec<WaitingCall>>>,
+    /// For each peer, a reference that every notification in flight holds a clone of.
+    telling: Mutex<HashMap<WorkerId, Arc<()>>>,
     clock: Clock,
 }
 
 impl CallBatcher {
     pub(crate) fn new(clock: Clock) -> Arc<Self> {
-        Arc::new(Self { waiting: Mutex::default(), clock })
+        Arc::new(Self { waiting: Mutex::default(), telling: Mutex::default(), clock })
     }
 
     /// Sends an open request. `describe` returns the file's id, and the version whose data this
@@ -74,6 +79,22 @@ impl CallBatcher {
         request: PeerRequest,
     ) -> Result<PeerResponse> {
         if BatchScope::current().is_some()
+            && peers.serves_batches(node)
+            && let Some(answer) = self.call(peers, node, PeerCall::Ask(request.clone())).await
+        {
+            return answer?.response.ok_or_else(incomplete_answer);
+        }
+        peers.send_request(node, request).await
+    }
+
+    /// Sends a notification, combined with others if many to that peer are in flight.
+    pub(crate) async fn tell(
+        self: &Arc<Self>,
+        (peers, node): (&Arc<dyn Peers>, WorkerId),
+        request: PeerRequest,
+    ) -> Result<PeerResponse> {
+        let in_flight = Arc::clone(lock(&self.telling).entry(node).or_default());
+        if Arc::strong_count(&in_flight) > 1 + ALONE_MAX
             && peers.serves_batches(node)
             && let Some(answer) = self.call(peers, node, PeerCall::Ask(request.clone())).await
         {
@@ -112,7 +133,7 @@ impl CallBatcher {
     ) -> Option<Result<PeerAnswer>> {
         let (sender, answer) = oneshot::channel();
         let is_first = {
-            let mut all = self.waiting();
+            let mut all = lock(&self.waiting);
             let calls = all.entry(node).or_default();
             calls.push((call, sender));
             calls.len() == 1
@@ -125,7 +146,7 @@ impl CallBatcher {
 
     /// Waits for more calls to `node`, then sends them all.
     async fn flush(self: Arc<Self>, peers: Arc<dyn Peers>, node: WorkerId) {
-        let count = || self.waiting().get(&node).map_or(0, Vec::len);
+        let count = || lock(&self.waiting).get(&node).map_or(0, Vec::len);
         for _ in 0..LINGERS_MAX {
             let before = count();
             self.clock.sleep(LINGER).await;
@@ -133,7 +154,7 @@ impl CallBatcher {
                 break;
             }
         }
-        let mut calls = self.waiting().remove(&node).unwrap_or_default();
+        let mut calls = lock(&self.waiting).remove(&node).unwrap_or_default();
         while !calls.is_empty() {
             let group: Vec<_> = calls.drain(..calls.len().min(CALLS_MAX)).collect();
             let (peers, clock) = (Arc::clone(&peers), self.clock.clone());
@@ -147,10 +168,10 @@ impl CallBatcher {
             });
         }
     }
+}
 
-    fn waiting(&self) -> MutexGuard<'_, HashMap<WorkerId, Vec<WaitingCall>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Sends one request, and passes each answer to its caller as it arrives.

@@ -20,4 +20,4 @@ mod router;
 
 pub(crate) use leave::Handover;
 pub(crate) use requests::{FileToLoad, pieces};
-pub(crate) use router::{PeerRouter, peer_request};
+pub(crate) use router::{PeerRouter, TELL_WAIT_MAX, peer_request};

@@ -6,11 +6,13 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Error, Key, Result, Timestamp, UnixMillis, page::FILE_LENGTH_MAX};
+use larder_core::{
+    Clock, Error, Key, MountName, Result, Timestamp, UnixMillis, page::FILE_LENGTH_MAX,
+};
 use larder_protocol::{
     member::WorkerId,
     ring::Slot,
-    wire::peer::{PIECE_SIZE, PeerOperation, PeerRequest, Peers, Piece},
+    wire::peer::{PIECE_SIZE, PeerOperation, PeerRequest, PeerResponse, Peers, Piece},
 };
 
 use super::batch::CallBatcher;
@@ -19,6 +21,8 @@ use crate::{mount::Mount, resources::Resources};
 /// Timeout for a request to a reachable owner node. If the owner takes longer to get the first byte
 /// from its store, it is treated as unresponsive.
 const OWNER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Timeout for a request that a peer answers without its store.
+pub(crate) const TELL_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The wall clock is read in milliseconds.
 const CLOCK_JITTER_MAX: Duration = Duration::from_millis(3);
 
@@ -99,6 +103,35 @@ impl PeerRouter {
                 mount.unresponsive_peers.record(owner, self.clock.elapsed());
                 Err(Error::unavailable("timed out waiting for a peer to read from the store"))
             }
+        }
+    }
+
+    /// Sends an operation that the peer answers without its store, and waits a second at most.
+    pub(crate) async fn tell(
+        &self,
+        mount: &Mount,
+        node: WorkerId,
+        operation: PeerOperation,
+    ) -> Result<PeerResponse> {
+        self.send(node, peer_request(mount, operation)).await
+    }
+
+    /// Like [`Self::tell`], for an operation that is about all mounts.
+    pub(crate) async fn tell_node(
+        &self,
+        node: WorkerId,
+        operation: PeerOperation,
+    ) -> Result<PeerResponse> {
+        let mount = MountName::new("any")?;
+        self.send(node, PeerRequest { mount, location_id: String::new(), operation }).await
+    }
+
+    async fn send(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {
+        let peers = self.cluster().ok_or_else(|| Error::unavailable("this node has no peers"))?;
+        tokio::select! {
+            biased;
+            response = self.batcher.tell((peers, node), request) => response,
+            () = self.clock.sleep(TELL_WAIT_MAX) => Err(Error::unavailable("a peer has timed out")),
         }
     }
 

@@ -225,7 +225,7 @@ impl Loader {
             },
         };
         let state = status.clone().map_or(PathState::Absent, PathState::Present);
-        self.invalidator.cache_metadata(mount, &path, state, requested_at);
+        self.invalidator.hold_and_cache(mount, &path, state, requested_at).await;
         let status = status.ok_or_else(|| no_such_file(&path))?;
         let range = ByteRange::new(first.length, status.length);
         if range.is_empty() {

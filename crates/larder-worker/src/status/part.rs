@@ -27,18 +27,14 @@ impl StatResolver {
         let requested_at = self.clock.timestamp();
         let found = mount.record_result(mount.storage.foreground().part(&path.key, number).await);
         if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-            self.invalidator.cache_metadata(&mount, &path, PathState::Absent, requested_at);
+            self.invalidator.hold_and_cache(&mount, &path, PathState::Absent, requested_at).await;
         }
         let found = found?;
         let (content, part) = match &found {
             Some((status, part)) => {
                 check_length(&path, status)?;
-                self.invalidator.cache_metadata(
-                    &mount,
-                    &path,
-                    PathState::Present(status.clone()),
-                    requested_at,
-                );
+                let state = PathState::Present(status.clone());
+                self.invalidator.hold_and_cache(&mount, &path, state, requested_at).await;
                 let content = mount.content_id(&path.key, &status.version);
                 (Some(content), Some((part.range, part.count)))
             }

@@ -19,6 +19,7 @@ use larder_protocol::{
 use crate::{
     advisor::CacheSizeAdvisor,
     foundation::Foundation,
+    interest::{Interests, Need, outlasts},
     invalidation::Invalidator,
     listing::{Lister, PlanGuard},
     listing_cache::ListingState,
@@ -78,6 +79,7 @@ pub struct Worker {
     router: Arc<PeerRouter>,
     rules: Arc<RuleEngine>,
     replaced: Arc<ReplacedVersions>,
+    interests: Arc<Interests>,
     invalidator: Arc<Invalidator>,
     fetcher: Arc<Fetcher>,
     opener: Arc<Opener>,
@@ -151,8 +153,13 @@ impl Worker {
         bind_locations(&self.meta, &stores);
         for store in stores {
             let name = store.record.name.clone();
+            let before = self.mounts.get(&name).ok().filter(|it| self.router.peers(it).is_some());
             self.mounts.add(store, self.advisor.accounts(), &self.metrics);
             if let Ok(mount) = self.mounts.get(&name) {
+                // Nobody had to report the changes to what had expired.
+                if before.is_some_and(|before| outlasts(&mount, &before)) {
+                    mount.distrust(self.clock.timestamp());
+                }
                 self.distrust_earlier_runs(&mount);
             }
         }
@@ -194,18 +201,26 @@ impl Worker {
         self.mounts.all().for_each(|mount| self.distrust_earlier_runs(&mount));
     }
 
-    /// Returns the task that catches up after a freeze, and repeats the notifications that peers
-    /// have missed. It must run for as long as the worker has peers.
+    /// Returns the task that catches up after a freeze, repeats the notifications that peers have
+    /// missed, and declares this node's interests. It must run for as long as the worker has peers.
     pub fn keep_peers_consistent(&self) -> impl Future<Output = ()> + use<> {
-        Arc::clone(&self.catch_up).run()
+        let (catch_up, interests) = (Arc::clone(&self.catch_up), Arc::clone(&self.interests));
+        async move { _ = tokio::join!(catch_up.run(), interests.keep_declared()) }
     }
 
     /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
     /// their metadata expires, since this node missed change notifications while it was down.
-    /// Immutable mounts are exempt from that, to avoid a request per file.
+    /// Immutable mounts are exempt from that, to avoid a request per file. Metadata that stays
+    /// usable needs an interest in the whole mount.
     fn distrust_earlier_runs(&self, mount: &Mount) {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
-        if self.router.peers(mount).is_some() && mount.record.freshness != Freshness::Immutable {
+        let record = &mount.record;
+        if (record.freshness == Freshness::Immutable || record.stale_if_error.is_some())
+            && !self.meta.statuses(&record.name, "", None, 1).is_ok_and(|it| it.is_empty())
+        {
+            self.interests.assume(Need::mount(mount));
+        }
+        if self.router.peers(mount).is_some() && record.freshness != Freshness::Immutable {
             self.meta.distrust_earlier_runs(&mount.record.name);
             if self.meta.was_interrupted(&mount.record.name) {
                 // This process may end too before the peers have heard of it.
@@ -330,6 +345,7 @@ impl Worker {
             router: foundation.router,
             rules: foundation.rules,
             replaced: foundation.replaced,
+            interests: foundation.interests,
             invalidator: foundation.invalidator,
             mounts: resources.mounts,
             meta: resources.meta,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Dispatches requests from peers to the worker's components.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{ByteRange, Error, FileContent, MissingAttributes, Path, Random, Result};
@@ -12,22 +12,15 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
-use crate::open::OpenIntent;
+use crate::{mount::Mount, open::OpenIntent};
 
 #[async_trait]
 impl PeerService for Worker {
     async fn handle_request(&self, envelope: PeerRequest) -> Result<PeerResponse> {
-        if let PeerOperation::CatchUp { node, age } = envelope.operation {
-            self.router.cluster().inspect(|peers| peers.record_contact(node));
-            return Ok(PeerResponse::Changed(self.publisher.notifier.recent_changes(age)));
+        if let Some(response) = self.handle_for_all_mounts(&envelope.operation) {
+            return response;
         }
-        let mount = self.mounts.get(&envelope.mount)?;
-        if !mount.record.is_shared || mount.record.location_id() != envelope.location_id {
-            let name = &envelope.mount;
-            return Err(Error::invalid(format!(
-                "mount '{name}' is not shared or refers to a different location on this node"
-            )));
-        }
+        let mount = self.shared_mount(&envelope)?;
         match envelope.operation {
             PeerOperation::Open { key, span, attributes, share } => {
                 self.rules.charge_to(&Path::new(envelope.mount, key.clone()), share.as_deref());
@@ -63,6 +56,7 @@ impl PeerService for Worker {
             }
             PeerOperation::Watermark(age) => {
                 mount.history.watermark.raise(age, &self.clock);
+                self.interests.release_absences(&mount);
                 Ok(PeerResponse::Ack)
             }
             PeerOperation::Free(request) => {
@@ -70,13 +64,18 @@ impl PeerService for Worker {
             }
             PeerOperation::Changed(keys) => {
                 self.publisher.apply_changes_of_peer(&mount, &keys).await;
+                self.interests.release_listings(&mount, &keys);
                 Ok(PeerResponse::Ack)
             }
             PeerOperation::Expire(keys) => {
                 self.publisher.expire_for_peer(&mount, &keys).await;
                 Ok(PeerResponse::Ack)
             }
-            PeerOperation::CatchUp { .. } => unreachable!("it was answered above"),
+            PeerOperation::CatchUp { .. }
+            | PeerOperation::Declare(_)
+            | PeerOperation::Interest(_) => {
+                unreachable!("it was answered above")
+            }
             PeerOperation::CachedBytes { key, version, length } => {
                 let content = FileContent { id: mount.content_id(&key, &version), length };
                 Ok(PeerResponse::CachedBytes(self.pages.presence(content).bytes))
@@ -108,15 +107,42 @@ impl PeerService for Worker {
 }
 
 impl Worker {
+    fn shared_mount(&self, request: &PeerRequest) -> Result<Arc<Mount>> {
+        let (mount, name) = (self.mounts.get(&request.mount)?, &request.mount);
+        if !mount.record.is_shared || mount.record.location_id() != request.location_id {
+            return Err(Error::invalid(format!(
+                "mount '{name}' is not shared or refers to a different location on this node"
+            )));
+        }
+        Ok(mount)
+    }
+
+    /// Handles an operation if it does not need this node to have the request's mount.
+    fn handle_for_all_mounts(&self, operation: &PeerOperation) -> Option<Result<PeerResponse>> {
+        let notifier = &self.publisher.notifier;
+        Some(match operation {
+            PeerOperation::CatchUp { node, age } => {
+                self.router.cluster().inspect(|peers| peers.record_contact(*node));
+                Ok(PeerResponse::Changed(notifier.recent_changes(*age)))
+            }
+            PeerOperation::Declare(declaration) => {
+                if self.interests.on_declaration(declaration) {
+                    declaration.late_by.inspect(|age| notifier.repeat(declaration.id.node, *age));
+                }
+                Ok(PeerResponse::Ack)
+            }
+            PeerOperation::Interest(request) => {
+                self.interests.serve(request).map(PeerResponse::Interest)
+            }
+            _ => return None,
+        })
+    }
+
     async fn load_for_peer(&self, path: Path, part: LoadPart, age: Duration) -> Result<LoadReply> {
         let checked = self.clock.timestamp().before(age);
         let mount = self.mounts.get(&path.mount)?;
-        self.invalidator.cache_metadata(
-            &mount,
-            &path,
-            PathState::Present(part.status.clone()),
-            checked,
-        );
+        let state = PathState::Present(part.status.clone());
+        self.invalidator.hold_and_cache(&mount, &path, state, checked).await;
         self.loader
             .load_locally(LoadRequest { part: Some(part), ..LoadRequest::whole(path) }, true)
             .await

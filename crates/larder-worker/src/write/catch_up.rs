@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use larder_core::{Clock, Freshness};
+use larder_core::{Clock, Freshness, Timestamp};
 use larder_protocol::{
     member::WorkerId,
     wire::peer::{PeerOperation, PeerResponse},
@@ -35,12 +35,20 @@ const SILENCE_MAX_MS: u64 = 250;
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long requests wait for the peers' answers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node does not ask again, for each pair of nodes and at most. An overloaded machine
+/// freezes again and again, and each question to all peers adds to the overload.
+const PAUSE_PER_PAIR_MS: u64 = 2;
+const PAUSE_MAX_MS: u64 = 60_000;
+/// For how long a node that does not ask uses no cached metadata.
+const UNASKED_NANOS: i64 = 1_000_000_000;
 
 /// Notices freezes, and holds requests back until this node has caught up.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     /// When this process was last seen running, in milliseconds since boot; 0 outside a cluster.
     ticked_ms: AtomicU64,
+    /// Until when the peers are not asked again, on the same clock.
+    quiet_until_ms: AtomicU64,
     /// The number of catch-ups in progress.
     running: AtomicU32,
     finished: Notify,
@@ -59,6 +67,7 @@ impl CatchUp {
     ) -> Arc<Self> {
         Arc::new(Self {
             ticked_ms: AtomicU64::new(0),
+            quiet_until_ms: AtomicU64::new(0),
             running: AtomicU32::new(0),
             finished: Notify::new(),
             id: resources.id,
@@ -120,20 +129,31 @@ impl CatchUp {
         // The margin is for the notifications that were on their way, and for this request.
         let age = Duration::from_millis(self.now_ms() - ticked_ms + SILENCE_MAX_MS);
         let request = peer_request(any, PeerOperation::CatchUp { node: self.id, age });
-        let asked =
-            peers.reachable().into_iter().map(|node| peers.send_request(node, request.clone()));
+        let mut nodes = peers.reachable();
+        let is_too_soon =
+            self.now_ms() < self.quiet_until_ms.load(SeqCst) && age <= MEMBERS_AGE_MAX;
+        if is_too_soon {
+            nodes.clear();
+        } else {
+            let pause_ms = PAUSE_PER_PAIR_MS * (nodes.len() as u64).pow(2);
+            self.quiet_until_ms.store(self.now_ms() + pause_ms.min(PAUSE_MAX_MS), SeqCst);
+        }
+        let asked = nodes.into_iter().map(|node| peers.send_request(node, request.clone()));
         let mut responses = tokio::select! {
             responses = join_all(asked) => responses.into_iter().map(Result::ok).collect(),
             () = self.clock.sleep(CATCH_UP_TIMEOUT) => vec![None],
         };
-        if age > MEMBERS_AGE_MAX {
+        if is_too_soon || age > MEMBERS_AGE_MAX {
             responses.push(None);
         }
         for response in responses {
             let Some(PeerResponse::Changed(files)) = response else {
                 let mutable =
                     shared.iter().filter(|it| it.record.freshness != Freshness::Immutable);
-                mutable.for_each(|mount| mount.distrust(self.clock.timestamp()));
+                // Peers that were not asked take this node for silent until they repeat a change.
+                let ahead = if is_too_soon { UNASKED_NANOS } else { 0 };
+                mutable
+                    .for_each(|mount| mount.distrust(Timestamp(self.clock.timestamp().0 + ahead)));
                 continue;
             };
             for file in files {

@@ -2,8 +2,8 @@
 //! Invalidation after a file is changed through Larder: its metadata, the listings that cover it,
 //! and earlier store requests that are still in flight.
 //!
-//! Peers are notified before the writer gets its response. A peer that does not acknowledge within
-//! a second is notified later (`notifier`).
+//! Interested peers are notified before the writer gets its response. A peer that does not
+//! acknowledge within a second is notified later (`notifier`).
 //!
 //! A store's change notification takes the same path, but only *expires* a file. Its pages stay
 //! until the store shows another version, so a late or repeated notification costs one request.
@@ -17,12 +17,13 @@ use std::{
 };
 
 use larder_core::{Clock, Key, Path, UnixMillis};
-use larder_meta::MetaStore;
+use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::peer::PeerOperation;
 
 use super::notifier::Notifier;
 use crate::{
     foundation::Foundation,
+    interest::{Need, Touched},
     invalidation::{Invalidator, NewFileState},
     mount::Mount,
     resources::Resources,
@@ -51,7 +52,7 @@ impl ChangePublisher {
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
             invalidator: Arc::clone(&foundation.invalidator),
-            notifier: Notifier::new(resources, &foundation.router),
+            notifier: Notifier::new(resources, &foundation.interests),
             expired_by_peer_at: AtomicI64::new(0),
         })
     }
@@ -62,20 +63,28 @@ impl ChangePublisher {
         if files.is_empty() {
             return;
         }
+        let written =
+            files.iter().filter(|it| matches!(it.1, NewFileState::Known(PathState::Present(_), _)));
+        let needs: Vec<_> = written.map(|(key, _)| Need::written_file(mount, key)).collect();
+        let touched = || Touched::by_change(mount, files.iter().map(|(key, _)| key));
+        let audience = self.invalidator.interests.audience(mount, &needs, touched).await;
         for (key, now) in files {
             self.apply_change_locally(mount, key, now.clone());
         }
         self.persist_change_marker(mount).await;
         let keys = files.iter().map(|(key, _)| key.clone()).collect();
-        self.notifier.notify(mount, keys, PeerOperation::Changed).await;
+        self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await;
     }
 
     /// Has all nodes revalidate files before their next use.
     pub(crate) async fn expire(self: &Arc<Self>, mount: Arc<Mount>, keys: Vec<Key>) {
         self.expire_locally(&mount, &keys).await;
         let this = Arc::clone(self);
-        let notified =
-            async move { this.notifier.notify(&mount, keys, PeerOperation::Expire).await };
+        let notified = async move {
+            let touched = || Touched::by_change(&mount, keys.iter());
+            let audience = this.invalidator.interests.audience(&mount, &[], touched).await;
+            this.notifier.notify(&mount, &audience, keys, PeerOperation::Expire).await;
+        };
         tokio::select! {
             _ = tokio::spawn(notified) => {}
             () = self.clock.sleep(EXPIRE_WAIT_MAX) => {}

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The recent changes made through this node, and since when each peer has missed them.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use larder_core::{Key, MountName, Path, Timestamp};
 use larder_protocol::member::WorkerId;
@@ -44,10 +44,10 @@ impl ChangeLog {
         peers.iter().for_each(|peer| _ = self.missed.entry(*peer).or_insert(missed));
     }
 
-    /// Records that all peers but those `notified` have missed the changes of that `time`.
-    pub(super) fn record_missed(&mut self, notified: &[WorkerId], time: Timestamp) {
+    /// Records that all peers but the `current` ones have missed the changes of that `time`.
+    pub(super) fn record_missed(&mut self, current: &HashSet<WorkerId>, time: Timestamp) {
         let peers: Vec<_> =
-            self.missed.keys().filter(|it| !notified.contains(it)).copied().collect();
+            self.missed.keys().filter(|it| !current.contains(it)).copied().collect();
         peers.into_iter().for_each(|peer| self.requeue(peer, time));
     }
 

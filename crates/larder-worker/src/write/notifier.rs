@@ -18,13 +18,12 @@ use larder_protocol::{
 
 use super::change_log::{ChangeLog, root};
 use crate::{
+    interest::{Audience, Interests},
     mount::{Mount, WorkerMounts},
-    peers::{PeerRouter, peer_request},
+    peers::{PeerRouter, TELL_WAIT_MAX},
     resources::Resources,
 };
 
-/// Timeout for a peer to acknowledge a notification.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of files in one message.
 const BATCH_SIZE: usize = 1_000;
 /// The pause after an attempt to deliver missed changes has failed.
@@ -41,41 +40,58 @@ pub(crate) struct Notifier {
     mounts: Arc<WorkerMounts>,
     clock: Clock,
     router: Arc<PeerRouter>,
+    interests: Arc<Interests>,
 }
 
 impl Notifier {
-    pub(crate) fn new(resources: &Resources, router: &Arc<PeerRouter>) -> Arc<Self> {
+    pub(crate) fn new(resources: &Resources, interests: &Arc<Interests>) -> Arc<Self> {
         Arc::new(Self {
             log: Mutex::default(),
             redelivering: Mutex::default(),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
-            router: Arc::clone(router),
+            router: Arc::clone(&interests.router),
+            interests: Arc::clone(interests),
         })
     }
 
-    /// Sends an operation on `keys` to all peers, and waits for those that are reachable.
+    /// Sends an operation on `keys` to an audience, and waits for those that are reachable. A peer
+    /// that is silent and has missed a change already gets this one together with that.
     pub(super) async fn notify(
         &self,
         mount: &Mount,
+        audience: &Audience,
         keys: Vec<Key>,
         operation: fn(Vec<Key>) -> PeerOperation,
     ) {
         let Some(peers) = self.router.peers(mount) else { return };
-        let time = self.append(peers, mount, &keys);
-        let sent = peers.reachable().into_iter().map(|node| {
-            let sent = self.send((peers, node), mount, operation(keys.clone()));
+        let (time, reachable) = (self.append(peers, mount, &keys), peers.reachable());
+        let mut current: HashSet<_> = reachable.iter().copied().collect();
+        let is_mount = keys.iter().any(Key::is_root);
+        let mut nodes =
+            if is_mount { reachable } else { self.interests.select(audience, reachable) };
+        nodes.iter().for_each(|node| _ = current.remove(node));
+        nodes.retain(|node| !peers.is_silent(*node) || !self.is_behind(*node));
+        let sent = nodes.into_iter().map(|node| {
+            let sent = self.send(node, mount, operation(keys.clone()));
             async move { sent.await.then_some(node) }
         });
-        let notified: Vec<_> = join_all(sent).await.into_iter().flatten().collect();
-        lock(&self.log).record_missed(&notified, time);
+        current.extend(join_all(sent).await.into_iter().flatten());
+        lock(&self.log).record_missed(&current, time);
+    }
+
+    /// Tells a peer again of the changes within the last `age`, which may have been withheld.
+    pub(crate) fn repeat(&self, node: WorkerId, age: Duration) {
+        let since = self.clock.timestamp().before(age.saturating_add(TELL_WAIT_MAX));
+        let since = Some(since).filter(|it| *it > self.router.last_clock_step());
+        lock(&self.log).requeue(node, since.unwrap_or_default());
     }
 
     /// Has every peer revalidate a mount whose notifications an earlier process may have lost.
     pub(crate) fn notify_of_lost_changes(&self, mount: &Mount) {
         if let Some(peers) = self.router.peers(mount) {
             let time = self.append(peers, mount, &[root(&mount.record.name).key]);
-            lock(&self.log).record_missed(&[], time);
+            lock(&self.log).record_missed(&HashSet::new(), time);
         }
     }
 
@@ -88,8 +104,12 @@ impl Notifier {
     /// Returns whether a peer still has to be told of a change.
     pub(crate) fn has_backlog(&self) -> bool {
         let peers = self.router.cluster().map(|peers| peers.others()).unwrap_or_default();
-        let (log, redelivering) = (lock(&self.log), lock(&self.redelivering));
-        peers.into_iter().any(|peer| log.has_missed(peer) || redelivering.contains(&peer))
+        peers.into_iter().any(|peer| self.is_behind(peer))
+    }
+
+    fn is_behind(&self, peer: WorkerId) -> bool {
+        let log = lock(&self.log);
+        log.has_missed(peer) || lock(&self.redelivering).contains(&peer)
     }
 
     /// Starts to deliver the changes that reachable peers have missed.
@@ -117,7 +137,7 @@ impl Notifier {
         while let Some(batch) = batches.pop_front().filter(|_| failures < ATTEMPTS_MAX) {
             let Ok(mount) = self.mounts.get(&batch[0].mount) else { continue };
             let changed = PeerOperation::Changed(batch.iter().map(|it| it.key.clone()).collect());
-            if self.send((peers, node), &mount, changed).await {
+            if self.send(node, &mount, changed).await {
                 continue;
             }
             self.clock.sleep(RETRY_INTERVAL).await;
@@ -141,17 +161,8 @@ impl Notifier {
     }
 
     /// Returns whether the peer has acknowledged the operation.
-    async fn send(
-        &self,
-        (peers, node): (&Arc<dyn Peers>, WorkerId),
-        mount: &Mount,
-        operation: PeerOperation,
-    ) -> bool {
-        let response = tokio::select! {
-            biased;
-            response = peers.send_request(node, peer_request(mount, operation)) => response,
-            () = self.clock.sleep(NOTIFY_TIMEOUT) => return false,
-        };
+    async fn send(&self, node: WorkerId, mount: &Mount, operation: PeerOperation) -> bool {
+        let response = self.router.tell(mount, node, operation).await;
         response
             .inspect_err(|error| tracing::debug!(%node, %error, "failed to notify a peer"))
             .is_ok()

@@ -115,6 +115,8 @@ async fn purged_file_is_not_requested_from_a_peer_that_may_still_have_it() {
 #[derive(Debug, Default)]
 struct ReturningPeer {
     is_reachable: AtomicBool,
+    /// Whether it counts as reachable and never answers.
+    is_frozen: AtomicBool,
     notified: Mutex<Vec<Key>>,
 }
 
@@ -138,6 +140,7 @@ impl Peers for ReturningPeer {
 
     async fn send_request(&self, _node: WorkerId, envelope: PeerRequest) -> Result<PeerResponse> {
         match envelope.operation {
+            _ if self.is_silent(NODE) => std::future::pending().await,
             PeerOperation::Changed(keys) if self.is_reachable.load(Ordering::SeqCst) => {
                 self.notified.lock().unwrap().extend(keys);
                 Ok(PeerResponse::Ack)
@@ -152,6 +155,10 @@ impl Peers for ReturningPeer {
 
     fn reachable(&self) -> Vec<WorkerId> {
         self.others().into_iter().filter(|_| self.is_reachable.load(Ordering::SeqCst)).collect()
+    }
+
+    fn is_silent(&self, _node: WorkerId) -> bool {
+        self.is_frozen.load(Ordering::SeqCst)
     }
 
     async fn leave(&self) {}
@@ -194,4 +201,14 @@ async fn returning_peer_receives_missed_changes() {
     fixture.worker.remove(path("c"), Removal::Foreground).await.unwrap();
     pass().await;
     assert_notified(&["a", "b", "c"]);
+
+    other.is_frozen.store(true, Ordering::SeqCst);
+    let remove = |key| fixture.worker.remove(path(key), Removal::Foreground);
+    tokio::join!(remove("d"), pass()).0.unwrap();
+    // The clock stands still, so a wait for the peer would never end.
+    let removed = tokio::time::timeout(Duration::from_secs(30), remove("e")).await;
+    removed.expect("a peer that has missed a change is not waited for again").unwrap();
+    other.is_frozen.store(false, Ordering::SeqCst);
+    pass().await;
+    assert!(other.notified.lock().unwrap().contains(&Key::new("e").unwrap()));
 }
