@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends and answers hellos, which keep the membership up to date.
 //!
-//! Each node sends a hello (a heartbeat with gossip) to its peers every [`HEARTBEAT_INTERVAL`], so
+//! Each node sends a hello (a heartbeat with gossip) to some peers every [`HEARTBEAT_INTERVAL`], so
 //! one seed address is enough to discover the cluster (`members`).
 
 use std::{
@@ -25,8 +25,10 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Seed names are resolved once per this many rounds, and in every round while no peer is
 /// reachable.
 const SEED_RESOLVE_ROUNDS: u64 = 30;
-/// Timeout for a periodic hello.
+/// Timeout for a periodic hello, and as much again for each [`PEERS_PER_TIMEOUT`] peers. A round
+/// waits for its hellos, so a large cluster that is overloaded sends fewer instead of losing peers.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+const PEERS_PER_TIMEOUT: usize = 16;
 
 impl Cluster {
     /// Sends heartbeats until the future is dropped. `about` supplies the node information in each
@@ -90,7 +92,8 @@ impl Cluster {
     /// Sends a heartbeat to `address`. Returns whether a node of this cluster answered.
     pub(crate) async fn heartbeat(&self, address: &str) -> bool {
         let is_twin = self.members().twins.contains_key(address);
-        let response = self.send_hello(address, HELLO_TIMEOUT).await;
+        let factor = 1 + (self.members().peers.len() / PEERS_PER_TIMEOUT).min(7) as u32;
+        let response = self.send_hello(address, HELLO_TIMEOUT * factor).await;
         if response.as_ref().is_err_and(is_refused) {
             self.members_mut().mark_twin_stopped(address);
         }

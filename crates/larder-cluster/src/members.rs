@@ -42,10 +42,14 @@ const NODES_MAX: usize = 1_000;
 /// the number of owners per slot, so every slot has a reachable owner. That owner does not depend
 /// on which away nodes are kept on the ring.
 const AWAY_MAX: usize = OWNERS_MAX - 1;
-/// Maximum peers contacted per round. In larger clusters, successive rounds rotate through them.
-const HEARTBEATS_PER_ROUND_MAX: usize = 64;
-/// Maximum number of members gossiped in one hello.
-const GOSSIPED_MEMBERS_MAX: usize = 64;
+/// Each round contacts this many peers in turn, and as many of those that are away. Requests find
+/// a dead peer sooner.
+const HEARTBEATS_PER_ROUND: usize = 8;
+/// Maximum number of further peers in a round: new ones, and those that must hear of a change.
+const GREETINGS_PER_ROUND_MAX: usize = 128;
+/// Maximum number of members gossiped in one hello: to a new peer, and to any other. Views differ
+/// most under overload, so large hellos would prolong it.
+const GOSSIPED_MEMBERS_MAX: [usize; 2] = [64, 8];
 
 /// The cluster membership as seen by this node.
 #[derive(Debug)]
@@ -67,13 +71,11 @@ pub(crate) struct Membership {
     /// Index of the next absent member to probe.
     pub(crate) next_absent: usize,
     weight: WeightDebouncer,
-    /// Round counter, used to rotate through a long roster when gossiping.
+    /// Round counter, used to rotate through the peers and a long roster.
     rounds: usize,
     /// The processes that have the ID of this node or of a peer, by address.
     pub(crate) twins: BTreeMap<String, Twin>,
     pub(crate) shared_address: SharedAddress,
-    /// Index of the next peer to send a heartbeat to.
-    next: usize,
     /// The rings, and the value of `changes` they were computed for. They are rebuilt
     /// asynchronously.
     rings: (u64, Arc<Rings>),
@@ -92,7 +94,7 @@ pub(crate) struct PeerState {
     /// When the peer last answered this node. `None` if it never has.
     pub(crate) answered_at: Option<Duration>,
     pub(crate) is_away: bool,
-    /// Whether this node has sent the peer a hello, or is about to.
+    /// Whether this node has sent the peer a hello since one was last due out of turn.
     is_probed: bool,
     /// When the peer last sent a hello on its own initiative.
     pub(crate) contacted_at: Option<Duration>,
@@ -135,7 +137,6 @@ impl Membership {
             rounds: 0,
             twins: BTreeMap::new(),
             shared_address: SharedAddress::default(),
-            next: 0,
             rings: (0, rings),
             changes: 0,
             digest: OnceLock::new(),
@@ -151,25 +152,25 @@ impl Membership {
         if let Some(weight) = settled.filter(|it| *it != self.me.weight && follows_capacity) {
             tracing::info!(weight, "this node's share of the ring follows its cache capacity");
             self.me.weight = weight;
-            self.changes += 1;
-            self.digest = OnceLock::new();
+            self.announce_change();
         }
     }
 
     /// Builds the hello to send to the node at `address`.
     pub(crate) fn hello(&self, address: &str, now: Duration) -> Hello {
         let digest = self.digest();
-        let mut others = self.peers.values();
-        let is_in_sync = others.any(|o| o.member.address == address && o.digest == digest);
+        let there = self.peers.values().filter(|peer| peer.member.address == address);
+        let is_in_sync = there.clone().any(|peer| peer.digest == digest);
+        let is_known = there.clone().any(|peer| peer.answered_at.is_some());
+        let count = GOSSIPED_MEMBERS_MAX[usize::from(is_known)];
         let reachable = self.peers.values().filter(|peer| !peer.is_away && !is_in_sync);
         let reachable: Vec<&Member> = reachable.map(|peer| &peer.member).collect();
         // If there are too many peers for one hello, send a different subset each time.
-        let from = address
-            .bytes()
-            .fold(self.next, |from, byte| from.wrapping_mul(31).wrapping_add(byte.into()));
-        let from = if reachable.len() > GOSSIPED_MEMBERS_MAX { from % reachable.len() } else { 0 };
-        let gossiped =
-            reachable.iter().cycle().skip(from).take(reachable.len().min(GOSSIPED_MEMBERS_MAX));
+        let from = address.bytes().fold(self.rounds * count, |from, byte| {
+            from.wrapping_mul(31).wrapping_add(byte.into())
+        });
+        let from = if reachable.len() > count { from % reachable.len() } else { 0 };
+        let gossiped = reachable.iter().cycle().skip(from).take(reachable.len().min(count));
         let others = gossiped.map(|member| (*member).clone()).collect();
         Hello {
             me: self.me.clone(),
@@ -204,8 +205,14 @@ impl Membership {
 
     /// Handles a hello initiated by a peer.
     pub(crate) fn on_hello(&mut self, hello: Hello, now: Duration) {
+        let instance = self.peers.get(&hello.me.id).map(|peer| peer.about.instance);
         if let Some(peer) = self.merge_hello(hello, now) {
+            if instance != Some(peer.about.instance) {
+                // The new process has missed no probe.
+                peer.detector.record_activity(now);
+            }
             peer.contacted_at = Some(now);
+            peer.is_probed &= !peer.is_away;
         }
     }
 
@@ -305,8 +312,10 @@ impl Membership {
         }
     }
 
-    /// Returns the peers that are reachable or were heard from after `since`.
+    /// Returns the peers that are reachable, or were heard from in their last turn before `since`.
     pub(crate) fn present(&self, since: Duration) -> Vec<WorkerId> {
+        let rounds = self.peers.len() / (HEARTBEATS_PER_ROUND + 1);
+        let since = since.saturating_sub(Duration::from_secs(rounds as u64));
         let is_recent =
             |peer: &PeerState| peer.answered_at.max(peer.contacted_at).is_some_and(|at| at > since);
         let present = self.peers.iter().filter(|(_, peer)| !peer.is_away || is_recent(peer));
@@ -349,11 +358,12 @@ impl Membership {
 
     /// Returns the addresses to send a hello to in this round.
     pub(crate) fn next_heartbeat_targets(&mut self) -> Vec<String> {
-        let count = self.peers.len();
-        let from = if count > HEARTBEATS_PER_ROUND_MAX { self.next % count } else { 0 };
-        self.next = from + HEARTBEATS_PER_ROUND_MAX;
-        let all = self.peers.keys().cycle().skip(from).take(count.min(HEARTBEATS_PER_ROUND_MAX));
-        let all: Vec<WorkerId> = all.copied().collect();
+        // Starting after this node spreads the heartbeats of a round evenly.
+        let peers = self.peers.range(self.me.id..).chain(self.peers.range(..self.me.id));
+        let mut all = turn(peers.clone(), self.rounds);
+        all.extend(turn(peers.clone().filter(|(_, peer)| peer.is_away), self.rounds));
+        let due = peers.filter(|(_, peer)| !peer.is_probed).map(|(id, _)| *id);
+        all.extend(due.take(GREETINGS_PER_ROUND_MAX));
         let targets = all.iter().filter_map(|id| {
             let peer = self.peers.get_mut(id)?;
             peer.is_probed = true;
@@ -421,8 +431,14 @@ impl Membership {
     /// Marks this node as leaving, so that it no longer owns any slot.
     pub(crate) fn leave(&mut self) {
         self.me.leaves = true;
+        self.announce_change();
+    }
+
+    /// Records a change of this node's own entry, which the next round tells to all peers.
+    fn announce_change(&mut self) {
         self.changes += 1;
         self.digest = OnceLock::new();
+        self.peers.values_mut().for_each(|peer| peer.is_probed &= peer.is_away);
     }
 
     /// Returns the share of slots that a node owns, in thousandths.
@@ -451,6 +467,16 @@ impl PeerState {
             read_bytes: Arc::default(),
         }
     }
+}
+
+/// Returns those of `peers` whose turn it is.
+fn turn<'a>(
+    peers: impl Iterator<Item = (&'a WorkerId, &'a PeerState)>,
+    round: usize,
+) -> BTreeSet<WorkerId> {
+    let peers: Vec<_> = peers.map(|(id, _)| *id).collect();
+    let first = round.wrapping_mul(HEARTBEATS_PER_ROUND) % peers.len().max(1);
+    peers.iter().cycle().skip(first).take(HEARTBEATS_PER_ROUND).copied().collect()
 }
 
 /// Returns a hash of all fields of a member. Collisions are negligibly rare.

@@ -54,6 +54,8 @@ use crate::{
 
 /// A peer heard from within this time still counts as present.
 const PRESENCE_WINDOW: Duration = Duration::from_secs(10);
+/// The longest pause between two rebuilds of the rings.
+const REBUILD_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum size of a JSON response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
@@ -134,12 +136,18 @@ impl Cluster {
         let is_due = self.members().pending_ring_update().is_some();
         let Some(this) = self.this.upgrade().filter(|_| is_due) else { return };
         if !self.is_rebuilding_rings.swap(true, Ordering::AcqRel) {
-            tokio::task::spawn_blocking(move || {
+            std::thread::spawn(move || {
                 loop {
                     let due = this.members().pending_ring_update();
                     let Some((change, members)) = due else { break };
+                    let (clock, began) = (&this.settings.clock, this.settings.clock.elapsed());
                     let rings = Rings::new(&members);
                     this.members_mut().set_rings(change, rings);
+                    // Overload makes peers come and go, so rebuilding must not add to it.
+                    let took = clock.elapsed().saturating_sub(began);
+                    let pause = took
+                        * u32::try_from(members.len() * members.len() / 50).unwrap_or(u32::MAX);
+                    std::thread::park_timeout(pause.min(REBUILD_PAUSE_MAX));
                 }
                 this.is_rebuilding_rings.store(false, Ordering::Release);
             });
@@ -354,6 +362,10 @@ impl Peers for Cluster {
     fn reachable(&self) -> Vec<WorkerId> {
         let since = self.settings.clock.elapsed().saturating_sub(PRESENCE_WINDOW);
         self.members().present(since)
+    }
+
+    fn is_silent(&self, node: WorkerId) -> bool {
+        self.members().peers.get(&node).is_some_and(|peer| peer.detector.is_dead())
     }
 
     fn record_contact(&self, node: WorkerId) {
