@@ -13,6 +13,7 @@
 //! | `node` | a worker and its client, which run only when told to |
 //! | `store`, `network` | what a node sees of the store and of its peers |
 //! | `world`, `history` | time, events and links; what has happened |
+//! | `scale` | counts the messages in a large cluster without faults |
 
 mod check;
 mod entropy;
@@ -21,6 +22,7 @@ mod history;
 mod network;
 mod node;
 mod run;
+mod scale;
 mod store;
 mod workload;
 mod world;
@@ -43,12 +45,19 @@ struct Arguments {
     /// With --seed, print the whole history.
     #[arg(long)]
     trace: bool,
+    /// Instead, count the messages for each request in a healthy cluster of this many nodes.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    messages: Option<u16>,
     #[command(flatten)]
     seeds: Seeds,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(nodes) = arguments.messages {
+        scale::run(nodes.into(), run::temporary_directory().path());
+        return ExitCode::SUCCESS;
+    }
     match arguments.seed {
         Some(seed) if replay(seed, arguments.trace) => ExitCode::SUCCESS,
         Some(_) => ExitCode::FAILURE,

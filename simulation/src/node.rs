@@ -12,13 +12,16 @@ use std::{
 };
 
 use larder_client::{Filesystem, FilesystemParts};
-use larder_core::{ByteSize, Clock, MemoryBudget, Metrics, StoreKind, UnixMillis};
+use larder_core::{ByteSize, Clock, Freshness, MemoryBudget, Metrics, StoreKind, UnixMillis};
 use larder_pages::{DirectoryOptions, PageStoreOptions};
-use larder_protocol::{mounts::MountRecord, wire::service::Services};
-use larder_ufs::mount::MountedStore;
+use larder_protocol::{
+    mounts::MountRecord,
+    wire::{peer::Peers, service::Services},
+};
+use larder_ufs::{UnderStorage, mount::MountedStore};
 use larder_worker::{OpenedMount, Worker, WorkerParts};
 use tokio::{
-    runtime::{Builder, Runtime},
+    runtime::{Builder, Handle, Runtime},
     sync::Notify,
 };
 
@@ -60,35 +63,12 @@ impl Node {
         let ran_at_ms = world.lock().now.ms;
         let clock = Clock::manual(UnixMillis(START.0 + ran_at_ms.cast_signed()));
         clock.step_wall(skew_ms);
-        let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
-        let record = mount_record(world);
-        let storage = MountedStore::bare(Arc::new(StoreClient { store: Arc::clone(store), node }));
-        let cache =
-            DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(64 << 20) };
+        let storage = Arc::new(StoreClient { store: Arc::clone(store), node });
+        let network = Arc::new(Network { world: Arc::clone(world), node });
         let entered = runtime.enter();
-        let worker = Worker::open(WorkerParts {
-            id: id(node),
-            metadata: directory.join("meta"),
-            pages: PageStoreOptions { directories: vec![cache], fill_threads: 0, ..<_>::default() },
-            stores: vec![OpenedMount { record: record.clone(), storage }],
-            rules: Vec::new(),
-            budget: budget.clone(),
-            clock: clock.clone(),
-            metrics: Arc::clone(&metrics),
-        })
-        .expect("the node's directories are usable");
-        worker.set_peers(Arc::new(Network { world: Arc::clone(world), node }));
-        runtime.spawn(worker.keep_peers_consistent());
-        let files = Filesystem::new(FilesystemParts {
-            mounts: vec![record],
-            worker: Services::of(&worker),
-            rights: Arc::default(),
-            budget,
-            clock: clock.clone(),
-            metrics,
-        });
+        let endpoint =
+            open_node((node, directory), (storage, world.settings.freshness), network, &clock);
         drop(entered);
-        let endpoint = Endpoint { runtime: runtime.handle().clone(), worker, files };
         Self { gate, runtime, is_idle, endpoint, clock, ran_at_ms }
     }
 
@@ -110,6 +90,40 @@ impl Node {
     }
 }
 
+/// Opens a worker and its client on the current runtime.
+pub(crate) fn open_node(
+    (node, directory): (NodeIndex, &Path),
+    (storage, freshness): (Arc<dyn UnderStorage>, Option<Freshness>),
+    peers: Arc<dyn Peers>,
+    clock: &Clock,
+) -> Endpoint {
+    let (budget, metrics) = (MemoryBudget::new(64 << 20), Arc::new(Metrics::new()));
+    let (record, storage) = (mount_record(freshness), MountedStore::bare(storage));
+    let cache = DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(64 << 20) };
+    let worker = Worker::open(WorkerParts {
+        id: id(node),
+        metadata: directory.join("meta"),
+        pages: PageStoreOptions { directories: vec![cache], fill_threads: 0, ..<_>::default() },
+        stores: vec![OpenedMount { record: record.clone(), storage }],
+        rules: Vec::new(),
+        budget: budget.clone(),
+        clock: clock.clone(),
+        metrics: Arc::clone(&metrics),
+    })
+    .expect("the node's directories are usable");
+    worker.set_peers(peers);
+    tokio::spawn(worker.keep_peers_consistent());
+    let files = Filesystem::new(FilesystemParts {
+        mounts: vec![record],
+        worker: Services::of(&worker),
+        rights: Arc::default(),
+        budget,
+        clock: clock.clone(),
+        metrics,
+    });
+    Endpoint { runtime: Handle::current(), worker, files }
+}
+
 /// Queues a task that occupies the blocking thread, opens the `previous` gate, and waits until the
 /// thread has done everything between the two.
 fn close_gate(runtime: &Runtime, previous: Option<&mpsc::Sender<()>>) -> mpsc::Sender<()> {
@@ -123,14 +137,14 @@ fn close_gate(runtime: &Runtime, previous: Option<&mpsc::Sender<()>>) -> mpsc::S
     gate
 }
 
-fn mount_record(world: &World) -> MountRecord {
+fn mount_record(freshness: Option<Freshness>) -> MountRecord {
     MountRecord {
         bucket: None,
         name: mount_name(),
         uri: "memory://lake".into(),
         endpoint: None,
-        freshness: world.settings.freshness.unwrap_or_default(),
-        is_freshness_chosen: world.settings.freshness.is_some(),
+        freshness: freshness.unwrap_or_default(),
+        is_freshness_chosen: freshness.is_some(),
         kind: StoreKind::default(),
         store_decides: None,
         is_shared: true,

@@ -25,7 +25,7 @@ pub(crate) const COMMIT: &str = "t/commit";
 pub(crate) const FIRST_DATA: usize = 5;
 
 #[derive(Debug, Clone, Copy)]
-enum Operation {
+pub(crate) enum Operation {
     Write(u64),
     Create(u64),
     /// Replaces the first value with the second.
@@ -223,7 +223,11 @@ fn start(
     Some(number)
 }
 
-async fn perform(files: &Filesystem, name: &'static str, operation: Operation) -> Result<Answer> {
+pub(crate) async fn perform(
+    files: &Filesystem,
+    name: &'static str,
+    operation: Operation,
+) -> Result<Answer> {
     let (caller, grant, file) = (Caller::larder(), Grant::internal(), path(name));
     let write = |length, only_if| {
         let (body, attributes) = (stream::iter([Ok(content(length))]).boxed(), <_>::default());

@@ -28,6 +28,18 @@ fn a_seed_replays_exactly() {
 }
 
 #[test]
+fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
+    let [small, large] = ["10", "50"].map(|nodes| {
+        let report =
+            String::from_utf8(simulate(&["--messages", nodes]).stdout).expect("it is text");
+        let figure = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
+        report.lines().filter_map(figure).collect::<Vec<_>>()
+    });
+    assert_eq!((small.len(), large.len()), (5, 5));
+    assert!(small.iter().zip(&large).all(|it| *it.1 <= 1.5 * it.0), "{small:?} and {large:?}");
+}
+
+#[test]
 fn calls_on_the_mount_match_the_reference_model() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate-mount"));
     let output = command.args(["--count", "300"]).output().expect("it starts");
