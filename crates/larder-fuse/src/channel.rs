@@ -99,7 +99,7 @@ impl Kernel for KernelChannel {
         if !self.supports_prune {
             return;
         }
-        let count = u32::try_from(numbers.len()).expect("a shard's length fits in u32");
+        let count = u32::try_from(numbers.len()).expect("a batch's length fits in u32");
         // `struct fuse_notify_prune_out`, followed by the inode numbers.
         let mut body = [count.to_ne_bytes().as_slice(), &[0; 4 + 8]].concat();
         body.extend(numbers.iter().flat_map(|number| number.to_ne_bytes()));

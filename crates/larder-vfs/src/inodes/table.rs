@@ -12,8 +12,8 @@
 //! references it. An inode whose own number is taken by a rebound one gets an alias too.
 //!
 //! The kernel forgets inodes only under its own memory pressure, regardless of this process's
-//! memory. So when the table exceeds its size limit, it asks the kernel to prune the inodes of one
-//! shard at a time. Inode numbers are hashes, so a shard is a random sample.
+//! memory. So when the table exceeds its size limit, it asks the kernel to prune old inodes, some
+//! shards at a time. Recent ones stay, because `find` lists 100,000 names before it uses them.
 //!
 //! Every entry is in the mount journal, with its lookup count, because the kernel may name any
 //! inode in a request to the next process. A crash can leave a count too high, but never too low.
@@ -25,7 +25,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     time::SystemTime,
 };
@@ -38,8 +38,12 @@ use larder_staging::{
 
 use super::inode::{Inode, ROOT, RestoredDrafts};
 
-/// Number of shards. Large enough that pruning one shard is too quick to need its own thread.
+/// Number of shards. Large enough that one is scanned quickly.
 const SHARDS: usize = 1024;
+
+/// The inodes that are pruned at once. The kernel discards the attributes in a reply if it has
+/// evicted any inode since the request, so a walk needs prunes to be rare.
+const PRUNE_BATCH: usize = 4_096;
 
 /// Memory per inode, including its table entry and journal record, with 50-character paths.
 const INODE_BYTES: u64 = 600;
@@ -56,6 +60,7 @@ pub(crate) struct InodeTable {
     /// Above this many inodes, the kernel is asked to prune some.
     count_max: usize,
     count: AtomicUsize,
+    insertions: AtomicU32,
     prune_cursor: Mutex<PruneCursor>,
 }
 
@@ -78,6 +83,8 @@ struct InodeEntry {
     slot: Slot,
     inode: Arc<Inode>,
     lookups: u64,
+    /// The number of inodes that had been inserted before this one, wrapping around.
+    inserted: u32,
     /// Whether the kernel has read all of the file into its page cache.
     has_pages: bool,
     /// Boxed because few inodes have any.
@@ -140,7 +147,7 @@ journal_field!(struct InodeState { changed, saved, is_copied, link });
 #[derive(Debug, Default)]
 struct PruneCursor {
     shard: usize,
-    /// Lookups left until the next prune. Prunes are spaced so that at most two inodes are examined
+    /// Lookups left until the next prune. Prunes are spaced so that at most 32 inodes are examined
     /// per lookup on average, even if few can be freed.
     allowance: usize,
 }
@@ -166,9 +173,10 @@ impl InodeTable {
                 retired.push((number, inode.clone()));
             }
             let (lookups, inode) = (slot.counter(), Arc::new(inode));
-            let entry = InodeEntry { slot, inode, lookups, has_pages: false, state };
+            let entry = InodeEntry { slot, inode, lookups, inserted: 0, has_pages: false, state };
             self.shard(number).insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);
+            self.insertions.fetch_add(1, Ordering::Relaxed);
         }
         for Record { key: hash, slot } in records.take(RecordKind::Alias) {
             // An alias is written before its inode, and removed after it.
@@ -186,7 +194,15 @@ impl InodeTable {
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
         let (aliases, cursor) = (RwLock::default(), Mutex::default());
         let (journal, count) = (MountJournal::default(), AtomicUsize::new(0));
-        Self { journal, shards, aliases, count_max, count, prune_cursor: cursor }
+        Self {
+            journal,
+            shards,
+            aliases,
+            count_max,
+            count,
+            insertions: 0.into(),
+            prune_cursor: cursor,
+        }
     }
 
     /// Returns the inode with this number, if the kernel references it.
@@ -350,7 +366,9 @@ impl InodeTable {
         let mut shard = self.shard(number);
         let Some(entry) = shard.get_mut(&number) else {
             let (slot, inode) = (Slot::default(), Arc::new(inode.clone()));
-            let mut entry = InodeEntry { slot, inode, lookups: 1, has_pages: false, state: None };
+            let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
+            let mut entry =
+                InodeEntry { slot, inode, lookups: 1, inserted, has_pages: false, state: None };
             entry.write(&self.journal, number);
             shard.insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);
@@ -419,8 +437,18 @@ impl InodeTable {
             cursor.allowance = left;
             return None;
         }
-        let numbers: Vec<u64> = lock(&self.shards[cursor.shard]).keys().copied().collect();
-        *cursor = PruneCursor { shard: (cursor.shard + 1) % SHARDS, allowance: numbers.len() / 2 };
+        let (now, age_min) = (self.insertions.load(Ordering::Relaxed), self.count_max / 16 * 15);
+        let (mut numbers, mut examined) = (Vec::new(), 0);
+        for _ in 0..SHARDS {
+            let shard = lock(&self.shards[cursor.shard]);
+            let old = shard.iter().filter(|it| now.wrapping_sub(it.1.inserted) as usize >= age_min);
+            numbers.extend(old.map(|(number, _)| *number));
+            examined += shard.len();
+            *cursor = PruneCursor { shard: (cursor.shard + 1) % SHARDS, allowance: examined / 32 };
+            if numbers.len() >= PRUNE_BATCH {
+                break;
+            }
+        }
         Some(numbers)
     }
 
