@@ -248,7 +248,9 @@ impl OpenDirectory {
         let fetched = filesystem.clock().elapsed();
         let mut page = match &self.directory {
             Some(directory) => {
+                let is_first = token.is_none();
                 let page = filesystem.entries(&current_grant(), directory, token).await?;
+                vfs.prefetcher.prefetch_listings(directory, is_first, &page);
                 vfs.namespace.detect_symlinks(directory, page).await
             }
             None => mounts(filesystem),

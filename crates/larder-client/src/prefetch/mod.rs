@@ -12,7 +12,7 @@
 //! | completion | a partly cached file that is read again and again | `handle/completion.rs` |
 //! | footer | a first read at the end; extends its fetch | `larder-worker/src/miss/tail.rs` |
 //! | head, lookup | reads that follow stats | `larder-core/src/prefetch/stats.rs` |
-//! | metadata | stats in name order | `larder-fuse/src/changes/prefetch.rs` |
+//! | metadata | stats in name order; a walk | `larder-vfs/src/store/prefetch.rs` |
 //!
 //! A predictor sizes the window of one reader. The [`larder_core::PrefetchScheduler`], which the
 //! client shares with the worker, decides how much of it is fetched:

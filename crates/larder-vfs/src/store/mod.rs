@@ -3,8 +3,8 @@
 //!
 //! `namespace` resolves names, `entries` adds symlinks, and `versions` revalidates files.
 //! `small_objects` writes markers and links, and `content_types` remembers the types of renamed
-//! files. `write_probe` checks whether writes are allowed, and `prefetch` fetches metadata for a
-//! directory scan.
+//! files. `write_probe` checks whether writes are allowed, and `prefetch` fetches metadata for the
+//! scans and walks that `scan_detector` and `walk_detector` find.
 
 mod content_types;
 mod entries;
@@ -13,6 +13,7 @@ mod prefetch;
 mod scan_detector;
 mod small_objects;
 mod versions;
+mod walk_detector;
 mod write_permissions;
 mod write_probe;
 

@@ -1,19 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Prefetches permissions and times during directory scans.
+//! Prefetches listings during a walk, and permissions and times during directory scans.
 //!
-//! Listings do not include them, so the first `stat` of each entry costs a request. `ls -l` visits
+//! Listings do not include those, so the first `stat` of each entry costs a request. `ls -l` visits
 //! files sequentially: after a few in order, the following files are fetched concurrently.
 
-use std::{pin::pin, sync::Arc};
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use futures::{StreamExt, poll, stream};
 use larder_client::{
-    Caller, Filesystem,
+    Caller, DirectoryPage, Filesystem, Node, directory,
     message::{CacheOutcome, ListRequest, ListStart, StatReply, StatRequest},
 };
-use larder_core::{Key, Path, Predictor, Result};
+use larder_core::{Freshness, Key, Path, Predictor, Result};
 
-use super::{namespace::ResolvedEntry, scan_detector::ScanDetector};
+use super::{namespace::ResolvedEntry, scan_detector::ScanDetector, walk_detector::WalkDetector};
 use crate::{
     directories::Directories,
     inodes::{Inode, parent_directory},
@@ -33,11 +36,17 @@ pub(crate) struct MetadataPrefetcher {
     filesystem: Arc<Filesystem>,
     directories: Arc<Directories>,
     scan_detector: ScanDetector,
+    walk_detector: Mutex<WalkDetector>,
 }
 
 impl MetadataPrefetcher {
     pub(crate) fn new(filesystem: Arc<Filesystem>, directories: Arc<Directories>) -> Arc<Self> {
-        Arc::new(Self { filesystem, directories, scan_detector: ScanDetector::default() })
+        Arc::new(Self {
+            filesystem,
+            directories,
+            scan_detector: ScanDetector::default(),
+            walk_detector: Mutex::default(),
+        })
     }
 
     /// Fetches a file's permissions and modification time, which listings do not include.
@@ -64,6 +73,38 @@ impl MetadataPrefetcher {
             _ => self.prefetch_metadata(directory, name),
         }
         Ok(ResolvedEntry { inode: Inode::File(path.clone(), status), ..resolved })
+    }
+
+    /// Records that a program has got a page of a listing, and fetches the pages that it will need
+    /// next. One that reads only the first page costs no request.
+    pub(crate) fn prefetch_listings(&self, parent: &Path, is_first: bool, page: &DirectoryPage) {
+        if self.filesystem.mount(&parent.mount).is_ok_and(|it| it.freshness == Freshness::Always) {
+            return;
+        }
+        let subdirectories = page.entries.iter().filter(|it| it.node == Node::Directory);
+        let paths =
+            subdirectories.filter_map(|it| directory::child(parent, &it.name, &it.node).ok());
+        let mut walk = self.walk_detector.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_first {
+            walk.record_start(parent);
+        }
+        let next = page
+            .next
+            .clone()
+            .filter(|_| !is_first)
+            .map(|it| (parent.clone(), ListStart::Token(it)));
+        let ahead = walk.record_page(paths).into_iter().map(|it| (it, ListStart::Beginning));
+        for (path, start) in next.into_iter().chain(ahead) {
+            let filesystem = Arc::clone(&self.filesystem);
+            if let Some(permit) = self.filesystem.metrics().prefetch.try_admit(Predictor::Metadata)
+            {
+                permit.spawn(&tokio::runtime::Handle::current(), async move {
+                    _ = filesystem
+                        .list(&Caller::larder(), ListRequest::for_directory(&path, start))
+                        .await;
+                });
+            }
+        }
     }
 
     /// Gets the time of a directory from the store, unless a valid one is known.
