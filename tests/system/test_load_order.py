@@ -145,3 +145,11 @@ def test_a_cluster_asks_once_for_each_file(make_cluster, origin, bucket, proxy, 
     assert load(cluster.nodes[0], tmp_path, [*names, "none.jpg"]).returncode == 1
     assert all(cluster.read(cluster.nodes[0], name) == bytes(100_000) for name in names)
     assert sorted(asked(proxy)) == sorted(("GET", name) for name in [*names, "none.jpg"])
+
+
+def test_a_load_of_metadata_lists_once_and_fetches_nothing(loader, samples, counted):
+    loader.cli("load", "--metadata", "/lake")
+    listed = counted.requests()
+    assert asked(counted) == [] and listed <= 4
+    assert all(loader.cli("stat", f"/lake/{name}") for name in samples[1][:3])
+    assert counted.requests() == listed

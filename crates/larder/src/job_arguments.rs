@@ -110,6 +110,9 @@ pub(crate) struct JobArgs {
 enum Metadata {
     Tags,
     StorageClass,
+    /// The value of `load --metadata`.
+    #[value(hide = true)]
+    Only,
 }
 
 /// Parses a percentage into parts per million.
@@ -179,6 +182,7 @@ impl JobArgs {
             backup_dir: self.backup_dir.clone(),
             max_delete_files: self.max_delete_files,
             table: self.table.clone(),
+            is_metadata_only: self.metadata.contains(&Metadata::Only),
             revision: None,
         }
     }
@@ -246,6 +250,7 @@ pub(crate) fn format_flags(choice: &JobOptions) -> String {
         None => "",
     };
     flags += if choice.drops_protection { " --drop-protection" } else { "" };
+    flags += if choice.is_metadata_only { " --metadata" } else { "" };
     flags += if choice.links { " --links" } else { "" };
     flags + if *is_dry_run { " --dry-run" } else { "" }
 }

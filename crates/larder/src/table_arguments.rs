@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The options of `larder load` for Iceberg and Delta tables.
+//! The options that only `larder load` has, most of them for Iceberg and Delta tables.
 
-use clap::Args;
+use clap::{Arg, Args};
 use larder_control::job::TableOptions;
 
 const TABLES: &str = "Tables";
 
 /// Arguments of `load`.
 #[derive(Debug, Args)]
+#[command(mut_arg("metadata", metadata_flag))]
 pub(crate) struct LoadArgs {
     #[command(flatten)]
     pub(crate) job: crate::arguments::Load,
@@ -40,6 +41,13 @@ impl LoadArgs {
             TableOptions { columns, pin, external_files, ..TableOptions::default() }.into()
         })
     }
+}
+
+/// Turns the `--metadata` of copies into a flag.
+fn metadata_flag(option: Arg) -> Arg {
+    let help = "Load only the names, sizes and versions of the files, on this node";
+    let flag = option.num_args(0).default_missing_value("only");
+    flag.help(help).help_heading(None::<&str>).hide_possible_values(true).conflicts_with("table")
 }
 
 /// Formats the options as command-line flags, each with a leading space.

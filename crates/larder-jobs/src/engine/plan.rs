@@ -65,9 +65,10 @@ pub(crate) async fn plan(
         registry.update(id, |known| known.plan_from_first_round(round));
         return Ok(());
     }
-    // With an explicit file list, each entry evicted from the range cache costs another request, so
-    // plan no more ranges than that cache holds.
-    let ahead = if task.file_list.is_some() { CACHED_RANGES_MAX / 2 } else { AHEAD };
+    // Entries that are evicted from the range cache are requested again. Where those requests are
+    // most of the cost, plan no more ranges than that cache holds.
+    let is_lookup_bound = task.file_list.is_some() || task.options.is_metadata_only;
+    let ahead = if is_lookup_bound { CACHED_RANGES_MAX / 2 } else { AHEAD };
     let mut skipped = Vec::new();
     let mut changes = registry.changes();
     // The continuation token for the next listing page, and the last planned key at the time the

@@ -54,6 +54,11 @@ impl JobSpec {
         if options.table.is_some() && !matches!(work, JobKind::Load { .. }) {
             return Err(Error::invalid("--table only applies to load"));
         }
+        if options.is_metadata_only
+            && (options.table.is_some() || !matches!(work, JobKind::Load { .. }))
+        {
+            return Err(Error::invalid("only a load without --table can be limited to metadata"));
+        }
         kinds::of(work).check_options(options, files.as_deref())
     }
 }
@@ -100,7 +105,7 @@ impl Jobs {
         let (places, is_alone) = scheduler.resolve_mounts(&work, &options)?;
         let named_files = file_list.as_ref().map(|it| it.keys.len() as u64);
         // A per-file report is stored on one node only.
-        let is_local = is_alone || names_files;
+        let is_local = is_alone || names_files || options.is_metadata_only;
         let is_shared =
             |list: &&FileList| !is_local && list.keys.len() > 1 && scheduler.peers.get().is_some();
         let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);

@@ -74,8 +74,9 @@ impl Kind for Load {
     fn open(&self, context: &JobContext) -> Result<Work> {
         let task = Task::open(context)?;
         let is_ordered = task.file_list.as_ref().is_some_and(|list| !list.is_one_file());
+        let JobOptions { is_dry_run, is_metadata_only, .. } = task.options;
         let needs_metadata =
-            task.options.is_dry_run || task.throttle.is_some() || task.filters_by_metadata();
+            is_dry_run || is_metadata_only || task.throttle.is_some() || task.filters_by_metadata();
         let skips_lookups = is_ordered && !needs_metadata;
         let loader = Loader {
             task: Task {
@@ -116,14 +117,17 @@ impl FileWork for Loader {
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
-        round == SECOND && first.evicted_pages > 0
+        round == SECOND && first.evicted_pages > 0 && !self.task.options.is_metadata_only
     }
 }
 
 impl Loader {
     /// Processes the file at `path` in one round.
     pub(super) async fn run(&self, path: Path, file: &Entry, round: u8) -> Result<JobCounters> {
-        if self.task.options.is_dry_run {
+        if self.task.options.is_metadata_only {
+            // The listing has cached it.
+            Ok(count_processed(file.status.length))
+        } else if self.task.options.is_dry_run {
             self.estimate(&path, file).await
         } else if round == FIRST {
             self.load(path, file).await.map(count_loaded)

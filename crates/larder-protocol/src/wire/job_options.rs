@@ -72,6 +72,9 @@ pub struct JobOptions {
     /// Set if the path of a load is a table, whose live files are loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<Box<TableOptions>>,
+    /// A load caches only the names, lengths and versions of files, on the node that starts it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_metadata_only: bool,
     /// The revision of the job's filter, copy and removal rules, set by the node. Older nodes
     /// reject the job because they don't know this field, so they can't apply outdated rules to it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -71,7 +71,8 @@ pub(super) fn applies(id: &str, name: &str) -> bool {
         }
         "checksum" | "backup_dir" => matches!(name, "put" | "cp" | "mv" | "sync"),
         "size_only" | "no_overwrite" => matches!(name, "put" | "cp" | "sync"),
-        "metadata" | "drop_protection" => matches!(name, "cp" | "mv" | "sync"),
+        "metadata" => matches!(name, "cp" | "mv" | "sync" | "load"),
+        "drop_protection" => matches!(name, "cp" | "mv" | "sync"),
         "links" => matches!(name, "put" | "cp" | "mv" | "sync" | "verify"),
         _ => true,
     }
