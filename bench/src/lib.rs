@@ -5,8 +5,9 @@
 //! faults, so that tests need not trust Larder's own metrics. `measure` has one module per
 //! benchmark; each starts servers with `process`, drives them with `load`, and returns rows for
 //! `report`. `policy` replays traces through the page store's eviction policy and through published
-//! policies.
+//! policies. `generated` is a bucket of any size.
 
+pub mod generated;
 pub mod load;
 pub mod measure;
 pub mod policy;

@@ -7,6 +7,7 @@
 pub mod child;
 pub mod cpu;
 pub mod gateway;
+pub mod generated_store;
 pub mod larder;
 pub mod memory_group;
 pub mod minio;
