@@ -13,8 +13,8 @@ use larder_bench::{
         access_log, amplification, baseline, cluster, fast_link, fuse_read, growth, jobs, memory,
         miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
-        restart, rights, s3_get, small_files, snapshot, stat, steps, store_proxy, streams, tables,
-        training, trees, walk, warm_mount, write,
+        restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy, streams,
+        tables, training, trees, walk, warm_mount, write,
     },
     policy,
     process::larder::Store,
@@ -52,9 +52,14 @@ struct Arguments {
     /// A writable bucket on the --origin server.
     #[arg(long, global = true, default_value = "larder-bench")]
     bucket: String,
-    /// Run one part of `training`: warm, cold, utilization, checkpoint or model.
+    /// Run one part of `training`: warm, cold, utilization, checkpoint or model; or of `scale`:
+    /// files, walk, nodes, join or soak.
     #[arg(long, global = true)]
     part: Option<String>,
+    /// The number of files, nodes or seconds for that part of `scale`.
+    #[arg(long, global = true, requires = "part")]
+    #[arg(value_parser = clap::value_parser!(u64).range(10..))]
+    count: Option<u64>,
 }
 
 type Measure = fn(&Plan) -> Result<Vec<Row>>;
@@ -71,6 +76,8 @@ enum Benchmark {
     Baseline,
     /// Time per item when the workload grows tenfold.
     Growth,
+    /// Millions of files, many nodes and hours of work, on a store that generates its content.
+    Scale,
     /// Snapshot operations, compared with a listing.
     Snapshot,
     /// FUSE reads of a cached file, compared with reading the original.
@@ -142,7 +149,8 @@ enum Benchmark {
         #[arg(long)]
         segments: Option<usize>,
     },
-    /// All benchmarks except `baseline`, `jobs`, `trees`, `training`, `policy` and `advise`.
+    /// All benchmarks except `baseline`, `jobs`, `trees`, `training`, `scale`, `policy` and
+    /// `advise`.
     All,
 }
 
@@ -158,7 +166,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 29] = [
+const BENCHES: [(Benchmark, Measure); 30] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -168,6 +176,7 @@ const BENCHES: [(Benchmark, Measure); 29] = [
     (Benchmark::Rights, rights::measure),
     (Benchmark::Baseline, baseline::measure),
     (Benchmark::Growth, growth::measure),
+    (Benchmark::Scale, scale::measure),
     (Benchmark::Snapshot, snapshot::measure),
     (Benchmark::FuseRead, fuse_read::measure),
     (Benchmark::Mount, mount::measure),
@@ -189,9 +198,9 @@ const BENCHES: [(Benchmark, Measure); 29] = [
     (Benchmark::Trees, trees::measure),
     (Benchmark::Training, training::measure),
 ];
-/// The benchmarks that `all` leaves out, because they need further programs.
-const NOT_IN_ALL: [Benchmark; 4] =
-    [Benchmark::Baseline, Benchmark::Jobs, Benchmark::Trees, Benchmark::Training];
+/// The benchmarks that `all` leaves out, because they need further programs or take long.
+const NOT_IN_ALL: [Benchmark; 5] =
+    [Benchmark::Baseline, Benchmark::Jobs, Benchmark::Trees, Benchmark::Training, Benchmark::Scale];
 
 /// Runs the selected benchmarks. Returns whether every bound is met.
 fn run(arguments: &Arguments) -> Result<bool> {
@@ -243,5 +252,6 @@ fn plan(arguments: &Arguments) -> Result<Plan> {
         scratch: arguments.scratch.clone().unwrap_or_else(env::temp_dir),
         origin: origin.transpose()?,
         part: arguments.part.clone(),
+        count: arguments.count,
     })
 }

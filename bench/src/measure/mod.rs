@@ -25,6 +25,7 @@ pub mod remote_store;
 pub mod restart;
 pub mod rights;
 pub mod s3_get;
+pub mod scale;
 pub mod small_files;
 pub mod snapshot;
 pub mod stat;

@@ -38,8 +38,10 @@ pub struct Plan {
     pub scratch: PathBuf,
     /// A real store for the `miss` benchmark.
     pub origin: Option<RealOrigin>,
-    /// The only part of the `training` benchmark to run.
+    /// The only part of `training` or `scale` to run.
     pub part: Option<String>,
+    /// The size of that part of `scale`.
+    pub count: Option<u64>,
 }
 
 impl Plan {

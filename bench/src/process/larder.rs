@@ -195,12 +195,27 @@ impl Larder {
 
     /// Returns the number of reachable peers.
     pub fn peer_count(&self) -> Result<usize> {
-        let mut command = Command::new(&self.program);
-        let done = command.args(["--json", "status", "--state"]).arg(&self.state).output()?;
+        Ok(self.nodes()?.iter().filter(|node| node["state"] == "ok").count())
+    }
+
+    /// Returns what `larder status` says about each node.
+    pub fn nodes(&self) -> Result<Vec<serde_json::Value>> {
+        let done = self.command().args(["--json", "status"]).output()?;
         let status: serde_json::Value = serde_json::from_slice(&done.stdout)?;
         let nodes = status.pointer("/workers/0/nodes").and_then(serde_json::Value::as_array);
-        let is_reachable = |node: &&serde_json::Value| node["state"] == "ok";
-        Ok(nodes.map_or(0, |nodes| nodes.iter().filter(is_reachable).count()))
+        Ok(nodes.cloned().unwrap_or_default())
+    }
+
+    /// Requests the statistics of the whole cluster, as the dashboard does.
+    pub fn overview(&self) -> Result<()> {
+        let S3Credentials { access, secret } = &self.s3.keys;
+        let mut curl = Command::new("curl");
+        curl.args(["-sf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:larder"]);
+        curl.args(["--user", &format!("{access}:{secret}")]);
+        if !curl.arg(format!("http://{}/api/v1/overview", self.http)).output()?.status.success() {
+            bail!("failed to get the overview");
+        }
+        Ok(())
     }
 
     /// Returns the value of a metric, given its name and labels as printed, or `None` if it has no

@@ -29,9 +29,14 @@ pub fn wait_for<T>(
 }
 
 /// Sleeps for one polling interval.
-#[expect(clippy::disallowed_methods, reason = "another process can only be polled")]
 pub fn pause() {
-    thread::sleep(POLL);
+    idle(POLL);
+}
+
+/// Lets the other processes work for `time`.
+#[expect(clippy::disallowed_methods, reason = "another process can only be polled")]
+pub fn idle(time: Duration) {
+    thread::sleep(time);
 }
 
 /// Returns a loopback address with a currently free port.

@@ -8,7 +8,11 @@ mod one_fetch;
 mod peer_read;
 mod scale;
 
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Result;
 
@@ -23,8 +27,9 @@ use crate::{
 
 /// Name of the mount, a directory that all nodes share.
 const BUCKET: &str = "bench";
+const KEY_FILE: &str = "cluster-key";
 /// Timeout for all nodes to join the cluster.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the cluster benchmarks. The scaling benchmark requires root and is skipped without it.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
@@ -41,6 +46,11 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
 /// A cluster whose nodes all serve the same directory or bucket.
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Larder>,
+    folder: PathBuf,
+    uri: String,
+    store: Option<Store>,
+    /// The address of the first node.
+    seed: Option<String>,
 }
 
 impl Cluster {
@@ -59,35 +69,39 @@ impl Cluster {
         (uri, store): (&str, Option<Store>),
         node_options: Vec<LaunchOptions>,
     ) -> Result<Self> {
-        let key = folder.join("cluster-key");
-        fs::write(&key, "a key that guards nothing but this bench")?;
-        let (mut nodes, mut first) = (Vec::new(), None);
-        let count = node_options.len();
-        for (number, mut options) in node_options.into_iter().enumerate() {
-            let listen = match options.launcher.is_empty() {
-                true => free_address()?.to_string(),
-                false => format!("{}:9712", options.address),
-            };
-            let first = first.get_or_insert_with(|| listen.clone());
-            let arguments = ["--shared", BUCKET, "--peer-listen", &listen, "--join", first];
-            options.arguments.extend(arguments.map(str::to_owned));
-            options.arguments.extend(["--cluster-key".to_owned(), key.display().to_string()]);
-            let settings = Settings {
-                program: &plan.larder,
-                folder: folder.join(format!("node-{number}")),
-                mount: (BUCKET, uri.to_owned()),
-                store: store.clone(),
-                fuse: None,
-                memory_group: None,
-            };
-            nodes.push(Larder::start_with(&settings, &options)?);
-        }
-        for node in &nodes {
+        fs::write(folder.join(KEY_FILE), "a key that guards nothing but this bench")?;
+        let (folder, uri) = (folder.to_owned(), uri.to_owned());
+        let mut cluster = Self { nodes: Vec::new(), folder, uri, store, seed: None };
+        node_options.into_iter().try_for_each(|options| cluster.add(plan, options))?;
+        for node in &cluster.nodes {
             wait_for("cluster formation", JOIN_TIMEOUT, || {
-                Ok((node.peer_count()? + 1 == count).then_some(()))
+                Ok((node.peer_count()? + 1 == cluster.nodes.len()).then_some(()))
             })?;
         }
-        Ok(Self { nodes })
+        Ok(cluster)
+    }
+
+    /// Starts one more node.
+    pub(super) fn add(&mut self, plan: &Plan, mut options: LaunchOptions) -> Result<()> {
+        let listen = match options.launcher.is_empty() {
+            true => free_address()?.to_string(),
+            false => format!("{}:9712", options.address),
+        };
+        let seed = self.seed.get_or_insert_with(|| listen.clone());
+        let key = self.folder.join(KEY_FILE).display().to_string();
+        let arguments =
+            ["--shared", BUCKET, "--peer-listen", &listen, "--join", seed, "--cluster-key", &key];
+        options.arguments.extend(arguments.map(str::to_owned));
+        let settings = Settings {
+            program: &plan.larder,
+            folder: self.folder.join(format!("node-{}", self.nodes.len())),
+            mount: (BUCKET, self.uri.clone()),
+            store: self.store.clone(),
+            fuse: None,
+            memory_group: None,
+        };
+        self.nodes.push(Larder::start_with(&settings, &options)?);
+        Ok(())
     }
 }
 

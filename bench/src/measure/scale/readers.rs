@@ -1,0 +1,73 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Clients that read generated files and verify every byte.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Result, anyhow, ensure};
+use larder_core::Random;
+
+use super::MOUNT;
+use crate::{
+    generated::FileSet,
+    load::{connection::Connection, signing::Signer},
+    process::wait::pause,
+};
+
+/// Reads a file, and returns how long that took.
+pub(super) fn get(
+    (signer, connection): (&Signer, &mut Connection),
+    set: &FileSet,
+    number: u64,
+) -> Result<Duration> {
+    let (path, mut body) = (format!("/{}/{}", MOUNT.0, set.key(number)), Vec::new());
+    let request = signer.get(&path, set.length as u64)?;
+    let reply = connection.exchange(&request.bytes, |part| body.extend_from_slice(part))?;
+    ensure!(reply.status == 200, "{path}: status {}", reply.status);
+    ensure!(body == set.bytes(number), "{path}: wrong bytes");
+    Ok(reply.total)
+}
+
+/// Reads every `step`th file of a set from `first` on.
+pub(super) fn read_all(
+    signer: &Signer,
+    set: &FileSet,
+    (first, step): (usize, usize),
+) -> Result<()> {
+    let mut connection = Connection::open(signer.address)?;
+    let mut numbers = (0..set.files).skip(first).step_by(step);
+    numbers.try_for_each(|number| get((signer, &mut connection), set, number).map(drop))
+}
+
+/// Runs `work` while `clients` read random files through random `nodes`, each with a short pause
+/// between two. Returns their latencies in order. Any failed read is an error.
+pub(super) fn under_load(
+    (nodes, clients): (&[Signer], usize),
+    set: &FileSet,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<Vec<Duration>> {
+    let (is_done, random) = (AtomicBool::new(false), Random::new());
+    let read = || -> Result<Vec<Duration>> {
+        let connections = nodes.iter().map(|node| Connection::open(node.address));
+        let (mut connections, mut times) = (connections.collect::<Result<Vec<_>>>()?, Vec::new());
+        while !is_done.load(Relaxed) {
+            let at = random.below(nodes.len() as u64) as usize;
+            times.push(get((&nodes[at], &mut connections[at]), set, random.below(set.files))?);
+            pause();
+        }
+        Ok(times)
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..clients).map(|_| scope.spawn(read)).collect();
+        let (worked, mut times) = (work(), Vec::new());
+        is_done.store(true, Relaxed);
+        for thread in threads {
+            times.extend(thread.join().map_err(|_| anyhow!("a client has panicked"))??);
+        }
+        times.sort();
+        worked.map(|()| times)
+    })
+}

@@ -1,0 +1,80 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Three nodes under reads, writes, jobs and restarts, with far more data than cache. The first
+//! node is never restarted, and what it uses must level off.
+
+use std::{fs, path::Path, time::Duration};
+
+use anyhow::{Result, ensure};
+use larder_core::Clock;
+
+use super::{disk_mib, member, memory_mib, process_status, readers, run, start_cluster};
+use crate::{
+    generated::FileSet,
+    load::{connection::Connection, generator::quantile},
+    measure::plan::Plan,
+    process::{generated_store::GeneratedStore, larder::Larder, wait::idle},
+    report::row::{Bound, Row},
+};
+
+/// Each period has its jobs and one sample, and every fourth a restart.
+const PERIOD: Duration = Duration::from_secs(15);
+const WRITES: usize = 100;
+const FIGURES: [&str; 5] =
+    ["MiB of memory", "descriptors", "threads", "MiB in the state directory", "ms, median read"];
+
+pub(super) fn measure(plan: &Plan, seconds: u64) -> Result<Vec<Row>> {
+    let (folder, set) = (plan.scratch_folder()?, FileSet::tree("read", 20_000, 100 << 10));
+    let store = GeneratedStore::start(vec![set.clone(), FileSet::tree("loaded", 5_000, 4_096)])?;
+    let (mount, mut options) = (folder.path().join("mount"), vec![member("128MiB"); 3]);
+    fs::create_dir(&mount)?;
+    options[0].arguments.push(format!("--fuse={}", mount.display()));
+    let mut nodes = start_cluster(plan, folder.path(), &store, options)?.nodes;
+    let (signers, clock) = ([nodes[0].s3.clone(), nodes[1].s3.clone()], Clock::system());
+    let mut samples = Vec::new();
+    for period in 0..u32::try_from(seconds / PERIOD.as_secs())?.max(4) {
+        let times = readers::under_load((&signers, 1), &set, || {
+            work(&nodes, &mount.join("bench"), period)?;
+            if period % 4 == 0 {
+                nodes[2].crash_and_start()?;
+            }
+            idle((PERIOD * (period + 1)).saturating_sub(clock.elapsed()));
+            Ok(())
+        })?;
+        let pid = nodes[0].server.pid();
+        let sample = [
+            memory_mib(pid)?,
+            fs::read_dir(format!("/proc/{pid}/fd"))?.count() as f64,
+            process_status(pid, "Threads")?,
+            disk_mib(&folder.path().join("node-0/state"))?,
+            quantile(&times, 0.5).as_secs_f64() * 1e3,
+        ];
+        eprintln!("after {:.0?}: {sample:.2?}", clock.elapsed());
+        samples.push(sample);
+    }
+    let quarter = samples.len() / 4;
+    let row = |(at, figure): (usize, &'static str)| {
+        let values = |first: usize| samples[first..][..quarter].iter().map(|it| it[at]).collect();
+        let (larder, reference) = (values(samples.len() - quarter), values(quarter));
+        let case = format!("{seconds} s: the last quarter against the second");
+        let bound = Some(Bound::AtMost(1.25));
+        Row { bench: "scale", case, figure, larder, reference, bound, goal: None }
+    };
+    Ok(FIGURES.into_iter().enumerate().map(row).collect())
+}
+
+/// Writes a new directory through S3 and the mount, reads it elsewhere, and runs jobs.
+fn work(nodes: &[Larder], root: &Path, period: u32) -> Result<()> {
+    let (directory, signer) = (format!("written/{period}"), &nodes[1].s3);
+    let mut connection = Connection::open(signer.address)?;
+    for number in 0..WRITES {
+        let (name, bytes) = (format!("{directory}/{number}"), format!("{period} {number}"));
+        let request = signer.put(&format!("/bench/{name}"), bytes.as_bytes())?;
+        ensure!(connection.exchange(&request.bytes, |_| {})?.status == 200, "a write has failed");
+        ensure!(fs::read(root.join(&name))? == bytes.as_bytes(), "{name}: wrong bytes");
+        fs::write(root.join(&name).with_extension("copy"), bytes)?;
+    }
+    let loaded = format!("/bench/loaded/0000/{:03}/", period % 5);
+    let written = format!("/bench/{directory}/");
+    let jobs = [&["load", &loaded][..], &["free", "-r", &loaded], &["rm", "-r", "--yes", &written]];
+    jobs.iter().try_for_each(|job| run(nodes[period as usize % 2].command().args(*job)).map(drop))
+}

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `find -size` on the mount with an empty cache, in a tree and in one directory.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use larder_core::Clock;
+
+use super::{memory_mib, row, start_node};
+use crate::{
+    generated::FileSet,
+    measure::plan::Plan,
+    process::generated_store::GeneratedStore,
+    report::row::{Bound, Row},
+};
+
+/// The size that a walk is compared with, unless a tenth is less.
+const SMALL_MAX: u64 = 1_000_000;
+
+pub(super) fn measure(plan: &Plan, files: u64) -> Result<Vec<Row>> {
+    let (mut rows, few) = (Vec::new(), SMALL_MAX.min(files / 10));
+    for (shape, is_flat) in [("a tree", false), ("one directory", true)] {
+        let set = |files| FileSet { is_flat, ..FileSet::tree("set", files, 100) };
+        let ((small, _), (large, memory)) = (walk(plan, set(few))?, walk(plan, set(files))?);
+        let case = format!("{files} files in {shape}");
+        let rate = row(&case, "files a second", large);
+        let (against, reference) = (format!("{case}, against {few}"), vec![small]);
+        let growth =
+            Row { case: against, reference, bound: Some(Bound::AtLeast(0.5)), ..rate.clone() };
+        let rate = Row { goal: Some(Bound::AtLeast(50_000.0)), ..rate };
+        rows.extend([rate, growth, row(&case, "MiB of memory", memory)]);
+    }
+    Ok(rows)
+}
+
+/// Returns the files a second, and Larder's memory afterwards.
+fn walk(plan: &Plan, set: FileSet) -> Result<(f64, f64)> {
+    let (folder, files) = (plan.scratch_folder()?, set.files);
+    let store = GeneratedStore::start(vec![set])?;
+    let (larder, clock) = (start_node(plan, folder.path(), &store, None)?, Clock::system());
+    let mut find = Command::new("find");
+    find.arg(folder.path().join("mount/bench/set"));
+    let found = find.args(["-type", "f", "-size", "+0", "-printf", "."]).output()?.stdout.len();
+    let seconds = clock.elapsed().as_secs_f64();
+    ensure!(found as u64 == files, "find has found {found} of {files} files");
+    Ok((files as f64 / seconds, memory_mib(larder.server.pid())?))
+}
