@@ -76,6 +76,16 @@ pub(crate) fn heartbeat(state: &mut WorldState, from: NodeIndex) {
     }
 }
 
+/// Sends the first heartbeats of a process. A peer that gets one forgets the probes that the
+/// previous process has missed.
+pub(crate) fn greet(state: &mut WorldState, from: NodeIndex) {
+    heartbeat(state, from);
+    for to in 0..NODES_MAX {
+        let is_greeted = state.answers(from, to);
+        state.nodes[to].views[from].is_dead &= !is_greeted;
+    }
+}
+
 impl Network {
     /// Runs `handle` on the node `to`, and returns its result.
     async fn call<T: Send + 'static>(

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::{
     faults::FaultKind,
     history::{History, NodeIndex},
-    network::heartbeat,
+    network::{greet, heartbeat},
     node::Node,
     store::ModelStore,
     workload::Workload,
@@ -98,7 +98,7 @@ impl Cluster {
             (&mut self.machines[index], self.directory.path().join(index.to_string()));
         let mut state = self.world.lock();
         state.note("", format!("n{index} starts"));
-        heartbeat(&mut state, index);
+        greet(&mut state, index);
         drop(state);
         let node = Node::start((&self.world, &self.store), index, &directory, machine.skew_ms);
         let mut state = self.world.lock();
