@@ -147,9 +147,11 @@ def test_a_cluster_asks_once_for_each_file(make_cluster, origin, bucket, proxy, 
     assert sorted(asked(proxy)) == sorted(("GET", name) for name in [*names, "none.jpg"])
 
 
-def test_a_load_of_metadata_lists_once_and_fetches_nothing(loader, samples, counted):
-    loader.cli("load", "--metadata", "/lake")
-    listed = counted.requests()
-    assert asked(counted) == [] and listed <= 4
-    assert all(loader.cli("stat", f"/lake/{name}") for name in samples[1][:3])
-    assert counted.requests() == listed
+def test_a_load_of_metadata_spares_the_mount_its_lookups(minio, samples, counted, larder_on, tmp_path):
+    mounts, environment = {"lake": f"s3://{samples[0].bucket}"}, {"AWS_ENDPOINT_URL": counted.url}
+    larder = larder_on(minio, mounts, environment=environment, fuse=tmp_path / "mnt")
+    larder.start()
+    larder.cli("load", "--metadata", "/lake")
+    counted.reset()
+    assert [(larder.fuse / "lake" / name).stat().st_size for name in ["1200.jpg", "0007.jpg"]] == [8, 8]
+    assert (asked(counted), counted.requests()) == ([], 0)
