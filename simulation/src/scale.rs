@@ -2,7 +2,7 @@
 //! Counts the messages that a request costs in a healthy cluster of any size.
 //!
 //! All nodes are real workers on one runtime and one clock, and call each other directly. Each
-//! request goes to a random node, so no node gains from having served the one before.
+//! request goes to a random node, so few find the leases that they need in place.
 
 use std::{
     path::Path,

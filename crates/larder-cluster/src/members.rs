@@ -312,7 +312,8 @@ impl Membership {
         }
     }
 
-    /// Returns the peers that are reachable, or were heard from in their last turn before `since`.
+    /// Returns the peers that are reachable or were heard from after `since`, less the time that
+    /// heartbeats need to reach every peer once.
     pub(crate) fn present(&self, since: Duration) -> Vec<WorkerId> {
         let rounds = self.peers.len() / (HEARTBEATS_PER_ROUND + 1);
         let since = since.saturating_sub(Duration::from_secs(rounds as u64));

@@ -26,7 +26,7 @@ pub enum TopicKind {
     Directory = 1,
     /// Changes to any file below a directory.
     Tree = 2,
-    /// Changes below the subdirectories of a directory, which may create or remove one.
+    /// Changes inside the subdirectories of a directory. They can alter its common prefixes.
     Subdirectories = 3,
     /// Rises of the watermark of a mount.
     Absences = 4,
@@ -114,8 +114,8 @@ pub struct InterestRequest {
 pub struct InterestReply {
     /// Identifies the declarations that the answer rests on.
     pub declarations: u64,
-    /// For each lease, in how many microseconds from now the last change is of which its holder
-    /// was not told. It lies ahead while another node has a token.
+    /// For each lease, the time of its topic's last change, in microseconds relative to now. It is
+    /// positive while another node has a token.
     pub last_changes: Vec<Option<i64>>,
     /// The holders of any of the topics.
     pub holders: Vec<WorkerId>,

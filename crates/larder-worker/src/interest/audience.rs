@@ -87,8 +87,8 @@ impl State {
         (tally.count == members.nodes.len()).then(|| (Arc::clone(members), tally.sum))
     }
 
-    /// Asks for the holders of all topics without a token. A topic that was touched a moment ago is
-    /// worth one.
+    /// Adds a holder query for each topic that this node has no token for, and requests tokens for
+    /// the ancestor directories that it changes frequently.
     fn add_questions(&mut self, requests: &mut Requests, touched: &Touched, declarations: u64) {
         let now = requests.sent;
         let is_recent = |asked: Duration| now < asked + TOKEN_LIFETIME;

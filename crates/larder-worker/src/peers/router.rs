@@ -106,7 +106,7 @@ impl PeerRouter {
         }
     }
 
-    /// Sends an operation that the peer answers without its store, and waits a second at most.
+    /// Sends a request that the peer handles from memory. Times out after [`TELL_WAIT_MAX`].
     pub(crate) async fn tell(
         &self,
         mount: &Mount,

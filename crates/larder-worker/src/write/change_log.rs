@@ -44,7 +44,7 @@ impl ChangeLog {
         peers.iter().for_each(|peer| _ = self.missed.entry(*peer).or_insert(missed));
     }
 
-    /// Records that all peers but the `current` ones have missed the changes of that `time`.
+    /// Records that every peer outside `current` has missed the changes logged at `time`.
     pub(super) fn record_missed(&mut self, current: &HashSet<WorkerId>, time: Timestamp) {
         let peers: Vec<_> =
             self.missed.keys().filter(|it| !current.contains(it)).copied().collect();
