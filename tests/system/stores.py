@@ -48,7 +48,10 @@ def serving(answer):
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            self.body = self.rfile.read(int(self.headers.get("content-length", 0)))
+            self.body = self.rfile.read(length := int(self.headers.get("content-length", 0)))
+            if len(self.body) < length:
+                # A client cancels an upload by closing the connection. No store commits that.
+                return
             status, headers, body = answer(self)
             body = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response_only(status)

@@ -8,6 +8,7 @@ import os
 import pathlib
 import subprocess
 import sys
+import threading
 
 import pytest
 from clouds import AZURE_KEY, Azure, Blob, daemon, mounted
@@ -114,12 +115,24 @@ def test_a_late_upload_loses_to_a_write_that_overtakes_it(minio, larder_on, tmp_
 
 
 def test_a_late_upload_is_checked_for_a_store_that_ignores_its_precondition(tmp_path):
-    with mounted(tmp_path, azure := Azure(), "az://box", AZURE_KEY, fuse=True) as larder:
+    azure, methods = Azure(), [None]
+
+    def answer(request):
+        """Once both saves have failed, another client writes right after the first check of a retry."""
+        reply = azure(request)
+        if request.path.startswith("/box/replaced"):
+            methods.append(request.command)
+            if methods[-2:] == ["PUT", "HEAD"] and have_failed.is_set() and azure.refusals:
+                azure.blobs["replaced"] = Blob(NEWER)
+                azure.refusals.clear()
+        return reply
+
+    have_failed = threading.Event()
+    with mounted(tmp_path, answer, "az://box", AZURE_KEY, fuse=True) as larder:
         for name in ["replaced", "unchanged"]:
             azure.blobs[name], azure.refusals[name] = Blob(OLD), (403, "AuthorizationFailure")
             assert error_of((larder.fuse / "lake" / name).write_bytes, FAILED) == "EACCES"
-        azure.blobs["replaced"] = Blob(NEWER)
-        azure.refusals.clear()
+        have_failed.set()
         assert settled(larder) == {"replaced": FAILED}
         assert {name: it.body for name, it in azure.blobs.items()} == {"replaced": NEWER, "unchanged": FAILED}
 
