@@ -151,7 +151,7 @@ impl Jobs {
             persisted => persisted?,
         }
         scheduler.log_scheduled(&update.job);
-        scheduler.registry.merge(update);
+        scheduler.registry.add(update);
         self.report(&id)
     }
 

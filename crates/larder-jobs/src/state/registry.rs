@@ -16,11 +16,7 @@ use larder_protocol::{
 use tokio::sync::watch;
 
 use crate::state::{
-    range_table::{RangeId, range_id},
-    rate::RateEstimator,
-    schedules::Schedules,
-    tombstones::Tombstones,
-    tracked::TrackedJob,
+    rate::RateEstimator, schedules::Schedules, tombstones::Tombstones, tracked::TrackedJob,
 };
 
 /// Maximum number of finished jobs to retain.
@@ -83,7 +79,7 @@ impl JobRegistry {
         self.changes.subscribe()
     }
 
-    /// Merges an update for a job. Returns whether it changed anything.
+    /// Merges an update for a job, without passing it on. Returns whether it changed anything.
     pub(crate) fn merge(&self, mut update: JobUpdate) -> bool {
         if let Some(end) = self.tombstones.end_of(&update.job, &update.state_change) {
             update.state_change = end;
@@ -108,19 +104,18 @@ impl JobRegistry {
         is_new
     }
 
-    /// Merges an update from a peer without queuing its ranges for gossip again.
-    pub(crate) fn merge_remote(&self, update: JobUpdate) {
+    /// Adds a job that starts on this node, and queues it for the peers.
+    pub(crate) fn add(&self, update: JobUpdate) {
         let id = update.job.id.clone();
-        let ranges: Vec<RangeId> = update.ranges.iter().map(range_id).collect();
-        let unsent = self.with_job(&id, |tracked| tracked.unsent.clone());
-        if unsent.is_none() && self.tombstones.may_have_dropped(&update.job) {
-            return;
-        }
-        let unsent = unsent.unwrap_or_default();
-        if self.merge(update)
-            && let Some(tracked) = self.lock().get_mut(&id)
-        {
-            tracked.unsent.retain(|at| unsent.contains(at) || !ranges.contains(at));
+        self.merge(update);
+        self.update(&id, |tracked| tracked.is_state_unsent = true);
+    }
+
+    /// Merges an update from a peer, unless its job is unknown and older than all tombstones.
+    pub(crate) fn merge_remote(&self, update: JobUpdate) {
+        let is_known = self.lock().contains_key(&update.job.id);
+        if is_known || !self.tombstones.may_have_dropped(&update.job) {
+            self.merge(update);
         }
     }
 

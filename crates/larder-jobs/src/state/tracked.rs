@@ -34,10 +34,10 @@ pub(crate) struct TrackedJob {
     pub(crate) leases: Leases,
     /// See [`JobReport::waiting`].
     pub(crate) waiting: Option<String>,
-    /// Ranges with updates not yet sent to peers.
-    pub(super) unsent: BTreeSet<RangeId>,
+    /// Ranges that this node has changed, and not yet sent to peers.
+    unsent: BTreeSet<RangeId>,
     /// Whether the last state change has yet to be sent to peers.
-    is_state_unsent: bool,
+    pub(super) is_state_unsent: bool,
     /// Whether there are changes not yet persisted.
     pub(crate) is_dirty: bool,
     pub(super) rate_estimator: RateEstimator,
@@ -53,7 +53,6 @@ impl TrackedJob {
         for range in update.ranges {
             table.merge(range);
         }
-        let unsent = table.all().map(range_id).collect();
         Self {
             logged_end: update.state_change.state.has_ended().then_some(update.state_change.number),
             job: update.job,
@@ -61,8 +60,8 @@ impl TrackedJob {
             table,
             leases: Leases::default(),
             waiting: None,
-            unsent,
-            is_state_unsent: true,
+            unsent: BTreeSet::new(),
+            is_state_unsent: false,
             is_dirty: true,
             rate_estimator: RateEstimator::default(),
         }
@@ -107,7 +106,7 @@ impl TrackedJob {
         self.update_with(unsent.iter().filter_map(|at| self.table.get(at).cloned()).collect())
     }
 
-    /// Merges a local or remote update. Returns whether it changed anything.
+    /// Merges an update from a peer or from disk. Returns whether it changed anything.
     pub(super) fn merge(&mut self, update: JobUpdate) -> bool {
         let mut is_new = self.merge_state(update.state_change);
         // A release without leases passes a job on without its voters.
@@ -115,11 +114,7 @@ impl TrackedJob {
             (self.job.voters, is_new) = (update.job.voters, true);
         }
         for range in update.ranges {
-            let at = range_id(&range);
-            if self.table.merge(range) {
-                self.unsent.insert(at);
-                is_new = true;
-            }
+            is_new |= self.table.merge(range);
         }
         self.is_dirty |= is_new;
         is_new
