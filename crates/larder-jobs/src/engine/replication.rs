@@ -34,9 +34,10 @@ use crate::{
 
 /// The name under which jobs are replicated.
 const MAP: &str = "jobs";
-/// Delay between pushes: this much per peer, up to `PUSH_GAP_MAX`.
-const PUSH_GAP: Duration = Duration::from_millis(10);
-const PUSH_GAP_MAX: Duration = Duration::from_millis(200);
+/// Delay after a push, for each peer. So a node sends a hundred updates a second at most.
+pub(crate) const PUSH_GAP: Duration = Duration::from_millis(10);
+/// How often the peers are looked at while a job is active.
+const PEERS_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between anti-entropy rounds. A running job differs in almost every round.
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Finished jobs are still offered to peers for this long.
@@ -73,21 +74,22 @@ impl Jobs {
         let scheduler = &self.0;
         let mut changes = scheduler.registry.changes();
         loop {
+            let is_active = !scheduler.registry.active_ids().is_empty();
             tokio::select! {
                 _ = changes.changed() => {}
-                () = scheduler.clock().sleep(PUSH_GAP_MAX) => {}
+                () = scheduler.clock().sleep(PEERS_INTERVAL), if is_active => {}
             }
             let present = scheduler.live_peers();
             scheduler.share_budgets(&present);
             if present.is_empty() {
-                scheduler.clock().sleep(PUSH_GAP_MAX).await;
+                scheduler.clock().sleep(PEERS_INTERVAL).await;
                 continue;
             }
             let unsent = scheduler.registry.take_unsent();
             let records: Vec<Record> = unsent.iter().flat_map(records).collect();
             scheduler.push_to(&present, &records).await;
-            let gap = PUSH_GAP.saturating_mul(present.len().try_into().unwrap_or(u32::MAX));
-            scheduler.clock().sleep(gap.min(PUSH_GAP_MAX)).await;
+            let pushes = if records.is_empty() { 1 } else { present.len() };
+            scheduler.clock().sleep(PUSH_GAP.saturating_mul(pushes as u32)).await;
         }
     }
 }

@@ -18,11 +18,12 @@ use crate::{
         lease::JobLease,
         permits::Permits,
         plan::{ListedRanges, plan},
+        replication::PUSH_GAP,
         scheduler::Scheduler,
     },
     kinds::kind::FileWork,
     state::{
-        range_table::{Coverage, RangeId, is_assigned_to, range_id},
+        range_table::{Coverage, RangeId, range_id, turn_of},
         rounds::FINISHED,
         tracked::TrackedJob,
     },
@@ -34,10 +35,8 @@ use crate::{
 const RANGES: usize = 4;
 /// How often to check for membership changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Delay before an idle node steals a range that is assigned to another node. The first few nodes
-/// each wait this much longer than the previous one.
-const STEAL_DELAY: Duration = Duration::from_millis(400);
-const STEAL_RANK_MAX: usize = 5;
+/// The least time that a node leaves to the one before it, to claim a range or to end the job.
+const TURN_MIN: Duration = Duration::from_millis(400);
 /// Retries of the whole job after consecutive store errors.
 const JOB_RETRIES: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::MAX).with_retries_max(8);
@@ -56,8 +55,8 @@ struct NextAction {
     /// Whether all keys of the round have been listed.
     is_listed: bool,
     range: Option<KeyRange>,
-    /// Whether `range` is assigned to another node and only a few ranges are still pending.
-    is_assigned_elsewhere: bool,
+    /// The number of nodes that may claim `range` first. It is 0 while many ranges are pending.
+    turn: usize,
     /// Why the job must stop, if it must.
     blocker: Option<JobError>,
 }
@@ -77,8 +76,7 @@ impl NextAction {
             state: tracked.last_change.target(),
             round: (round != FINISHED).then_some(round),
             is_listed: tracked.table.coverage(round, false) == Coverage::End,
-            is_assigned_elsewhere: !is_plenty
-                && range.is_some_and(|it| !is_assigned_to(it, me, nodes)),
+            turn: range.filter(|_| !is_plenty).map_or(0, |it| turn_of(it, me, nodes)),
             range: range.cloned(),
             blocker: work.round_blocker(round, &tracked.table),
         }
@@ -91,16 +89,21 @@ impl NextAction {
 struct StealTimer(Option<(RangeId, Duration)>);
 
 impl StealTimer {
-    fn may_claim(&mut self, next: &NextAction, is_idle: bool, rank: usize, now: Duration) -> bool {
+    fn may_claim(&mut self, next: &NextAction, is_idle: bool, nodes: usize, now: Duration) -> bool {
         let before = self.0.take();
-        let Some(range) = next.range.as_ref().filter(|_| next.is_assigned_elsewhere) else {
+        let Some(range) = next.range.as_ref().filter(|_| next.turn > 0) else {
             return true;
         };
         let since = before.filter(|(at, _)| *at == range_id(range)).map_or(now, |(_, since)| since);
         self.0 = Some((range_id(range), since));
-        let turns = u32::try_from(rank.min(STEAL_RANK_MAX)).unwrap_or(0) + 1;
-        is_idle && now >= since + STEAL_DELAY * turns
+        is_idle && now >= since + wait_for_turn(next.turn, nodes)
     }
+}
+
+/// Returns how long a node waits for `turn` nodes before it. Each needs a push to hear that it is
+/// due, and another to be heard.
+fn wait_for_turn(turn: usize, nodes: usize) -> Duration {
+    TURN_MIN.max(PUSH_GAP * 2 * nodes as u32) * turn as u32
 }
 
 /// Runs one job on this node.
@@ -140,9 +143,8 @@ impl JobRunner {
                 .registry
                 .with_job(id, |tracked| NextAction::of(tracked, run, &nodes, &mine));
             let Some(next) = next else { return };
-            let rank = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
-            let may_take =
-                steal_timer.may_claim(&next, mine.is_empty(), rank, scheduler.clock().elapsed());
+            let now = scheduler.clock().elapsed();
+            let may_take = steal_timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
             let NextAction { state, round, is_listed, range, blocker, .. } = next;
             match state {
                 JobState::Stopped | JobState::Done => {
@@ -152,7 +154,7 @@ impl JobRunner {
                 _ if run.has_lost_lease() => return run.end_subtasks(tasks, mine).await,
                 JobState::Running if blocker.is_some() => return scheduler.end(id, blocker),
                 JobState::Running if round.is_none() && tasks.is_empty() => {
-                    return scheduler.end(id, None);
+                    return run.end_in_turn(&nodes).await;
                 }
                 JobState::Running if run.handle.is_in_window(run.work.task().window) => {
                     if let Some(round) = round
@@ -189,6 +191,19 @@ impl JobRunner {
                 Err(error) if !run.has_lost_lease() => run.wait_or_stop(error, errors).await,
                 _ => 0,
             };
+        }
+    }
+
+    /// Ends a job whose work is done, unless an earlier node does. Each end is sent to all nodes.
+    async fn end_in_turn(&self, nodes: &[WorkerId]) {
+        let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
+        let turn = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
+        tokio::select! {
+            biased;
+            () = scheduler.wait_until(id, TrackedJob::is_over) => {}
+            () = scheduler.clock().sleep(wait_for_turn(turn, nodes.len())) => {
+                scheduler.end(id, None);
+            }
         }
     }
 

@@ -19,6 +19,8 @@ use larder_protocol::{
 
 /// Number of finished ranges that are compacted into one.
 const COMPACTION_FACTOR: u64 = 64;
+/// The most nodes for which the node that has started a job waits before it claims a range.
+const FIRST_NODE_TURN_MAX: usize = 5;
 
 /// Identifies and orders a range: its round, its exclusive start key, and its level, highest first.
 pub(crate) type RangeId = (u8, String, Reverse<u8>);
@@ -104,8 +106,9 @@ impl RangeTable {
         self.in_round(round).filter(|range| !range.is_done)
     }
 
-    /// Picks the next range for node `me` among the live `nodes`: one assigned to it, otherwise the
-    /// last unclaimed one. `is_mine` identifies ranges that it is already processing.
+    /// Picks the next range for node `me` among the live `nodes`: the first that is assigned to it,
+    /// otherwise the last one for which its turn comes soonest. `is_mine` identifies ranges that it
+    /// is already processing.
     pub(crate) fn next_for(
         &self,
         round: u8,
@@ -118,7 +121,8 @@ impl RangeTable {
         };
 
         let free = || self.pending(round).filter(is_free);
-        free().find(|range| is_assigned_to(range, me, nodes)).or_else(|| free().next_back())
+        let turn = |range: &&KeyRange| turn_of(range, me, nodes);
+        free().find(|range| turn(range) == 0).or_else(|| free().rev().min_by_key(turn))
     }
 
     /// Returns the nodes that have claimed a range.
@@ -201,10 +205,15 @@ impl RangeTable {
     }
 }
 
-/// Returns whether a range is assigned to `node`, by its number or because the node claimed it.
-pub(crate) fn is_assigned_to(range: &KeyRange, node: WorkerId, nodes: &[WorkerId]) -> bool {
-    let turn = usize::try_from(range.number % nodes.len().max(1) as u64).ok();
-    range.by == Some(node) || turn.and_then(|turn| nodes.get(turn)) == Some(&node)
+/// Returns how many of `nodes` may claim a range before `node`. It is 0 if the range is assigned to
+/// it, by its number or because the node claimed it. The others follow that node in order, but the
+/// first never waits long: it has started the job, so it can run it.
+pub(crate) fn turn_of(range: &KeyRange, node: WorkerId, nodes: &[WorkerId]) -> usize {
+    let at = nodes.iter().position(|it| *it == node).filter(|_| range.by != Some(node));
+    at.map_or(0, |at| {
+        let turn = (at + nodes.len() - (range.number % nodes.len() as u64) as usize) % nodes.len();
+        if at == 0 { turn.min(FIRST_NODE_TURN_MAX) } else { turn }
+    })
 }
 
 /// Returns whether `outer` contains all keys of `inner`.
@@ -315,6 +324,14 @@ mod tests {
         table.merge(range(2, true));
         assert_eq!(table.next_for(0, WorkerId(1), &nodes, |_| false), None);
         assert!(table.next_for(0, WorkerId(1), &nodes[..1], |_| false).is_some());
+    }
+
+    #[test]
+    fn idle_nodes_take_turns_for_an_unclaimed_range() {
+        let nodes: Vec<_> = (0..100).map(WorkerId).collect();
+        let turn = |node| turn_of(&range(140, false), WorkerId(node), &nodes);
+        assert_eq!([40, 41, 42, 99, 1, 39].map(turn), [0, 1, 2, 59, 61, 99]);
+        assert_eq!(turn(0), FIRST_NODE_TURN_MAX);
     }
 
     #[test]
