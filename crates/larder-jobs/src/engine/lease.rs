@@ -28,6 +28,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
 /// The most renewal intervals for which a node leaves ending a job to the nodes before it.
 const END_RANK_MAX: u32 = 5;
+/// The most voters of a job. Every working node polls each of them once a second.
+const VOTERS_MAX: usize = 9;
 
 /// The lease of one run of a job on this node. It is taken when there is work for the node. Once it
 /// has expired, the run must be abandoned.
@@ -87,16 +89,21 @@ impl JobLease {
 
 impl Scheduler {
     /// Chooses the voters of a new job: all members or, if no majority of them is reachable, those
-    /// that are. Any fixed set is safe, and this one lets a job start in any partition.
+    /// that are. A large cluster has the reachable ones that follow this node. Any fixed set is
+    /// safe, and this one lets a job start in any partition.
     pub(crate) fn choose_voters(&self) -> Vec<Voter> {
         let (all, peers) = (self.current_voters(), self.peers());
         let is_away =
             |voter: &Voter| peers.iter().any(|it| it.is_away && it.id == voter.node.to_string());
-        let reachable: Vec<Voter> = all.iter().copied().filter(|voter| !is_away(voter)).collect();
+        let mut reachable: Vec<Voter> =
+            all.iter().copied().filter(|voter| !is_away(voter)).collect();
         match reachable.len() {
             0 => vec![self.process().id],
-            count if count * 2 > all.len() => all,
-            _ => reachable,
+            count if count * 2 > all.len() && all.len() <= VOTERS_MAX => all,
+            _ => {
+                reachable.sort_by_key(|voter| voter.node.0.wrapping_sub(self.id.0));
+                reachable.into_iter().take(VOTERS_MAX).collect()
+            }
         }
     }
 
@@ -146,7 +153,8 @@ impl Scheduler {
         Ok(report)
     }
 
-    /// Sends a job's state to all reachable nodes, and collects their reports.
+    /// Sends a job's state to the reachable nodes, and collects their reports. A lease needs only
+    /// the voters.
     async fn poll(&self, id: &str, applicant: Option<u64>) -> Poll {
         let began = self.clock().since_boot();
         let mut poll = Poll { began, voters: BTreeSet::new(), reports: Vec::new() };
@@ -155,7 +163,9 @@ impl Scheduler {
         };
         let receipt = Receipt::Poll { id: id.to_owned(), applicant };
         let mut peers = self.peers();
-        peers.retain(|peer| !peer.is_away);
+        let voters = self.remaining_voters(&update.job);
+        let voters: Vec<_> = voters.iter().map(WorkerId::to_string).collect();
+        peers.retain(|peer| !peer.is_away && (applicant.is_none() || voters.contains(&peer.id)));
         let remote = join_all(peers.iter().map(|it| self.request_receipt(it, &update, &receipt)));
         let (own, receipts) = join(self.answer_poll(id, applicant), remote).await;
         poll.reports.extend(own.ok());
