@@ -50,6 +50,9 @@ const GREETINGS_PER_ROUND_MAX: usize = 128;
 /// Maximum number of members gossiped in one hello: to a new peer, and to any other. Views differ
 /// most under overload, so large hellos would prolong it.
 const GOSSIPED_MEMBERS_MAX: [usize; 2] = [64, 8];
+/// Roster records are most of a hello. For each this many peers, one more hello goes without them,
+/// down to one with records in each round.
+const PEERS_PER_ROSTER_GOSSIP: usize = 16;
 
 /// The cluster membership as seen by this node.
 #[derive(Debug)]
@@ -185,13 +188,15 @@ impl Membership {
 
     fn roster_gossip(&self, address: &str) -> RosterGossip {
         let digest = self.roster.digest();
-        let mut there = self.peers.values().filter(|peer| peer.member.address == address);
-        let differs = there.any(|peer| peer.roster_digest.is_some_and(|its| its != digest));
         let turn = address.bytes().fold(self.rounds, |turn, byte| turn + usize::from(byte));
-        RosterGossip {
-            digest,
-            records: if differs { self.roster.sample(turn) } else { Vec::new() },
-        }
+        let every = (1 + self.peers.len() / PEERS_PER_ROSTER_GOSSIP).min(HEARTBEATS_PER_ROUND);
+        let mut there = self.peers.values().filter(|peer| peer.member.address == address);
+        let is_due = there.any(|peer| {
+            peer.roster_digest.is_some_and(|its| its != digest)
+                && (peer.answered_at.is_none() || turn.is_multiple_of(every))
+        });
+        let records = if is_due { self.roster.sample(turn / every) } else { Vec::new() };
+        RosterGossip { digest, records }
     }
 
     /// Returns an order-independent digest of all reachable nodes, including this one.

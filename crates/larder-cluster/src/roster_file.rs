@@ -22,6 +22,8 @@ use crate::{
 
 /// The version of the file's format.
 const FORMAT: u32 = 1;
+/// With more peers, the file is written once per heartbeat round at most.
+const UNPACED_PEERS_MAX: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 struct StoredRoster {
@@ -88,6 +90,10 @@ impl Cluster {
                 self.settings.clock.sleep(HEARTBEAT_INTERVAL).await;
             }
             was_failing = saved.is_err();
+            // While a large cluster forms, almost every hello changes the roster.
+            if self.members().peers.len() > UNPACED_PEERS_MAX {
+                self.settings.clock.sleep(HEARTBEAT_INTERVAL).await;
+            }
         }
     }
 
