@@ -38,7 +38,7 @@ impl DiskWatchdog {
         loop {
             peer_service.probe_metadata();
             self.0.store(in_ms(clock.elapsed()).max(1), Ordering::Relaxed);
-            clock.sleep(PROBE_INTERVAL).await;
+            clock.tick(PROBE_INTERVAL).await;
         }
     }
 }

@@ -198,6 +198,13 @@ impl Clock {
         }
     }
 
+    /// Sleeps until the next multiple of `interval` since the clock was created. Periodic tasks
+    /// that use this wake up together, which costs an idle process far less.
+    pub async fn tick(&self, interval: Duration) {
+        let passed = self.elapsed().as_nanos() % interval.as_nanos().max(1);
+        self.sleep(interval.saturating_sub(Duration::from_nanos(passed as u64))).await;
+    }
+
     /// Moves a manual clock forward.
     ///
     /// # Panics

@@ -35,7 +35,7 @@ pub(crate) fn spawn(tracker: &Arc<RequestTracker>, clock: &Clock) -> AbortOnDrop
 async fn log_waiting(tracker: Arc<RequestTracker>, clock: Clock) {
     let (mut limiter, mut logged_at) = (LineLimiter::new(&clock), HashMap::new());
     loop {
-        clock.sleep(CHECK_INTERVAL).await;
+        clock.tick(CHECK_INTERVAL).await;
         let (threshold, earlier) = (tracker.slow_threshold(), mem::take(&mut logged_at));
         if threshold.is_zero() {
             continue;

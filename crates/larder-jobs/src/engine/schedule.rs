@@ -51,7 +51,7 @@ impl Jobs {
                 );
                 clock.sleep(schedule.every.min(RETRY_DELAY_MAX)).await;
             }
-            clock.sleep(POLL_INTERVAL).await;
+            clock.tick(POLL_INTERVAL).await;
         }
     }
 

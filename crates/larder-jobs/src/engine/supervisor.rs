@@ -68,7 +68,7 @@ impl Jobs {
 
     async fn flush_periodically(self) {
         loop {
-            self.0.clock().sleep(FLUSH_INTERVAL).await;
+            self.0.clock().tick(FLUSH_INTERVAL).await;
             self.0.registry.sample_progress(self.0.clock().elapsed());
             self.0.flush().await;
         }

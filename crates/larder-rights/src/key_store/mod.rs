@@ -132,7 +132,7 @@ impl ReplicatedKeyStore {
     /// Runs the purges that arrive by anti-entropy, until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.clock.sleep(PURGE_CHECK_INTERVAL).await;
+            self.clock.tick(PURGE_CHECK_INTERVAL).await;
             self.record_peer_addresses();
             if let Err(error) = self.run_pending_purges().await {
                 tracing::debug!(%error, "failed to run pending purges or save the key store");

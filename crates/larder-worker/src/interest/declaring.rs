@@ -60,7 +60,7 @@ impl Interests {
             let began = self.clock.since_boot().saturating_sub(MEMBERS_INTERVAL);
             match self.router.cluster().filter(is_large) {
                 Some(peers) => break (peers, began),
-                None => self.clock.sleep(MEMBERS_INTERVAL).await,
+                None => self.clock.tick(MEMBERS_INTERVAL).await,
             }
         };
         // Peers may still rely on a declaration of the previous process.
@@ -82,7 +82,7 @@ impl Interests {
         };
         loop {
             declarer.step().await;
-            self.clock.sleep(TICK).await;
+            self.clock.tick(TICK).await;
         }
     }
 

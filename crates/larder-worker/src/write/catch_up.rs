@@ -83,7 +83,7 @@ impl CatchUp {
         loop {
             self.tick();
             self.router.cluster().inspect(|peers| self.publisher.notifier.start_redelivery(peers));
-            self.clock.sleep(TICK).await;
+            self.clock.tick(TICK).await;
         }
     }
 

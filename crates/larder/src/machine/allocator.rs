@@ -20,7 +20,7 @@ unsafe extern "C" {
 /// Periodically purges free pages, until the future is dropped.
 pub(crate) async fn purge_freed_memory(clock: Clock) {
     loop {
-        clock.sleep(PURGE_INTERVAL).await;
+        clock.tick(PURGE_INTERVAL).await;
         mi_collect(true);
     }
 }
