@@ -26,6 +26,10 @@ use crate::{
 const PROBED_MAX: usize = 64;
 /// The maximum number of seed addresses contacted at startup.
 const SEEDS_MAX: usize = 16;
+/// Among many peers a round needs a new connection, so it waits one more interval for each this
+/// many, up to a limit.
+const PEERS_PER_SLOWDOWN: usize = 32;
+const SLOWDOWN_MAX: usize = 4;
 
 /// Keeps this node's replicas in sync with those of its peers. Without a transport there are no
 /// peers, and a change only has to be committed locally.
@@ -207,9 +211,11 @@ impl Replicator {
     /// Syncs a replica with one random peer after another, and saves what has arrived.
     async fn keep_in_sync(&self, name: &str) {
         let mut settled = BTreeMap::<String, Settled>::new();
+        let mut slowdown = 1;
         while let Ok(interval) = self.replica(name).map(|it| it.sync_interval()) {
-            self.clock.sleep(interval).await;
+            self.clock.sleep(interval * slowdown).await;
             let mut peers = self.peers();
+            slowdown = (1 + peers.len() / PEERS_PER_SLOWDOWN).min(SLOWDOWN_MAX) as u32;
             peers.retain(|peer| !peer.is_away);
             settled.retain(|address, _| peers.iter().any(|peer| peer.address == *address));
             if let Some(peer) = peers.get(self.random.next() as usize % peers.len().max(1)) {
