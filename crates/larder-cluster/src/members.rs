@@ -47,8 +47,8 @@ const AWAY_MAX: usize = OWNERS_MAX - 1;
 const HEARTBEATS_PER_ROUND: usize = 8;
 /// Maximum number of further peers in a round: new ones, and those that must hear of a change.
 const GREETINGS_PER_ROUND_MAX: usize = 128;
-/// Maximum number of members gossiped in one hello: to a new peer, and to any other. Views differ
-/// most under overload, so large hellos would prolong it.
+/// Maximum number of members gossiped in one hello: to a peer that reaches no node, and to any
+/// other. Views differ most under overload, so large hellos would prolong it.
 const GOSSIPED_MEMBERS_MAX: [usize; 2] = [64, 8];
 /// Roster records are most of a hello. For each this many peers, one more hello goes without them,
 /// down to one with records in each round.
@@ -164,8 +164,7 @@ impl Membership {
         let digest = self.digest();
         let there = self.peers.values().filter(|peer| peer.member.address == address);
         let is_in_sync = there.clone().any(|peer| peer.digest == digest);
-        let is_known = there.clone().any(|peer| peer.answered_at.is_some());
-        let count = GOSSIPED_MEMBERS_MAX[usize::from(is_known)];
+        let count = GOSSIPED_MEMBERS_MAX[usize::from(!there.clone().any(PeerState::is_alone))];
         let reachable = self.peers.values().filter(|peer| !peer.is_away && !is_in_sync);
         let reachable: Vec<&Member> = reachable.map(|peer| &peer.member).collect();
         // If there are too many peers for one hello, send a different subset each time.
@@ -193,7 +192,7 @@ impl Membership {
         let mut there = self.peers.values().filter(|peer| peer.member.address == address);
         let is_due = there.any(|peer| {
             peer.roster_digest.is_some_and(|its| its != digest)
-                && (peer.answered_at.is_none() || turn.is_multiple_of(every))
+                && (peer.is_alone() || turn.is_multiple_of(every))
         });
         let records = if is_due { self.roster.sample(turn / every) } else { Vec::new() };
         RosterGossip { digest, records }
@@ -454,6 +453,11 @@ impl Membership {
 }
 
 impl PeerState {
+    /// Returns whether the peer has reported that it reaches no other node.
+    fn is_alone(&self) -> bool {
+        self.digest == self.fingerprint
+    }
+
     fn discovered(member: Member) -> Self {
         Self {
             fingerprint: member_fingerprint(&member),
