@@ -14,6 +14,10 @@ pub(crate) const PROBE_DELAY: Duration = Duration::from_millis(50);
 /// Timeout of one probe. After `MISSED_PROBES_MAX` consecutive failures the peer counts as dead.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 const MISSED_PROBES_MAX: u32 = 3;
+/// See [`RoundTrips::stretch`].
+const ROUND_TRIPS_PER_PROBE: u32 = 8;
+const PEERS_PER_STRETCH: usize = 4;
+const STRETCH_MAX: u32 = 16;
 
 /// If a timer fires this late, the local node is overloaded, so a probe timeout is not counted
 /// against the peer.
@@ -24,6 +28,28 @@ pub(crate) async fn wait(clock: &Clock, time: Duration) -> bool {
     let began = clock.elapsed();
     clock.sleep(time).await;
     clock.elapsed().saturating_sub(began) <= time + TIMER_LAG_MAX
+}
+
+/// The smoothed round-trip time of hellos to all peers, in microseconds.
+///
+/// If all peers answer slowly, the machine or the network is overloaded, and suspecting them would
+/// add to that. So the timeouts stretch, as in Lifeguard's local health awareness.
+#[derive(Debug, Default)]
+pub(crate) struct RoundTrips(AtomicU32);
+
+impl RoundTrips {
+    pub(crate) fn record(&self, took: Duration) {
+        let (old, new) = (self.0.load(Ordering::Relaxed), took.as_micros() as u32);
+        self.0.store(old - old / 8 + new / 8, Ordering::Relaxed);
+    }
+
+    /// Returns the factor for all timeouts, which lets a probe take several round trips. A few
+    /// peers say little about the whole, so their number limits it.
+    pub(crate) fn stretch(&self, peers: usize) -> u32 {
+        let needed = ROUND_TRIPS_PER_PROBE * self.0.load(Ordering::Relaxed);
+        let limit = (peers / PEERS_PER_STRETCH) as u32;
+        (1 + limit.min(needed / PROBE_TIMEOUT.as_micros() as u32)).min(STRETCH_MAX)
+    }
 }
 
 /// The liveness state of one peer.
@@ -50,10 +76,10 @@ impl FailureDetector {
         self.missed.load(Ordering::Relaxed) >= MISSED_PROBES_MAX
     }
 
-    /// Returns a permit if the peer has been silent for [`PROBE_DELAY`] and no probe is in flight.
-    pub(crate) fn try_probe(&self, now: Duration) -> Option<ProbePermit<'_>> {
+    /// Returns a permit if the peer has been silent for `delay` and no probe is in flight.
+    pub(crate) fn try_probe(&self, now: Duration, delay: Duration) -> Option<ProbePermit<'_>> {
         let silent = in_ms(now).saturating_sub(self.heard_ms.load(Ordering::Relaxed));
-        let is_due = silent >= in_ms(PROBE_DELAY) && !self.is_probing.swap(true, Ordering::AcqRel);
+        let is_due = silent >= in_ms(delay) && !self.is_probing.swap(true, Ordering::AcqRel);
         is_due.then_some(ProbePermit(self))
     }
 
@@ -71,4 +97,21 @@ impl Drop for ProbePermit<'_> {
 
 fn in_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_stretch_only_while_many_peers_are_slow() {
+        let trips = RoundTrips::default();
+        let stretch_after = |millis| {
+            (0..50).for_each(|_| trips.record(Duration::from_millis(millis)));
+            [3, 8, 100].map(|peers| trips.stretch(peers))
+        };
+        assert_eq!(stretch_after(2), [1, 1, 1]);
+        assert_eq!(stretch_after(400), [1, 3, STRETCH_MAX]);
+        assert_eq!(stretch_after(2), [1, 1, 1]);
+    }
 }

@@ -25,10 +25,9 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Seed names are resolved once per this many rounds, and in every round while no peer is
 /// reachable.
 const SEED_RESOLVE_ROUNDS: u64 = 30;
-/// Timeout for a periodic hello, and as much again for each [`PEERS_PER_TIMEOUT`] peers. A round
-/// waits for its hellos, so a large cluster that is overloaded sends fewer instead of losing peers.
+/// Timeout for a periodic hello. A round waits for its hellos, so a cluster that is overloaded
+/// sends fewer instead of losing peers.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
-const PEERS_PER_TIMEOUT: usize = 16;
 
 impl Cluster {
     /// Sends heartbeats until the future is dropped. `about` supplies the node information in each
@@ -92,8 +91,7 @@ impl Cluster {
     /// Sends a heartbeat to `address`. Returns whether a node of this cluster answered.
     pub(crate) async fn heartbeat(&self, address: &str) -> bool {
         let is_twin = self.members().twins.contains_key(address);
-        let factor = 1 + (self.members().peers.len() / PEERS_PER_TIMEOUT).min(7) as u32;
-        let response = self.send_hello(address, HELLO_TIMEOUT * factor).await;
+        let response = self.send_hello(address, self.stretched(HELLO_TIMEOUT)).await;
         if response.as_ref().is_err_and(is_refused) {
             self.members_mut().mark_twin_stopped(address);
         }
@@ -110,6 +108,11 @@ impl Cluster {
         response.is_ok()
     }
 
+    /// Returns `time`, or a multiple while most peers answer slowly.
+    pub(crate) fn stretched(&self, time: Duration) -> Duration {
+        time * self.round_trips.stretch(self.members().peers.len())
+    }
+
     pub(crate) async fn send_hello(&self, address: &str, wait: Duration) -> Result<()> {
         let this =
             self.this.upgrade().ok_or_else(|| Error::unavailable("this node is shutting down"))?;
@@ -120,7 +123,8 @@ impl Cluster {
     }
 
     async fn exchange_hellos(&self, address: &str, wait: Duration) -> Result<()> {
-        let hello = self.members().hello(address, self.settings.clock.elapsed());
+        let began = self.settings.clock.elapsed();
+        let hello = self.members().hello(address, began);
         let request = self.send::<Hello>(&self.heartbeat_client, address, HELLO, &hello);
         let hello = tokio::select! {
             // Prefer a reply that has already arrived, even if this task was polled late.
@@ -133,6 +137,7 @@ impl Cluster {
                 });
             }
         };
+        self.round_trips.record(self.settings.clock.elapsed().saturating_sub(began).min(wait));
         let (node, at) = (hello.me.id, hello.me.address.clone());
         if self.members_mut().on_reply(hello, self.settings.clock.elapsed()) {
             tracing::info!(%node, address = at, "node is reachable");

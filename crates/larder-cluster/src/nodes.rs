@@ -40,7 +40,7 @@ use tokio::sync::watch;
 use crate::{
     dedicated_runtime::DedicatedRuntime,
     disk_watchdog::DiskWatchdog,
-    failure_detector::{FailureDetector, PROBE_DELAY, PROBE_TIMEOUT},
+    failure_detector::{FailureDetector, PROBE_DELAY, PROBE_TIMEOUT, RoundTrips},
     http_client::{HttpClient, client},
     key::ClusterKey,
     members::Membership,
@@ -84,6 +84,7 @@ pub struct Cluster {
     /// Heartbeats have their own runtime and their own connection pool.
     pub(crate) heartbeat_runtime: DedicatedRuntime,
     pub(crate) heartbeat_client: HttpClient,
+    pub(crate) round_trips: RoundTrips,
     members: RwLock<Membership>,
     pub(crate) roster_file: RosterFile,
     /// Whether the rings are being rebuilt.
@@ -121,6 +122,7 @@ impl Cluster {
             client,
             heartbeat_runtime,
             heartbeat_client,
+            round_trips: RoundTrips::default(),
             members: RwLock::new(members),
             roster_file,
             is_rebuilding_rings: AtomicBool::new(false),
@@ -253,14 +255,15 @@ impl Cluster {
 
     /// Returns once the peer has stopped sending data and does not answer probes either.
     pub(crate) async fn wait_for_failure(&self, peer: &PeerHandle) {
-        let clock = &self.settings.clock;
+        let (clock, mut delay) = (&self.settings.clock, PROBE_DELAY);
         loop {
-            clock.sleep(PROBE_DELAY).await;
+            clock.sleep(delay).await;
+            delay = self.stretched(PROBE_DELAY);
             if peer.detector.is_dead() {
                 return;
             }
-            let Some(_permit) = peer.detector.try_probe(clock.elapsed()) else { continue };
-            let probe = self.send_hello(&peer.address, PROBE_TIMEOUT).await;
+            let Some(_permit) = peer.detector.try_probe(clock.elapsed(), delay) else { continue };
+            let probe = self.send_hello(&peer.address, self.stretched(PROBE_TIMEOUT)).await;
             let is_missed = probe.is_err_and(|error| error.kind() != ErrorKind::Exhausted);
             if is_missed && peer.detector.record_miss() {
                 self.mark_away(&peer.address);
