@@ -42,8 +42,8 @@ const NODES_MAX: usize = 1_000;
 /// the number of owners per slot, so every slot has a reachable owner. That owner does not depend
 /// on which away nodes are kept on the ring.
 const AWAY_MAX: usize = OWNERS_MAX - 1;
-/// Each round contacts this many peers in turn, and as many of those that are away. Requests find
-/// a dead peer sooner.
+/// Each round contacts this many peers in turn, and as many of those that went away 1, 2, 4, …
+/// rounds ago. Requests find a dead peer sooner.
 const HEARTBEATS_PER_ROUND: usize = 8;
 /// Maximum number of further peers in a round: new ones, and those that must hear of a change.
 const GREETINGS_PER_ROUND_MAX: usize = 128;
@@ -97,6 +97,8 @@ pub(crate) struct PeerState {
     /// When the peer last answered this node. `None` if it never has.
     pub(crate) answered_at: Option<Duration>,
     pub(crate) is_away: bool,
+    /// The round in which the peer last went away.
+    away_since: usize,
     /// Whether this node has sent the peer a hello since one was last due out of turn.
     is_probed: bool,
     /// When the peer last sent a hello on its own initiative.
@@ -292,8 +294,9 @@ impl Membership {
         for (id, peer) in &mut self.peers {
             if peer.member.address == address {
                 is_known = true;
-                let was_away = std::mem::replace(&mut peer.is_away, true);
-                newly_away = if was_away { newly_away } else { Some(*id) };
+                if !std::mem::replace(&mut peer.is_away, true) {
+                    (peer.away_since, newly_away) = (self.rounds, Some(*id));
+                }
             }
         }
         if newly_away.is_some() {
@@ -366,7 +369,10 @@ impl Membership {
         // Starting after this node spreads the heartbeats of a round evenly.
         let peers = self.peers.range(self.me.id..).chain(self.peers.range(..self.me.id));
         let mut all = turn(peers.clone(), self.rounds);
-        all.extend(turn(peers.clone().filter(|(_, peer)| peer.is_away), self.rounds));
+        let is_retried = |peer: &PeerState| {
+            peer.is_away && (self.rounds + 1 - peer.away_since).is_power_of_two()
+        };
+        all.extend(turn(peers.clone().filter(|(_, peer)| is_retried(peer)), self.rounds));
         let due = peers.filter(|(_, peer)| !peer.is_probed).map(|(id, _)| *id);
         all.extend(due.take(GREETINGS_PER_ROUND_MAX));
         let targets = all.iter().filter_map(|id| {
@@ -465,6 +471,7 @@ impl PeerState {
             about: NodeInfo::default(),
             answered_at: None,
             is_away: true,
+            away_since: 0,
             is_probed: false,
             contacted_at: None,
             digest: 0,
