@@ -64,6 +64,9 @@ use crate::{
 
 /// Maximum concurrent connections. At the limit, idle ones are closed to admit new ones.
 const CONNECTIONS_MAX: usize = 1_024;
+/// Connections that may wait to be accepted. All peers may connect at once, and one whose attempt
+/// is dropped takes this node for dead. The kernel caps it at `somaxconn`.
+const BACKLOG: i32 = 4_096;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Idle timeout of a connection.
@@ -115,8 +118,10 @@ impl PeerFrontEnd {
     /// # Errors
     /// `Unavailable` if the address cannot be bound.
     pub fn bind(address: SocketAddr, key: ClusterKey) -> Result<Self> {
-        let bound = TcpListener::bind(address);
-        let bound = bound.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+        let bound = TcpListener::bind(address).and_then(|listener| {
+            rustix::net::listen(&listener, BACKLOG)?;
+            listener.set_nonblocking(true).map(|()| listener)
+        });
         let listener = bound.map_err(|error| {
             Error::unavailable(format!(
                 "cannot listen for other nodes on {address}; is another Larder using that \
