@@ -11,7 +11,8 @@ use crate::{members::Membership, nodes::Cluster, roster::RosterRecord};
 /// How long a node must be silent before it can be forgotten. A live node sends hellos more often
 /// than this, either to this node or to a peer that then reports it as reachable.
 const QUIET_MIN: Duration = Duration::from_millis(2_500);
-/// How long peers may keep reporting a dead node as reachable.
+/// How long peers may keep reporting a dead node as reachable, besides the lag of their
+/// heartbeats.
 const DETECTION_MAX: Duration = Duration::from_secs(2);
 /// Interval between liveness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,6 +45,7 @@ impl Cluster {
     async fn ensure_dead(&self, records: &[RosterRecord]) -> Result<()> {
         let clock = &self.settings.clock;
         let began = clock.elapsed();
+        let detected = began + DETECTION_MAX + self.members().heartbeat_lag();
         self.round(1).await;
         for batch in records.chunks(PROBES_MAX) {
             join_all(batch.iter().map(|record| self.heartbeat(&record.address))).await;
@@ -54,7 +56,7 @@ impl Cluster {
                 let (direct, reported) = self.members().last_contact(*id);
                 let evidence = if direct >= Some(began) {
                     "is running"
-                } else if reported > Some(began + DETECTION_MAX) {
+                } else if reported > Some(detected) {
                     "still answers other nodes"
                 } else {
                     last_contact = last_contact.max(direct).max(reported);

@@ -319,11 +319,14 @@ impl Membership {
         }
     }
 
-    /// Returns the peers that are reachable or were heard from after `since`, less the time that
-    /// heartbeats need to reach every peer once.
+    /// Returns how much longer than one round the heartbeats need to reach every peer.
+    pub(crate) fn heartbeat_lag(&self) -> Duration {
+        Duration::from_secs((self.peers.len() / (HEARTBEATS_PER_ROUND + 1)) as u64)
+    }
+
+    /// Returns the peers that are reachable or were heard from after `since`, less the lag.
     pub(crate) fn present(&self, since: Duration) -> Vec<WorkerId> {
-        let rounds = self.peers.len() / (HEARTBEATS_PER_ROUND + 1);
-        let since = since.saturating_sub(Duration::from_secs(rounds as u64));
+        let since = since.saturating_sub(self.heartbeat_lag());
         let is_recent =
             |peer: &PeerState| peer.answered_at.max(peer.contacted_at).is_some_and(|at| at > since);
         let present = self.peers.iter().filter(|(_, peer)| !peer.is_away || is_recent(peer));
