@@ -34,6 +34,9 @@ const STABLE_MIN: Duration = Duration::from_secs(1);
 const CONCURRENCY: usize = 8;
 /// The pause before a withdrawal is sent again. An earlier release never accepts it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Many failures are a sign of overload, so each this many add another pause, up to a limit.
+const FAILURES_PER_PAUSE: usize = 4;
+const PAUSES_MAX: usize = 20;
 
 /// What the peers know of this node's declaration.
 struct Declarer<'a> {
@@ -102,8 +105,9 @@ impl Declarer<'_> {
         let mut members = self.peers.reachable();
         members.push(id);
         members.sort_unstable();
-        if members != self.members.0 {
-            self.members = (members, now);
+        let before = std::mem::replace(&mut self.members.0, members);
+        if before != self.members.0 {
+            self.members.1 = now;
             let known = [self.peers.others(), self.peers.absent(), vec![id]];
             let known: HashSet<_> = known.into_iter().flatten().collect();
             self.told_until.retain(|node, _| known.contains(node));
@@ -124,8 +128,10 @@ impl Declarer<'_> {
             Phase::Registered(it) if it.nodes == *members && untold.is_empty() => {}
             Phase::Registered(_) | Phase::Changing => self.declare(None).await,
             Phase::Open if !untold.is_empty() => {
-                if now >= self.retry_at || *stable_since == now {
-                    self.tell(untold, None).await;
+                let is_due = |it: &WorkerId| now >= self.retry_at || !before.contains(it);
+                let due: Vec<_> = untold.into_iter().filter(is_due).collect();
+                if !due.is_empty() {
+                    self.tell(due, None).await;
                 }
             }
             Phase::Open => {
@@ -183,7 +189,9 @@ impl Declarer<'_> {
         let accepted: Vec<_> = sent.filter_map(std::future::ready).collect().await;
         accepted.iter().for_each(|node| _ = self.told_until.remove(node));
         self.told.extend(&accepted);
-        self.retry_at = now + RETRY_INTERVAL;
+        let pauses = ((nodes.len() - accepted.len()) / FAILURES_PER_PAUSE).min(PAUSES_MAX);
+        let retry_at = interests.clock.since_boot() + RETRY_INTERVAL * pauses as u32;
+        self.retry_at = self.retry_at.max(retry_at).max(now + RETRY_INTERVAL);
         accepted.len() == nodes.len()
     }
 

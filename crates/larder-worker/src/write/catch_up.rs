@@ -37,7 +37,7 @@ const MEMBERS_AGE_MAX: Duration = Duration::from_secs(2);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node does not ask again, for each pair of nodes and at most. An overloaded machine
 /// freezes again and again, and each question to all peers adds to the overload.
-const PAUSE_PER_PAIR_MS: u64 = 2;
+const PAUSE_PER_PAIR_MS: u64 = 6;
 const PAUSE_MAX_MS: u64 = 60_000;
 /// For how long a node that does not ask uses no cached metadata.
 const UNASKED_NANOS: i64 = 1_000_000_000;
@@ -130,8 +130,7 @@ impl CatchUp {
         let age = Duration::from_millis(self.now_ms() - ticked_ms + SILENCE_MAX_MS);
         let request = peer_request(any, PeerOperation::CatchUp { node: self.id, age });
         let mut nodes = peers.reachable();
-        let is_too_soon =
-            self.now_ms() < self.quiet_until_ms.load(SeqCst) && age <= MEMBERS_AGE_MAX;
+        let is_too_soon = self.now_ms() < self.quiet_until_ms.load(SeqCst);
         if is_too_soon {
             nodes.clear();
         } else {
