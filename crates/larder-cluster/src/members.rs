@@ -407,6 +407,10 @@ impl Membership {
         Some((self.changes, near))
     }
 
+    pub(crate) fn rings(&self) -> Arc<Rings> {
+        Arc::clone(&self.rings.1)
+    }
+
     /// Installs the rings that were computed for change counter `change`.
     pub(crate) fn set_rings(&mut self, change: u64, rings: Rings) {
         self.rings = (change, Arc::new(rings));

@@ -46,7 +46,6 @@ use crate::{
     members::Membership,
     piece_stream::PieceStream,
     report::report,
-    rings::Rings,
     roster_file::RosterFile,
     tls::ClusterTls,
     wire::{ASK, CACHED, MISSING, NodeInfo, PIECE, PROOF, REPLICATE},
@@ -143,7 +142,8 @@ impl Cluster {
                     let due = this.members().pending_ring_update();
                     let Some((change, members)) = due else { break };
                     let (clock, began) = (&this.settings.clock, this.settings.clock.elapsed());
-                    let rings = Rings::new(&members);
+                    let before = this.members().rings();
+                    let rings = before.with_members(&members);
                     this.members_mut().set_rings(change, rings);
                     // Overload makes peers come and go, so rebuilding must not add to it.
                     let took = clock.elapsed().saturating_sub(began);

@@ -17,7 +17,7 @@ const FRACTION_BITS: u32 = 32;
 const WEIGHT_MAX: u32 = 1 << 24;
 
 /// A member competing for slots, with its precomputed hash seed.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RingCandidate {
     /// The member's id.
     pub(super) id: WorkerId,

@@ -19,8 +19,10 @@ pub const SLOT_BITS: u32 = 16;
 pub const OWNERS_MAX: usize = 3;
 
 /// The assignment of slots to a set of members.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Ring {
+    /// The members, by id.
+    contenders: Vec<RingCandidate>,
     /// Owners per slot: `OWNERS_MAX`, or the number of members if that is smaller.
     width: usize,
     owners: Vec<WorkerId>,
@@ -32,20 +34,36 @@ impl Ring {
     /// request path.
     #[must_use]
     pub fn new<'a>(members: impl IntoIterator<Item = &'a Member>) -> Self {
-        Self::build(members.into_iter().collect())
+        Self::default().with_members(members.into_iter().collect())
     }
 
-    fn build(mut members: Vec<&Member>) -> Self {
+    /// Returns the same as [`Ring::new`], and sooner if few members differ from this ring's.
+    #[must_use]
+    pub fn with_members(&self, mut members: Vec<&Member>) -> Self {
         members.sort_by_key(|member| member.id);
         members.dedup_by_key(|member| member.id);
         let contenders: Vec<_> =
             members.iter().map(|member| RingCandidate::new(member.id, member.weight)).collect();
         let width = contenders.len().min(OWNERS_MAX);
         let mut owners = Vec::with_capacity(width << SLOT_BITS);
-        for slot in 0..1 << SLOT_BITS {
-            cheapest(slot_seed(slot), &contenders, &mut owners);
+        let (kept, added): (Vec<RingCandidate>, Vec<_>) =
+            contenders.iter().partition(|it| self.contenders.binary_search(it).is_ok());
+        let find = |id: &WorkerId| Some(kept[kept.binary_search_by_key(id, |it| it.id).ok()?]);
+        let mut rivals = Vec::new();
+        for (slot, before) in (0..).zip(self.slots()) {
+            rivals.clear();
+            rivals.extend(before.iter().filter_map(find));
+            if rivals.len() < before.len() {
+                cheapest(slot_seed(slot), &contenders, &mut owners);
+            } else if added.is_empty() {
+                owners.extend(before);
+            } else {
+                // The other members have lost to these owners already.
+                rivals.extend(&added);
+                cheapest(slot_seed(slot), &rivals, &mut owners);
+            }
         }
-        Self { width, owners }
+        Self { contenders, width, owners }
     }
 
     /// Returns the owners of a slot in order of preference. Empty only if there are no members.

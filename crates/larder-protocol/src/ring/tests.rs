@@ -221,3 +221,21 @@ fn figures() {
         );
     }
 }
+
+#[test]
+fn a_ring_that_is_derived_from_another_equals_a_new_one() {
+    let mut ring = Ring::default();
+    for members in [
+        &[(1, 1), (2, 1)][..],
+        &[(1, 1), (2, 1), (3, 2), (4, 1), (5, 1)],
+        &[(1, 1), (2, 1), (3, 2), (4, 1), (5, 1), (6, 3)],
+        &[(1, 1), (3, 2), (4, 1), (5, 1), (6, 3)],
+        &[(1, 4), (3, 1), (4, 1), (6, 3), (7, 1)],
+        &[(4, 1)],
+        &[],
+    ] {
+        let members = membership(members.iter().copied());
+        ring = ring.with_members(members.iter().collect());
+        assert!(ring.slots().eq(Ring::new(&members).slots()), "{members:?}");
+    }
+}
