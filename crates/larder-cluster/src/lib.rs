@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cluster membership and node-to-node communication.
 //!
-//! Nodes discover each other by gossip, so one address is enough to find the rest (`members`). Each
+//! Nodes discover each other by gossip, so one address is enough to find the rest (`gossip`). Each
 //! node persists the list of members (`roster`). A node stays on that list until it leaves or an
 //! operator removes it with `larder forget` (`forget`). Processes that share a node ID are tracked
 //! apart (`twins`).
@@ -26,6 +26,7 @@ mod frame;
 mod front_end;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod gossip;
 mod heartbeats;
 mod http_client;
 mod jobs;
