@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster knows its members across restarts, and never reports a change as complete without them."""
 
+import contextlib
 import json
 import re
 import shutil
+import signal
+import socket
 import subprocess
 
 import pytest
@@ -30,6 +33,15 @@ def move(node):
 def cluster(make_cluster, origin, bucket):
     origin.s3.put_object(Bucket=bucket, Key="a", Body=b"a")
     return make_cluster(3)
+
+
+def test_hundreds_of_peers_can_connect_to_a_busy_node(make_cluster):
+    cluster = make_cluster(1)
+    with contextlib.ExitStack() as stack:
+        cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+        stack.callback(cluster.nodes[0].process.send_signal, signal.SIGCONT)
+        connections = [stack.enter_context(socket.create_connection(("127.0.0.1", cluster.first), 5)) for _ in range(300)]
+        assert all(it.getpeername() for it in connections)
 
 
 def test_nodes_meet_again_after_the_first_has_left(cluster):

@@ -6,7 +6,7 @@ import shutil
 import signal
 
 import pytest
-from conftest import Proxy
+from conftest import FULL, Proxy
 from machines import Machines
 from nodes import Cluster, until
 from stores import mount
@@ -98,6 +98,20 @@ def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
     frozen.stop()
     late = map(json.loads, remote.log.read_text().splitlines()[before:])
     assert [it["path"] for it in late if it["method"] == "PUT" and "/copy/" in it["path"]] == []
+
+
+@FULL
+def test_a_job_of_a_large_cluster_has_nine_voters_and_outlives_its_first_node(make_nodes, remote):
+    first, other, *_ = make_nodes(12)
+    remote.delay(delay_ms=300)
+    job = first.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
+    until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.stored()))
+    first.crash()
+    assert len(remote.stored()) < FILES
+    remote.delay(delay_ms=0)
+    other.cli("jobs", job, "--follow")
+    assert len(remote.stored()) == FILES
+    assert (other.state / "jobs" / f"{job}.json").read_text().count('"instance"') == 9
 
 
 def test_a_restored_node_does_not_revive_a_job_that_the_others_have_dropped(make_nodes, store):

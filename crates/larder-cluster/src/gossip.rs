@@ -109,3 +109,52 @@ fn turn<'a>(
     let first = round.wrapping_mul(HEARTBEATS_PER_ROUND) % peers.len().max(1);
     peers.iter().cycle().skip(first).take(HEARTBEATS_PER_ROUND).copied().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::wire::NodeInfo;
+
+    fn node(id: u64) -> Membership {
+        let me = Member { id: WorkerId(id), address: format!("10.0.0.{id}:1"), ..Member::default() };
+        Membership::with_rings(me, NodeInfo::default(), Arc::default())
+    }
+
+    /// Returns a node that reaches a hundred peers, each of which has a view of its own.
+    fn node_with_peers() -> Membership {
+        let mut members = node(0);
+        for id in 1..=100 {
+            let hello = Hello { digest: id, ..node(id).hello("", Duration::ZERO) };
+            members.on_reply(hello, Duration::ZERO);
+        }
+        members.next_heartbeat_targets();
+        members
+    }
+
+    #[test]
+    fn a_peer_that_stays_away_is_called_less_and_less() {
+        let (mut members, address) = (node_with_peers(), node(50).me.address);
+        members.mark_away(&address);
+        let mut calls = |rounds| {
+            (0..rounds).filter(|_| members.next_heartbeat_targets().contains(&address)).count()
+        };
+        assert_eq!(calls(2), 2);
+        assert!((8..=14).contains(&calls(100)));
+    }
+
+    #[test]
+    fn only_a_node_that_knows_nobody_gets_a_long_hello_every_time() {
+        let mut members = node_with_peers();
+        let carries_roster = |hello: &Hello| hello.roster.iter().any(|it| !it.records.is_empty());
+        let hellos = (1..=100).map(|id| members.hello(&node(id).me.address, Duration::ZERO));
+        let hellos: Vec<_> = hellos.collect();
+        assert!(hellos.iter().all(|hello| hello.others.len() == 8));
+        assert!((5..=25).contains(&hellos.iter().filter(|it| carries_roster(it)).count()));
+        let newcomer = node(101);
+        members.on_hello(newcomer.hello("", Duration::ZERO), Duration::ZERO);
+        let reply = members.hello(&newcomer.me.address, Duration::ZERO);
+        assert!(reply.others.len() == 64 && carries_roster(&reply));
+    }
+}

@@ -89,6 +89,15 @@ fn job_finishes_on_all_nodes_only_after_every_key_is_done() {
 }
 
 #[test]
+fn only_the_node_that_has_started_a_job_sends_it() {
+    let [first, second] = [(); 2].map(|()| new_registry(&Clock::manual(UnixMillis(0))));
+    first.add(new_job());
+    first.take_unsent().into_iter().for_each(|update| second.merge_remote(update));
+    assert_eq!(second.active_ids(), [ID]);
+    assert!(second.take_unsent().is_empty());
+}
+
+#[test]
 fn nodes_that_agree_do_nothing_twice() {
     assert_eq!(run(1, 0), vec![1; KEYS as usize]);
 }
