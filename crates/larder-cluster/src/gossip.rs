@@ -118,7 +118,8 @@ mod tests {
     use crate::wire::NodeInfo;
 
     fn node(id: u64) -> Membership {
-        let me = Member { id: WorkerId(id), address: format!("10.0.0.{id}:1"), ..Member::default() };
+        let me =
+            Member { id: WorkerId(id), address: format!("10.0.0.{id}:1"), ..Member::default() };
         Membership::with_rings(me, NodeInfo::default(), Arc::default())
     }
 

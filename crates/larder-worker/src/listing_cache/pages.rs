@@ -238,6 +238,9 @@ impl ListingCache {
         let mut by_prefix = self.lock();
         let cached = by_prefix.cached.entry(index_key(&key.1.mount, &key.1.prefix)).or_default();
         if !cached.contains(&key) {
+            // Nobody asks for the page of an earlier generation again.
+            let replaced = cached.iter().filter(|it| it.0 < key.0 && it.1 == key.1);
+            replaced.for_each(|it| _ = self.pages.remove(it));
             cached.push(key.clone());
             by_prefix.count += 1;
         }
@@ -462,6 +465,16 @@ mod tests {
         let path = format!("/lake/{name}").parse().expect("a path");
         let state = now.map_or(PathState::Absent, PathState::Present);
         assert!(!listings.apply_change(&path, Some((&state, Timestamp(4)))));
+    }
+
+    #[test]
+    fn a_page_replaces_that_of_an_earlier_generation() {
+        let listings = ListingCache::new();
+        for generation in [0, 2, 1] {
+            listings.insert((generation, request("", None)), listed(&["a"], &[], ("", None)));
+        }
+        let is_cached = |generation| listings.get(&(generation, request("", None))).is_some();
+        assert_eq!([0, 2].map(is_cached), [false, true]);
     }
 
     #[test]
