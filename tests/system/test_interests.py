@@ -87,6 +87,19 @@ def test_changes_are_seen_while_a_registrar_fails_and_returns(cluster, fault):
     change_and_read(3)
 
 
+def test_a_load_asks_only_the_owners_what_they_have_cached(cluster):
+    def requests():
+        return [it.metric("larder_request_duration_seconds_count", face="peer", **{"class": "other"}) for it in cluster.nodes]
+
+    first = cluster.nodes[0]
+    for number in range(100):
+        put(first, f"estimated/{number}")
+    first.cli("load", "/lake/estimated/")
+    before = sum(requests())
+    first.cli("load", "--dry-run", "/lake/estimated/")
+    assert 200 <= sum(requests()) - before <= 350, "each file has three owners, of six nodes"
+
+
 @FULL
 def test_a_node_of_an_earlier_release_is_told_everything(cluster):
     if not (binary := ROOT / ".tools" / "larder-b9798b44").exists():

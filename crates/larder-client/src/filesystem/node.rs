@@ -34,6 +34,15 @@ impl Filesystem {
         with_timeout(&self.clock, self.worker.admin.explain(request)).await
     }
 
+    /// Like [`Self::explain`], for many files: it leaves out the replicas on other nodes.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown mount.
+    pub async fn explain_at_owners(&self, caller: &Caller, path: &Path) -> Result<Explanation> {
+        self.authorizer.admit(caller, Action::Stat, path)?;
+        with_timeout(&self.clock, self.worker.admin.explain_at_owners(path)).await
+    }
+
     /// Returns the peer address of the owner of each piece of a file of `length` bytes. Returns
     /// nothing if the file is not placed in a cluster, or the caller may not read it.
     #[must_use]

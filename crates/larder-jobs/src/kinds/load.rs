@@ -210,10 +210,10 @@ impl Loader {
         Ok(JobCounters { fetched_bytes, ..self.task.estimate(file, &requests) })
     }
 
-    /// Returns how many bytes of a file are not cached on any node.
+    /// Returns how many bytes of a file are cached neither here nor on their owners.
     async fn uncached_bytes(&self, path: &Path, file: &Entry) -> Result<u64> {
         let Explanation { resident_bytes, holders, status, .. } =
-            self.filesystem.explain(&self.caller, path).await?;
+            self.filesystem.explain_at_owners(&self.caller, path).await?;
         let held = holders.iter().fold(resident_bytes, |sum, holder| sum + holder.bytes);
         let status = status.as_ref().filter(|_| self.task.skips_lookups).unwrap_or(&file.status);
         Ok(status.length.saturating_sub(held))

@@ -220,6 +220,10 @@ pub trait AdminService: Send + Sync + Debug {
     async fn free(&self, request: FreeRequest) -> Result<FreeReply>;
     /// Returns everything known about one file, without querying the store.
     async fn explain(&self, request: StatRequest) -> Result<Explanation>;
+    /// The same, but asks only the file's owners what they have cached, and not every node.
+    async fn explain_at_owners(&self, path: &Path) -> Result<Explanation> {
+        self.explain(StatRequest::new(path.clone())).await
+    }
     /// Returns the peer address of the owner of each piece of a file, or nothing if the file is not
     /// placed in a cluster. Does not block.
     fn locate(&self, path: &Path, length: u64) -> Vec<String>;

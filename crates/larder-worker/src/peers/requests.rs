@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests to peers: to load or free data, and to report what they have cached.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{ByteRange, Error, FileStatus, Path, Result, UnixMillis};
@@ -26,6 +26,14 @@ pub(crate) struct FileToLoad<'a> {
     pub(crate) status: &'a FileStatus,
     /// When the metadata was last validated against the store.
     pub(crate) checked: UnixMillis,
+}
+
+/// Which peers are asked whether they have a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Candidates {
+    All,
+    /// The owners of its pieces. Their number does not grow with the cluster.
+    Owners,
 }
 
 impl PeerRouter {
@@ -101,9 +109,8 @@ impl PeerRouter {
     /// Returns the peers that have data of this version cached, largest amount first.
     pub(crate) async fn holders_of(
         &self,
-        mount: &Mount,
-        path: &Path,
-        status: &FileStatus,
+        (mount, path, status): (&Mount, &Path, &FileStatus),
+        among: Candidates,
     ) -> Vec<NodeResidency> {
         let Some(peers) = self.peers(mount) else { return Vec::new() };
         let request = PeerOperation::CachedBytes {
@@ -112,7 +119,13 @@ impl PeerRouter {
             length: status.length,
         };
         let request = peer_request(mount, request);
-        let others = peers.others().into_iter().map(|node| {
+        let file = mount.file_id(&path.key);
+        let owners = |(piece, _): (Piece, _)| peers.holders(piece.slot(file));
+        let nodes: BTreeSet<_> = match among {
+            Candidates::All => peers.others().into_iter().collect(),
+            Candidates::Owners => pieces(status.length).into_iter().flat_map(owners).collect(),
+        };
+        let others = nodes.into_iter().map(|node| {
             let request = request.clone();
             async move { (node, peers.send_request(node, request).await) }
         });

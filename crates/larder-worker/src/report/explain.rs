@@ -12,7 +12,7 @@ use crate::{
     foundation::Foundation,
     miss::Fetcher,
     mount::{Mount, Reason, WorkerMounts},
-    peers::PeerRouter,
+    peers::{Candidates, PeerRouter},
     resources::Resources,
     rules::RuleEngine,
 };
@@ -46,7 +46,11 @@ impl Explainer {
         })
     }
 
-    pub(crate) async fn handle_explain(&self, path: &Path) -> Result<Explanation> {
+    pub(crate) async fn handle_explain(
+        &self,
+        path: &Path,
+        among: Candidates,
+    ) -> Result<Explanation> {
         let mount = self.mounts.get(&path.mount)?;
         let known = self.meta.status(path)?;
         let freshness = self.explain_freshness(&mount, path, known.as_ref());
@@ -77,7 +81,7 @@ impl Explainer {
             explanation.resident_bytes = presence.bytes;
             explanation.total_pages = page::pages_of(all).len() as u64;
             explanation.fetches = self.fetcher.fetches.count(content.id);
-            explanation.holders = self.router.holders_of(&mount, path, &status).await;
+            explanation.holders = self.router.holders_of((&mount, path, &status), among).await;
             explanation.status = Some(status);
         }
         Ok(explanation)

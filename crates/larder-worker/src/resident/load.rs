@@ -24,7 +24,7 @@ use crate::{
     miss::Fetcher,
     mount::{FileVersion, Mount, WorkerMounts},
     open::{OpenIntent, Opener, ResolvedFile, no_such_file},
-    peers::{FileToLoad, PeerRouter, pieces},
+    peers::{Candidates, FileToLoad, PeerRouter, pieces},
     read::{ContentReader, CursorPurpose},
     resources::Resources,
     rules::RuleEngine,
@@ -33,8 +33,10 @@ use crate::{
 /// How long a load waits for its fetched pages to be written to disk.
 const SETTLE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// How often a long load asks the other nodes how much of the file they have cached.
+/// How often a long load asks the owners how much of the file they have cached.
 const PEER_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Smaller files are loaded by the hundred, and are slow only under overload.
+const PEER_PROGRESS_LENGTH_MIN: u64 = 1 << 20;
 
 /// Number of pieces of one file that are loaded concurrently.
 const CONCURRENT_PIECES: usize = 4;
@@ -279,9 +281,10 @@ impl Loader {
         let loads = stream::iter(loads).buffered(CONCURRENT_PIECES);
         let sum = loads
             .try_fold(LoadReply::default(), |sum, reply| std::future::ready(Ok(add(sum, reply))));
+        let is_large = status.length >= PEER_PROGRESS_LENGTH_MIN;
         tokio::select! {
             sum = sum => sum,
-            never = self.record_progress_of_peers(mount, path, status) => match never {},
+            never = self.record_progress_of_peers(mount, path, status), if is_large => match never {},
         }
     }
 
@@ -295,7 +298,8 @@ impl Loader {
     ) -> Infallible {
         loop {
             self.clock.sleep(PEER_PROGRESS_INTERVAL).await;
-            let holders = Box::pin(self.router.holders_of(mount, path, status)).await;
+            let holders =
+                Box::pin(self.router.holders_of((mount, path, status), Candidates::Owners)).await;
             let here = self.pages.presence(mount.content(&path.key, status)).bytes;
             let cached = holders.iter().fold(here, |sum, it| sum.saturating_add(it.bytes));
             TransferProgress::current().record_at_least(cached);

@@ -31,7 +31,7 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
-use crate::rules::PinnedFiles;
+use crate::{peers::Candidates, rules::PinnedFiles};
 
 #[async_trait]
 impl ReadService for Worker {
@@ -235,7 +235,11 @@ impl AdminService for Worker {
     }
 
     async fn explain(&self, request: StatRequest) -> Result<Explanation> {
-        self.explainer.handle_explain(&request.path).await
+        self.explainer.handle_explain(&request.path, Candidates::All).await
+    }
+
+    async fn explain_at_owners(&self, path: &Path) -> Result<Explanation> {
+        self.explainer.handle_explain(path, Candidates::Owners).await
     }
 
     fn locate(&self, path: &Path, length: u64) -> Vec<String> {
