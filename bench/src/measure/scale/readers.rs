@@ -17,6 +17,9 @@ use crate::{
     process::wait::pause,
 };
 
+/// A client that kept a connection to each of many nodes would have them closed as idle.
+const READS_PER_CONNECTION: usize = 16;
+
 /// Reads a file, and returns how long that took.
 pub(super) fn get(
     (signer, connection): (&Signer, &mut Connection),
@@ -51,12 +54,14 @@ pub(super) fn under_load(
 ) -> Result<Vec<Duration>> {
     let (is_done, random) = (AtomicBool::new(false), Random::new());
     let read = || -> Result<Vec<Duration>> {
-        let connections = nodes.iter().map(|node| Connection::open(node.address));
-        let (mut connections, mut times) = (connections.collect::<Result<Vec<_>>>()?, Vec::new());
+        let mut times = Vec::new();
         while !is_done.load(Relaxed) {
-            let at = random.below(nodes.len() as u64) as usize;
-            times.push(get((&nodes[at], &mut connections[at]), set, random.below(set.files))?);
-            pause();
+            let node = &nodes[random.below(nodes.len() as u64) as usize];
+            let mut connection = Connection::open(node.address)?;
+            for _ in (0..READS_PER_CONNECTION).take_while(|_| !is_done.load(Relaxed)) {
+                times.push(get((node, &mut connection), set, random.below(set.files))?);
+                pause();
+            }
         }
         Ok(times)
     };
