@@ -6,9 +6,9 @@
 //!
 //! - **To work**, it needs a majority of the voters to report that the job is not over. It then
 //!   holds a lease for [`LEASE_DURATION`] from when it asked, and the voters remember the grant.
-//! - **To end the job**, it asks all nodes, and needs a majority of the voters to have the coming end
-//!   on disk. No new lease can then be granted, and every live one is known to one of them. The job
-//!   ends when the holders have reported that they are idle, or their grants have expired.
+//! - **To end the job**, it asks all nodes, and needs a majority of the voters to have the coming
+//!   end on disk. No new lease can then be granted, and every live one is known to one of them. The
+//!   job ends when the holders have reported that they are idle, or their grants have expired.
 //!
 //! Grants are kept in memory. A voter that has restarted counts towards an end only once the grants
 //! of its previous process have expired. Nodes compare no clocks.

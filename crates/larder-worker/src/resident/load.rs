@@ -281,10 +281,10 @@ impl Loader {
         let loads = stream::iter(loads).buffered(CONCURRENT_PIECES);
         let sum = loads
             .try_fold(LoadReply::default(), |sum, reply| std::future::ready(Ok(add(sum, reply))));
-        let is_large = status.length >= PEER_PROGRESS_LENGTH_MIN;
+        let progress = self.record_progress_of_peers(mount, path, status);
         tokio::select! {
             sum = sum => sum,
-            never = self.record_progress_of_peers(mount, path, status), if is_large => match never {},
+            never = progress, if status.length >= PEER_PROGRESS_LENGTH_MIN => match never {},
         }
     }
 
