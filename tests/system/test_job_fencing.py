@@ -4,6 +4,7 @@
 import json
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import FULL, Proxy
@@ -98,6 +99,19 @@ def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
     frozen.stop()
     late = map(json.loads, remote.log.read_text().splitlines()[before:])
     assert [it["path"] for it in late if it["method"] == "PUT" and "/copy/" in it["path"]] == []
+
+
+def test_moves_in_opposite_directions_lose_no_file(make_nodes, store):
+    nodes = make_nodes(2)
+    for side in "ab":
+        (store / side).mkdir()
+        for at in range(3):
+            (store / side / f"{side}{at}").write_text(side)
+    moves = zip(nodes, ["ab", "ba"], strict=True)
+    with ThreadPoolExecutor() as pool:
+        done = [pool.submit(node.cli, "mv", "-r", f"/slow/{one}", f"/slow/{other}", check=False) for node, (one, other) in moves]
+    assert any("would remove both copies" in it.result().stdout + it.result().stderr for it in done)
+    assert {it.name for it in store.glob("[ab]/[ab]*")} == {f"{side}{at}" for side in "ab" for at in range(3)}
 
 
 @FULL

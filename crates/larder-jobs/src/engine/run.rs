@@ -146,6 +146,9 @@ impl JobRunner {
             let now = scheduler.clock().elapsed();
             let may_take = steal_timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
             let NextAction { state, round, is_listed, range, blocker, .. } = next;
+            // Moves that started at the same time have not seen each other.
+            let cycle = || scheduler.check_no_cycle(&run.job).err();
+            let blocker = blocker.or_else(|| Some(JobError::new("", &cycle()?)));
             match state {
                 JobState::Stopped | JobState::Done => {
                     run.end_subtasks(tasks, mine).await;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::Clock;
+use larder_core::{Clock, Result};
 use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobError, JobPeers, JobReport, JobState, Voter},
@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::{
     kinds,
+    safety::cycles::Move,
     state::{
         lease::Process, ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore,
         tracked::TrackedJob,
@@ -98,6 +99,13 @@ impl Scheduler {
             store: Arc::clone(&self.store),
             clock: self.clock().clone(),
         }
+    }
+
+    /// Rejects a move whose files other unfinished moves would bring back.
+    pub(crate) fn check_no_cycle(&self, job: &Job) -> Result<()> {
+        let active =
+            |it: &TrackedJob| Move::of(&it.job).filter(|_| !it.last_change.state.has_ended());
+        Move::of(job).map_or(Ok(()), |own| own.check_no_cycle(self.registry.filter_map(active)))
     }
 
     /// Writes changed job state to disk, and drops the oldest finished jobs.
