@@ -10,6 +10,7 @@ import pytest
 from conftest import FULL, Proxy
 from machines import Machines
 from nodes import Cluster, until
+from nodes import report as members
 from stores import mount
 from two_stores import jobs
 
@@ -99,6 +100,17 @@ def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
     frozen.stop()
     late = map(json.loads, remote.log.read_text().splitlines()[before:])
     assert [it["path"] for it in late if it["method"] == "PUT" and "/copy/" in it["path"]] == []
+
+
+def test_a_job_fails_when_its_only_node_is_forgotten(make_nodes, store):
+    lost, other = make_nodes(2)
+    node = members(lost)[0]["id"]
+    job = lost.cli("cp", "-r", "--detach", "--bwlimit", "1", f"file://{store}", "/remote/copy").stdout.strip()
+    until(lambda: report(other, job))
+    lost.crash()
+    other.cli("forget", node)
+    followed = other.cli("jobs", job, "--follow", check=False)
+    assert followed.returncode != 0 and "has left the cluster" in followed.stdout + followed.stderr
 
 
 def test_moves_in_opposite_directions_lose_no_file(make_nodes, store):

@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use larder_core::Result;
-use larder_protocol::wire::job::{Job, JobError};
+use larder_core::{Error, Result};
+use larder_protocol::wire::job::{Job, JobError, JobKind};
 use tokio::task::JoinSet;
 
 use crate::{
@@ -22,6 +22,8 @@ use crate::{
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between progress updates for a job that is a single operation.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the node of another node's job is checked for having left.
+const ORPHAN_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Jobs {
     /// Spawns the tasks that run, persist and push jobs. They stop when the returned set is
@@ -79,7 +81,10 @@ impl Scheduler {
     async fn run_job(self: Arc<Self>, id: &str) {
         let Some(job) = self.registry.with_job(id, |tracked| tracked.job.clone()) else { return };
         if !self.can_run(&job) {
-            self.wait_until(id, TrackedJob::is_over).await;
+            tokio::select! {
+                () = self.wait_until(id, TrackedJob::is_over) => {}
+                why = self.wait_until_orphaned(&job) => self.end(id, Some(why)),
+            }
         } else if self.wait_for_file_list(&job).await {
             self.registry.update(id, |tracked| tracked.leases.is_running = true);
             if let Err(error) = self.open_and_run(job.clone()).await {
@@ -88,6 +93,20 @@ impl Scheduler {
             self.registry.update(id, |tracked| tracked.leases.is_running = false);
         }
         self.end_when_fenced(&job).await;
+    }
+
+    /// Returns once the only node that can run a job is no longer a member.
+    async fn wait_until_orphaned(&self, job: &Job) -> JobError {
+        let is_bound = job.is_local && job.work != JobKind::Leave;
+        let has_left = || self.peers.get().is_some_and(|peers| peers.has_left(job.node));
+        while !is_bound || !has_left() || self.live_peers().contains(&job.node) {
+            self.clock().tick(ORPHAN_INTERVAL).await;
+        }
+        let error = Error::unavailable(format!(
+            "only node {} can run this job, and it has left the cluster; start a new job",
+            job.node
+        ));
+        JobError::new("", &error)
     }
 
     async fn open_and_run(self: &Arc<Self>, job: Job) -> Result<()> {
