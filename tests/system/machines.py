@@ -39,6 +39,8 @@ class Machines:
 
     def __exit__(self, *_):
         for number in range(self.count):
+            # The kernel removes a namespace's links later, and the next test reuses their names.
+            run(f"ip link del {self.of(number)}", check=False)
             run(f"ip netns del {self.of(number)}", check=False)
         run(f"ip link del {self.name}", check=False)
 
