@@ -112,6 +112,8 @@ impl Jobs {
                     self.0.end(&report.job.id, None);
                 }
             }
+            // No later push or anti-entropy will tell the peers.
+            self.0.push_unsent(&self.0.live_peers()).await;
         }
         self.0.is_closed.send_replace(true);
         self.0.flush().await;

@@ -85,11 +85,8 @@ impl Jobs {
                 scheduler.clock().sleep(PEERS_INTERVAL).await;
                 continue;
             }
-            let unsent = scheduler.registry.take_unsent();
-            let records: Vec<Record> = unsent.iter().flat_map(records).collect();
-            scheduler.push_to(&present, &records).await;
-            let pushes = if records.is_empty() { 1 } else { present.len() };
-            scheduler.clock().sleep(PUSH_GAP.saturating_mul(pushes as u32)).await;
+            let pushes = scheduler.push_unsent(&present).await;
+            scheduler.clock().sleep(PUSH_GAP.saturating_mul(pushes.max(1) as u32)).await;
         }
     }
 }
@@ -145,16 +142,20 @@ impl Scheduler {
         replicator.request_receipt(MAP, peer, &records(update), &json!(receipt).to_string()).await
     }
 
-    async fn push_to(&self, nodes: &[WorkerId], records: &[Record]) {
+    /// Sends this node's changes to `nodes`, and returns the number of pushes.
+    pub(crate) async fn push_unsent(&self, nodes: &[WorkerId]) -> usize {
+        let records: Vec<Record> = self.registry.take_unsent().iter().flat_map(records).collect();
+        let records = &records;
         let Some(replicator) = self.replicator.get().filter(|_| !records.is_empty()) else {
-            return;
+            return 0;
         };
         join_all(find_peers(replicator, nodes).iter().map(|peer| async move {
             if let Err(error) = replicator.push(MAP, peer, records).await {
                 tracing::debug!(node = peer.id, %error, "failed to send job updates to a peer");
             }
         }))
-        .await;
+        .await
+        .len()
     }
 
     /// Returns whether every node should have this job. A finished job that `is_frequent` is not
