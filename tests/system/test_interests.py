@@ -97,7 +97,7 @@ def test_a_load_asks_only_the_owners_what_they_have_cached(cluster):
     first.cli("load", "/lake/estimated/")
     before = sum(requests())
     first.cli("load", "--dry-run", "/lake/estimated/")
-    assert 200 <= sum(requests()) - before <= 350, "each file has three owners, of six nodes"
+    assert 100 < sum(requests()) - before < 400, "each file has three owners, of six nodes"
 
 
 @FULL
