@@ -64,8 +64,8 @@ use crate::{
 
 /// Maximum concurrent connections. At the limit, idle ones are closed to admit new ones.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Connections that may wait to be accepted. All peers may connect at once, and one whose attempt
-/// is dropped takes this node for dead. The kernel caps it at `somaxconn`.
+/// The listen backlog, which the kernel caps at `somaxconn`. All peers may connect at once, and a
+/// dropped SYN makes a peer mark this node as unreachable.
 const BACKLOG: i32 = 4_096;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_WAIT_MAX: Duration = Duration::from_secs(5);

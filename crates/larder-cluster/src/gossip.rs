@@ -20,8 +20,8 @@ const GREETINGS_PER_ROUND_MAX: usize = 128;
 /// Maximum number of members gossiped in one hello: to a peer that reaches no node, and to any
 /// other. Views differ most under overload, so large hellos would prolong it.
 const GOSSIPED_MEMBERS_MAX: [usize; 2] = [64, 8];
-/// Roster records are most of a hello. For each this many peers, one more hello goes without them,
-/// down to one with records in each round.
+/// Roster records make up most of a hello, so only one in `1 + peers / PEERS_PER_ROSTER_GOSSIP`
+/// carries them, and at least about one per round.
 const PEERS_PER_ROSTER_GOSSIP: usize = 16;
 
 impl Membership {
@@ -123,7 +123,7 @@ mod tests {
         Membership::with_rings(me, NodeInfo::default(), Arc::default())
     }
 
-    /// Returns a node that reaches a hundred peers, each of which has a view of its own.
+    /// Returns a node with a hundred reachable peers whose membership digests all differ.
     fn node_with_peers() -> Membership {
         let mut members = node(0);
         for id in 1..=100 {

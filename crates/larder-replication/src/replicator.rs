@@ -26,8 +26,8 @@ use crate::{
 const PROBED_MAX: usize = 64;
 /// The maximum number of seed addresses contacted at startup.
 const SEEDS_MAX: usize = 16;
-/// Among many peers a round needs a new connection, so it waits one more interval for each this
-/// many, up to a limit.
+/// The anti-entropy interval is multiplied by `1 + peers / PEERS_PER_SLOWDOWN`, up to a limit,
+/// because in a large cluster most rounds have to open a new connection.
 const PEERS_PER_SLOWDOWN: usize = 32;
 const SLOWDOWN_MAX: usize = 4;
 

@@ -197,7 +197,7 @@ impl JobRunner {
         }
     }
 
-    /// Ends a job whose work is done, unless an earlier node does. Each end is sent to all nodes.
+    /// Marks a finished job as done. The nodes wait by rank, so usually only one broadcasts this.
     async fn end_in_turn(&self, nodes: &[WorkerId]) {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         let turn = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);

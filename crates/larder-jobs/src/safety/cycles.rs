@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Rejects moves that run in a circle.
+//! Rejects concurrent moves that form a cycle, such as `a` to `b` and `b` to `a`.
 //!
-//! A move removes a file once its destination lists the copy. If other moves lead from there back
-//! to the source, each takes the next one's source for its copy, and all of them are removed.
+//! A move deletes a source file once the destination lists its copy. In a cycle that copy is the
+//! source of another move, which deletes it too, so the file would be lost.
 
 use larder_core::{Error, Result};
 use larder_protocol::wire::job::{CopySpec, Job, JobKind};
@@ -29,7 +29,7 @@ impl Move {
         (!job.options.is_dry_run).then(|| Self { id, from: name(from), to: name(to) })
     }
 
-    /// Checks that none of the `active` moves bring this one's files back to its source.
+    /// Checks that no chain of `active` moves leads from this move's destination to its source.
     pub(crate) fn check_no_cycle(&self, mut active: Vec<Self>) -> Result<()> {
         active.retain(|other| other.id != self.id);
         let mut reached = vec![self.to.clone()];

@@ -34,7 +34,7 @@ const STABLE_MIN: Duration = Duration::from_secs(1);
 const CONCURRENCY: usize = 8;
 /// The pause before a withdrawal is sent again. An earlier release never accepts it.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Many failures are a sign of overload, so each this many add another pause, up to a limit.
+/// Many failures indicate overload, so the retry delay grows with their number, up to a limit.
 const FAILURES_PER_PAUSE: usize = 4;
 const PAUSES_MAX: usize = 20;
 
