@@ -12,7 +12,7 @@
 //! | `engine` | starts, schedules and runs jobs, claims ranges, replicates them |
 //! | `kinds` | one file per kind of job, behind the traits in `kinds::kind` |
 //! | `transfer` | copies, compares and moves one file |
-//! | `safety` | rejects locations that overlap, or contain snapshots or Larder's own directories |
+//! | `safety` | rejects cycles of moves, and locations that overlap or hold Larder's own files |
 //! | `task` | a running job's locations, limits, per-file outcomes and progress |
 //! | `location` | reads, writes and lists a directory in a mount or on this machine |
 //! | `state` | the registry of jobs, their ranges and files, the ledger of copies, table pins |
