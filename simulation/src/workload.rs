@@ -224,7 +224,7 @@ fn start(
 }
 
 pub(crate) async fn perform(
-    files: &Filesystem,
+    files: &Arc<Filesystem>,
     name: &'static str,
     operation: Operation,
 ) -> Result<Answer> {
@@ -254,9 +254,9 @@ pub(crate) async fn perform(
             return files.remove(&grant, file).await.map(|()| Answer::Changed(name, None));
         }
         Operation::CopyFrom(source) => {
-            return match files.copy(&grant, CopyRequest::new(path(source), key(name))).await {
+            return match files.copy(&grant, CopyRequest::new(path(source), path(name))).await {
                 Err(it) if it.kind() == ErrorKind::NotFound => Ok(Answer::Refused(name, Some(0))),
-                copied => copied.map(|it| Answer::Changed(name, Some(it.length))),
+                copied => copied.map(|it| Answer::Changed(name, Some(it.copy.length))),
             };
         }
         Operation::List(current, is_recursive, max) => {

@@ -69,5 +69,8 @@ pub use writer::Writer;
 // Wire types re-exported for front ends, which depend only on this crate and core.
 pub use larder_protocol::{
     mounts::MountRecord,
-    wire::{advice, message, peer::PIECE_SIZE, service::ChangeListener, table, waiting, write},
+    wire::{
+        advice, message, move_lock, peer::PIECE_SIZE, service::ChangeListener, table, waiting,
+        write,
+    },
 };

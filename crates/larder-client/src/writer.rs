@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use larder_core::{
-    Error, FileStatus, Key, MountName, Path, Result, Version,
+    Error, FileStatus, Key, MountName, Path, Result,
     link::{EntryOperation, SymlinkEntry},
 };
 use larder_protocol::wire::{
     service::WriteService,
     write::{
-        BulkCopy, CopyRequest, Effect, ForwardReply, ForwardRequest, Removal, UploadRequest,
-        WriteRequest,
+        CopyRequest, Effect, ForwardReply, ForwardRequest, Removal, UploadRequest, WriteRequest,
     },
 };
 
@@ -83,18 +82,23 @@ impl Writer {
     }
 
     /// Removes a file. A missing file is not an error.
-    pub(crate) async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
+    ///
+    /// # Errors
+    /// `Stale` if the removal's condition does not hold; otherwise as [`crate::Filesystem::write`].
+    pub async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
         let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
         access.run(self.worker.remove(path, removal)).await
     }
 
-    /// Copies a file server-side within its mount.
-    pub(crate) async fn copy(&self, grant: &Grant, request: CopyRequest) -> Result<FileStatus> {
-        let to = Path::new(request.from.mount.clone(), request.to.clone());
-        self.authorizer.admit_source(grant, &request.from, &to)?;
-        let mut access = self.authorizer.admit(grant, Action::Copy, &to)?;
+    /// Has the store copy `request.source`. Call it from [`crate::Filesystem::copy_by`].
+    ///
+    /// # Errors
+    /// `Unsupported` if the store can't make this copy; otherwise as [`crate::Filesystem::write`].
+    pub async fn copy(&self, grant: &Grant, request: CopyRequest) -> Result<FileStatus> {
+        self.authorizer.admit_source(grant, &request.from, &request.to)?;
+        let mut access = self.authorizer.admit(grant, Action::Copy, &request.to)?;
         access.set_source(&request.from);
-        let check = self.unless_moved(&to.mount);
+        let check = self.unless_moved(&request.to.mount);
         access.run(self.worker.copy(request).map(check)).await
     }
 
@@ -192,31 +196,6 @@ impl Writer {
     pub async fn abort_upload(&self, grant: &Grant, path: Path, upload: String) -> Result<()> {
         self.authorizer.admit(grant, Action::Stat, &path)?;
         self.worker.abort_upload(path, upload).await
-    }
-
-    /// Copies a file server-side, within a mount or between two mounts.
-    ///
-    /// # Errors
-    /// `Unsupported` between different stores; otherwise as [`crate::Filesystem::write`].
-    pub async fn bulk_copy(&self, grant: &Grant, request: BulkCopy) -> Result<FileStatus> {
-        self.authorizer.admit_source(grant, &request.from, &request.to)?;
-        let mut access = self.authorizer.admit(grant, Action::Copy, &request.to)?;
-        access.set_source(&request.from);
-        let check = self.unless_moved(&request.to.mount);
-        access.run(self.worker.bulk_copy(request).map(check)).await
-    }
-
-    /// Removes a file for a job.
-    ///
-    /// # Errors
-    /// `Stale` if the store has a different version; otherwise as [`crate::Filesystem::remove`].
-    pub async fn bulk_remove(
-        &self,
-        grant: &Grant,
-        path: Path,
-        version: Option<Version>,
-    ) -> Result<()> {
-        self.remove(grant, path, Removal::Bulk(version)).await
     }
 
     /// Sets the callback that creates and deletes buckets. Only the first call has an effect.

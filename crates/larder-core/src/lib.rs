@@ -39,6 +39,7 @@ mod store_kind;
 pub mod table_layout;
 pub mod token_bucket;
 pub mod tree;
+mod validator;
 pub mod version;
 
 pub use attribute::Attribute;
@@ -68,4 +69,5 @@ pub use size::ByteSize;
 pub use status::{Attributes, FileStatus, MissingAttributes};
 pub use store_kind::StoreKind;
 pub use token_bucket::{RateLimit, TokenBucket};
+pub use validator::{RemovalCondition, Validator};
 pub use version::Version;

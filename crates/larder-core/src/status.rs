@@ -67,6 +67,12 @@ impl FileStatus {
     pub fn is_link(&self) -> bool {
         self.attributes.as_deref().is_some_and(PosixMetadata::is_link)
     }
+
+    /// Returns whether this is the response to a write; see [`MissingAttributes::All`].
+    #[must_use]
+    pub fn is_from_write(&self) -> bool {
+        self.attributes.as_ref().is_some_and(|it| it.missing == MissingAttributes::All)
+    }
 }
 
 impl Attributes {

@@ -147,6 +147,13 @@ impl MountRecord {
         uri
     }
 
+    /// Returns a file's URI without the endpoint, which is the same at every address of its store.
+    #[must_use]
+    pub fn store_uri(&self, key: &Key) -> String {
+        let slash = if self.uri.ends_with('/') { "" } else { "/" };
+        [&self.uri, slash, key.name()].concat()
+    }
+
     /// Translates `key` to the corresponding key in mount `other`. Returns `None` if `other`
     /// exposes nothing at or below `key`.
     #[must_use]

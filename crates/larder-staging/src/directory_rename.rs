@@ -1,15 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Renames directories in stores that can only copy file by file: copies all files, then removes
-//! the originals. After a crash, the next process uses the on-disk journal to finish or roll back.
+//! the originals. After a crash, the next process uses the journal to finish or roll back.
+//!
+//! Either way a file is removed only if its counterpart is listed, and a receipt names its version.
+//! A copy whose receipt was lost, or never written by an earlier release, must have the same bytes
+//! as its original.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
     Grant,
-    message::{ListEntry, ListRequest, ListStart},
+    message::{ListRequest, ListStart},
+    write::{CopyRequest, Precondition, Receipt},
 };
-use larder_core::{FileStatus, Key, Path, Result, UnixMillis, Version};
+use larder_core::{ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, Validator};
 
 use crate::{
     journal::{DirectoryRename, RenameJournal},
@@ -24,20 +33,26 @@ const PAGE: u32 = 1_000;
 const DEPTH_MAX: usize = 512;
 /// Maximum copy passes over a directory whose files keep changing.
 const ROUNDS_MAX: usize = 4;
-/// During a rollback, a file created more than this long after the rename's last recorded activity
-/// is not treated as a copy made by the rename.
+/// A file without a receipt that is this much younger than the rename's last recorded activity is
+/// not a copy made by the rename.
 const COPIED_WITHIN: Duration = Duration::from_secs(60);
+/// Retries of a conditional copy, which the store layer can't repeat after a lost response.
+const COPY_RETRIES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_millis(100), Duration::from_secs(1))
+        .with_retries_max(2);
 
-/// The copy of a file, and the version it was copied from.
-#[derive(Debug)]
-pub struct CopiedFile {
-    /// The version of the original.
-    pub source_version: Version,
-    /// The metadata of the copy.
-    pub status: FileStatus,
-    /// The original's modification time. It reveals a change of permissions or times, which leaves
-    /// the version unchanged.
-    modified: UnixMillis,
+/// The files below a directory, by the rest of their keys.
+type Listing = BTreeMap<String, FileStatus>;
+
+/// A file that both directories have.
+struct Pair {
+    name: String,
+    source: FileStatus,
+    copy: FileStatus,
+    /// Whether `source` is the version that was copied.
+    is_copied: bool,
+    /// Whether `copy` is the version that the rename created.
+    is_own_copy: bool,
 }
 
 impl DirectoryRename {
@@ -46,78 +61,133 @@ impl DirectoryRename {
     /// # Errors
     /// If the new key would be too long.
     pub fn new_path(&self, path: &Path) -> Result<Path> {
-        let rest = &path.key.as_str()[self.from.key.as_str().len()..];
-        let key = Key::new(&format!("{}{rest}", self.to.key))?;
-        Ok(Path::new(path.mount.clone(), key))
+        below(&self.to, &path.key.as_str()[self.from.key.as_str().len()..])
     }
 }
 
 impl Staging {
     /// Copies all files, and repeats the copy for files modified in the meantime. Returns the
-    /// copies, indexed by their old keys.
+    /// receipts, indexed by the old keys.
     ///
     /// # Errors
-    /// If the store fails. Some files may have been copied already.
+    /// If the store fails, or another writer has created one of the new names. Some files may have
+    /// been copied already.
     pub async fn copy_all(
         &self,
         caller: &Grant,
         journal: &RenameJournal,
         rename: &DirectoryRename,
-    ) -> Result<HashMap<Key, CopiedFile>> {
-        let mut copied: HashMap<Key, CopiedFile> = HashMap::new();
+    ) -> Result<HashMap<Key, Receipt>> {
+        let mut copied: HashMap<Key, Receipt> = HashMap::new();
         for _ in 0..ROUNDS_MAX {
-            let files = self.files_below(caller, &rename.from).await?.into_iter();
-            let is_new = |file: &ListEntry| {
-                let FileStatus { version, modified, .. } = &file.status;
-                copied
-                    .get(&file.key)
-                    .is_none_or(|it| (&it.source_version, it.modified) != (version, *modified))
-            };
-            let new: Vec<ListEntry> = files.filter(is_new).collect();
+            let mut new = Vec::new();
+            for (name, status) in self.files_below(caller, &rename.from).await? {
+                let from = below(&rename.from, &name)?;
+                let earlier = copied.get(&from.key);
+                let state = |it: &FileStatus| (it.version.clone(), it.modified);
+                if earlier.is_none_or(|it| state(&it.source) != state(&status)) {
+                    new.push((from, status, earlier.cloned()));
+                }
+            }
             if new.is_empty() {
                 break;
             }
-            let filesystem = &self.filesystem;
-            let copies = stream::iter(new).map(|ListEntry { key, status, .. }| async move {
-                let from = Path::new(rename.from.mount.clone(), key.clone());
-                let to = rename.new_path(&from)?;
-                let (of, modified) = (status.version, status.modified);
-                let copied = filesystem.copy_to(caller, from, to).await;
-                journal.touch(self.now());
-                Ok((key, CopiedFile { source_version: of, status: copied?, modified }))
-            });
-            let copies: Vec<(Key, CopiedFile)> =
-                copies.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>().await?;
-            copied.extend(copies);
+            // After a failure, wait for the copies in flight: a rollback must find them.
+            let mut failure = None;
+            let (mut new, mut copies) = (new.into_iter(), stream::FuturesUnordered::new());
+            loop {
+                let room = if failure.is_none() { CONCURRENCY - copies.len() } else { 0 };
+                copies.extend(new.by_ref().take(room).map(|(from, status, earlier)| async move {
+                    let copy =
+                        self.copy_one(caller, (journal, rename), (&from, status), earlier.as_ref());
+                    let copied = copy.await;
+                    (from.key, copied)
+                }));
+                match copies.next().await {
+                    Some((key, Ok(receipt))) => copied.extend(receipt.map(|it| (key, it))),
+                    Some((_, Err(error))) => _ = failure.get_or_insert(error),
+                    None => break,
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
         }
         Ok(copied)
     }
 
-    /// Returns what [`Staging::copy_all`] returned to a previous process, for the originals that
-    /// still exist.
+    /// Copies one file of a rename, and journals the receipt. The copy replaces only an `earlier`
+    /// one. Returns `None` if the file is gone.
+    ///
+    /// # Errors
+    /// See [`Staging::copy_all`].
+    pub async fn copy_one(
+        &self,
+        caller: &Grant,
+        (journal, rename): (&RenameJournal, &DirectoryRename),
+        (from, listed): (&Path, FileStatus),
+        earlier: Option<&Receipt>,
+    ) -> Result<Option<Receipt>> {
+        let only_if = match earlier {
+            _ if is_marker(from.key.as_str(), &listed) => None,
+            Some(earlier) => Some(Precondition::Matches(earlier.copy.version.clone())),
+            None => Some(Precondition::Unique),
+        };
+        let mut request = CopyRequest {
+            only_if,
+            source: Some(listed.clone()),
+            ..CopyRequest::new(from.clone(), rename.new_path(from)?)
+        };
+        let (filesystem, mut backoff) = (&self.filesystem, COPY_RETRIES.backoff());
+        let mut receipt = loop {
+            let error = match filesystem.copy(caller, request.clone()).await {
+                Ok(receipt) => break receipt,
+                Err(error) => error,
+            };
+            journal.touch(self.now());
+            let Some(source) = self.current_status(caller, from).await? else { return Ok(None) };
+            if (error.is_transient() || error.kind() == ErrorKind::AlreadyExists)
+                && let Some(copy) = self.current_status(caller, &request.to).await?
+                && self.are_equal(caller, (from, &source), (&request.to, &copy)).await?
+            {
+                break Receipt { source, copy, dropped: Vec::new() };
+            }
+            let has_changed = error.kind() == ErrorKind::Stale && request.source.take().is_some();
+            if !has_changed && !backoff.wait(&error, filesystem.clock()).await {
+                return Err(error);
+            }
+        };
+        // The next listing is compared with this one, and a stat may round times differently.
+        if receipt.source.version == listed.version {
+            receipt.source.modified = listed.modified;
+        }
+        receipt.source.attributes = None;
+        journal.add_receipt(&from.key, &receipt, self.now());
+        Ok(Some(receipt))
+    }
+
+    /// Returns what [`Staging::copy_all`] returned to a previous process, for the files that are
+    /// unchanged under both names.
     ///
     /// # Errors
     /// If the store fails.
     pub async fn find_copies(
         &self,
         caller: &Grant,
+        journal: &RenameJournal,
         rename: &DirectoryRename,
-    ) -> Result<HashMap<Key, CopiedFile>> {
-        let copies = self.files_below(caller, &rename.to).await?.into_iter();
-        let mut copies: HashMap<Key, FileStatus> = copies.map(|it| (it.key, it.status)).collect();
-        let originals = self.files_below(caller, &rename.from).await?.into_iter();
-        let pairs = originals.filter_map(|ListEntry { key, status, .. }| {
-            let to = rename.new_path(&Path::new(rename.from.mount.clone(), key.clone())).ok()?;
-            let FileStatus { version: source_version, modified, .. } = status;
-            let status = copies.remove(&to.key).filter(|copy| modified <= copy.modified)?;
-            Some((key, CopiedFile { source_version, status, modified }))
-        });
-        Ok(pairs.collect())
+    ) -> Result<HashMap<Key, Receipt>> {
+        let (sources, copies) = (
+            self.files_below(caller, &rename.from).await?,
+            self.files_below(caller, &rename.to).await?,
+        );
+        let pairs = self.pairs(caller, (journal, rename), &sources, &copies).await?.into_iter();
+        let receipt = |Pair { name, source, copy, .. }| {
+            Ok((below(&rename.from, &name)?.key, Receipt { source, copy, dropped: Vec::new() }))
+        };
+        pairs.filter(|it| it.is_copied && it.is_own_copy).map(receipt).collect()
     }
 
     /// Finishes a rename by removing the originals or, if copying did not complete, rolls it back
-    /// by removing the copies. Files written since are preserved: a file counts as a copy only if
-    /// it is no older than its original, has the same length, and was created while the rename ran.
+    /// by removing the copies. Files that other writers have changed or added stay.
     ///
     /// # Errors
     /// If the store fails. The next start retries.
@@ -127,45 +197,104 @@ impl Staging {
         journal: &RenameJournal,
         rename: &DirectoryRename,
     ) -> Result<()> {
-        let (kept, removed) =
-            if rename.is_copied { (&rename.to, &rename.from) } else { (&rename.from, &rename.to) };
-        let relative = |path: &Path, key: &Key| key.as_str()[path.key.as_str().len()..].to_owned();
-        let counterparts = self.files_below(caller, kept).await?;
-        let counterparts: HashMap<String, &FileStatus> =
-            counterparts.iter().map(|file| (relative(kept, &file.key), &file.status)).collect();
-        let last = journal.touched().unwrap_or_else(|| self.now()) + COPIED_WITHIN;
-        let has_copy = |file: &ListEntry| {
-            let FileStatus { length, modified, .. } = file.status;
-            counterparts.get(&relative(removed, &file.key)).is_some_and(|kept| {
-                match rename.is_copied {
-                    true => modified <= kept.modified,
-                    false => {
-                        length == kept.length
-                            && kept.modified <= modified
-                            && modified.to_system_time() <= last
-                    }
-                }
-            })
-        };
-        // Remove in several passes. A store backed by a directory lists a subdirectory only once it
-        // is empty, so each level may need its own pass.
-        for _ in 0..DEPTH_MAX {
-            let files = self.files_below(caller, removed).await?.into_iter();
-            let files = files.filter(|file| file.key.as_str().ends_with('/') || has_copy(file));
-            let paths: Vec<Path> =
-                files.map(|file| Path::new(removed.mount.clone(), file.key)).collect();
-            if paths.is_empty() {
-                break;
+        let (sources, copies) = (
+            self.files_below(caller, &rename.from).await?,
+            self.files_below(caller, &rename.to).await?,
+        );
+        let pairs = self.pairs(caller, (journal, rename), &sources, &copies).await?;
+        let (removed, kept) =
+            if rename.is_copied { (&rename.from, &copies) } else { (&rename.to, &sources) };
+        let files = pairs.into_iter().filter_map(|pair| match rename.is_copied {
+            true => pair.is_copied.then_some((pair.name, pair.source)),
+            false => pair.is_own_copy.then_some((pair.name, pair.copy)),
+        });
+        let removals = stream::iter(files).map(|(name, status)| async move {
+            let (path, listed) = (below(removed, &name)?, Validator::of(&status));
+            match self.filesystem.remove_unchanged(caller, path, listed).await {
+                Err(error) if error.kind() == ErrorKind::Stale => Ok(()),
+                removal => removal,
             }
-            let removals = stream::iter(paths).map(|path| self.filesystem.remove(caller, path));
-            removals.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
-        }
+        });
+        removals.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+        self.remove_markers(caller, removed, kept).await?;
         journal.remove();
         Ok(())
     }
 
-    async fn files_below(&self, caller: &Grant, directory: &Path) -> Result<Vec<ListEntry>> {
-        let (mut files, mut start) = (Vec::new(), ListStart::Beginning);
+    /// Removes the markers below `directory` of the directories that `kept` has too. A store with
+    /// real directories lists one only once it is empty, so each level may need its own pass.
+    async fn remove_markers(&self, caller: &Grant, directory: &Path, kept: &Listing) -> Result<()> {
+        let is_kept = |name: &String| {
+            kept.range(name.clone()..).next().is_some_and(|(first, _)| first.starts_with(name))
+        };
+        let mut last = Vec::new();
+        for _ in 0..DEPTH_MAX {
+            let files = self.files_below(caller, directory).await?.into_iter();
+            let markers = files.filter(|(name, status)| is_marker(name, status) && is_kept(name));
+            let markers: Vec<Path> =
+                markers.map(|it| below(directory, &it.0)).collect::<Result<_>>()?;
+            if markers.is_empty() || markers == last {
+                break;
+            }
+            let removals =
+                stream::iter(markers.clone()).map(|it| self.filesystem.remove(caller, it));
+            removals.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
+            last = markers;
+        }
+        Ok(())
+    }
+
+    /// Returns the files that both directories have, with what the receipts prove about them.
+    async fn pairs(
+        &self,
+        caller: &Grant,
+        (journal, rename): (&RenameJournal, &DirectoryRename),
+        sources: &Listing,
+        copies: &Listing,
+    ) -> Result<Vec<Pair>> {
+        let (receipts, mut pairs) = (journal.receipts(), Vec::new());
+        let last = journal.touched().unwrap_or_else(|| self.now()) + COPIED_WITHIN;
+        for (name, source) in sources.iter().filter(|(name, status)| !is_marker(name, status)) {
+            let Some(copy) = copies.get(name) else { continue };
+            let (from, to) = (below(&rename.from, name)?, below(&rename.to, name)?);
+            let (is_copied, is_own_copy) = match receipts.get(&from.key) {
+                Some(receipt) => (receipt.source.matches(source), receipt.copy.matches(copy)),
+                None => {
+                    let is_equal = source.modified <= copy.modified
+                        && copy.modified.to_system_time() <= last
+                        && self.are_equal(caller, (&from, source), (&to, copy)).await?;
+                    (is_equal, is_equal)
+                }
+            };
+            let (name, source, copy) = (name.clone(), source.clone(), copy.clone());
+            pairs.push(Pair { name, source, copy, is_copied, is_own_copy });
+        }
+        Ok(pairs)
+    }
+
+    /// Returns whether two versions have the same bytes.
+    async fn are_equal(
+        &self,
+        caller: &Grant,
+        (path, status): (&Path, &FileStatus),
+        (other_path, other): (&Path, &FileStatus),
+    ) -> Result<bool> {
+        if status.length != other.length {
+            return Ok(false);
+        }
+        let filesystem = Arc::clone(&self.filesystem);
+        let one = filesystem.reopen(caller, path, status.clone())?;
+        let other = filesystem.reopen(caller, other_path, other.clone())?;
+        match self.has_bytes_of(move |into, at| filesystem.read_at(&one, at, into), other).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
+                Ok(false)
+            }
+            compared => compared,
+        }
+    }
+
+    async fn files_below(&self, caller: &Grant, directory: &Path) -> Result<Listing> {
+        let (mut files, mut start) = (Listing::new(), ListStart::Beginning);
         loop {
             let request = ListRequest {
                 mount: directory.mount.clone(),
@@ -177,11 +306,21 @@ impl Staging {
                 now: true,
             };
             let page = self.filesystem.list(caller, request).await?.page;
-            files.extend(page.entries.iter().cloned());
+            files.extend(page.entries.iter().map(|it| {
+                (it.key.as_str()[directory.key.as_str().len()..].to_owned(), it.status.clone())
+            }));
             match &page.next {
                 Some(token) => start = ListStart::Token(token.clone()),
                 None => return Ok(files),
             }
         }
     }
+}
+
+fn below(directory: &Path, name: &str) -> Result<Path> {
+    Ok(Path::new(directory.mount.clone(), Key::new(&format!("{}{name}", directory.key))?))
+}
+
+fn is_marker(name: &str, status: &FileStatus) -> bool {
+    status.length == 0 && (name.is_empty() || name.ends_with('/'))
 }

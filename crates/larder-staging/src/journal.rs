@@ -5,17 +5,30 @@
 //! An object store can only copy file by file. The old directory is authoritative until all files
 //! are copied, and the new one afterwards. Whatever remains of the non-authoritative directory is
 //! then removed. After a crash, the next process removes it.
+//!
+//! A second file holds a line for each copy that was made: its receipt.
 
-use std::{fs, path::PathBuf, time::SystemTime};
+use std::{
+    collections::HashMap,
+    fs,
+    io::Write,
+    path::PathBuf,
+    time::{Duration, SystemTime},
+};
 
 use larder_atomic_file::{AtomicFile, Durability};
-use larder_core::{Path, Result};
+use larder_client::write::Receipt;
+use larder_core::{FileStatus, Key, Path, Result, UnixMillis, Validator};
 use serde::{Deserialize, Serialize};
 
 use crate::staging::{Staging, failed, remove};
 
 /// The file extension of a journal entry.
 const EXTENSION: &str = "rename";
+/// The file extension of its receipts.
+const RECEIPTS: &str = "receipts";
+/// How much earlier than the stored time of a copy the date of its response may be.
+const DATE_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// A directory rename in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +42,15 @@ pub struct DirectoryRename {
     /// The id of the store location of the mount. Earlier releases did not record one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
+}
+
+/// A [`Receipt`] as the journal holds it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReceiptRecord {
+    /// The key of the original.
+    key: Key,
+    pub(crate) source: Validator,
+    pub(crate) copy: Validator,
 }
 
 /// The journal file of one directory rename.
@@ -85,6 +107,34 @@ impl RenameJournal {
         put.map_err(|error| failed(&self.0, error))
     }
 
+    /// Appends the receipt for the file `key`. Errors are ignored: without its receipt, a copy is
+    /// compared with its original.
+    pub(crate) fn add_receipt(&self, key: &Key, receipt: &Receipt, now: SystemTime) {
+        let validator = |it: &FileStatus, tolerance| {
+            let modified = UnixMillis::from_system_time(it.modified.to_system_time() + tolerance);
+            Validator::new(it.version.clone(), Some(modified))
+        };
+        let record = ReceiptRecord {
+            key: key.clone(),
+            source: validator(&receipt.source, Duration::ZERO),
+            copy: validator(&receipt.copy, DATE_TOLERANCE),
+        };
+        // The line begins with its break, which ends one that was cut short.
+        let line = format!("\n{}", serde_json::to_string(&record).unwrap_or_default());
+        let file =
+            fs::File::options().append(true).create(true).open(self.0.with_extension(RECEIPTS));
+        let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
+        self.touch(now);
+    }
+
+    /// Returns the last receipt of each original.
+    pub(crate) fn receipts(&self) -> HashMap<Key, ReceiptRecord> {
+        let text = fs::read(self.0.with_extension(RECEIPTS)).unwrap_or_default();
+        let lines = text.split(|byte| *byte == b'\n');
+        let records = lines.filter_map(|line| serde_json::from_slice::<ReceiptRecord>(line).ok());
+        records.map(|record| (record.key.clone(), record)).collect()
+    }
+
     /// Updates the journal's modification time to show that the rename is still in progress. Errors
     /// are ignored: at worst, a rollback after a crash leaves some copied files behind.
     pub(crate) fn touch(&self, now: SystemTime) {
@@ -98,6 +148,7 @@ impl RenameJournal {
 
     /// Removes the journal of a finished rename.
     pub(crate) fn remove(&self) {
+        remove(&self.0.with_extension(RECEIPTS));
         remove(&self.0);
     }
 }

@@ -9,11 +9,7 @@
 //! The version is checked before each attempt, so that a loser sends no data. The upload carries it
 //! as a precondition too, which the worker checks right before the commit if the store does not.
 
-use larder_client::{
-    Caller,
-    message::{CacheOutcome, StatRequest},
-    write::Precondition,
-};
+use larder_client::{Caller, write::Precondition};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, Version};
 
 use crate::{
@@ -47,7 +43,7 @@ impl Draft {
         if !is_late || self.staging.location_of(&path).is_none() || self.is_relocated(&path) {
             return Ok(());
         }
-        let found = self.stat_in_store(&path).await?;
+        let found = self.staging.current_status(&Caller::larder(), &path).await?;
         if found.as_ref().map(|status| &status.version) == self.lock().base() {
             return Ok(());
         }
@@ -60,18 +56,6 @@ impl Draft {
                 Ok(())
             }
             Some(_) => Err(self.give_way("the store now has a different version")),
-        }
-    }
-
-    async fn stat_in_store(&self, path: &Path) -> Result<Option<FileStatus>> {
-        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        match self.staging.filesystem.stat(&Caller::larder(), request).await {
-            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
-                Err(Error::unavailable(format!("the store of {path} is unreachable")))
-            }
-            Ok(reply) => Ok(Some(reply.status)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
         }
     }
 

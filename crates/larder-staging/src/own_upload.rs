@@ -10,12 +10,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, FileHandle, message::StatRequest};
-use larder_core::{ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind};
+use larder_client::{
+    Caller, FileHandle,
+    message::{CacheOutcome, StatRequest},
+};
+use larder_core::{Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, Version};
 use tokio::task::spawn_blocking;
 
 use crate::{
-    draft::{DataSource, Draft, StatFields},
+    draft::{DataSource, Draft, DraftState, StatFields},
     staging::{CHUNK, StagedFile, Staging, join_error},
 };
 
@@ -51,6 +54,37 @@ impl TimeMatch {
 }
 
 impl Draft {
+    /// Returns the version at the draft's path that its rename may remove: its own, or the one that
+    /// it replaces. The store is asked only if the draft can't know.
+    ///
+    /// # Errors
+    /// If the store is unavailable.
+    pub async fn own_version(&self) -> Result<Option<Version>> {
+        let (path, stored, replaces, attempt, is_uncertain) = {
+            let state = self.lock();
+            let attempt = state.attempt.or(state.inherited_attempt);
+            let DraftState { path, stored, replaces, is_stored_uncertain, .. } = &*state;
+            (path.clone(), stored.clone(), replaces.clone(), attempt, *is_stored_uncertain)
+        };
+        let kind = self.staging.filesystem.kind(&path.mount);
+        if !is_uncertain && (stored.is_none() || kind != StoreKind::Directory) {
+            return Ok(stored.map(|it| it.version));
+        }
+        let found = match self.staging.current_status(&Caller::larder(), &path).await {
+            Ok(Some(found)) => found,
+            Err(error) if error.is_transient() => return Err(error),
+            Ok(None) | Err(_) => return Ok(None),
+        };
+        let is_sent = |sent: StatFields| {
+            found.length == sent.length
+                && TimeMatch::of(kind, &found, sent.modified) != TimeMatch::Different
+        };
+        let is_own = stored.is_some_and(|it| has_same_content(kind, &it, &found))
+            || replaces.as_ref() == Some(&found.version)
+            || attempt.is_some_and(is_sent);
+        Ok(is_own.then_some(found.version))
+    }
+
     /// Returns the metadata of the file at `path` if it is this draft's upload of `sent`.
     pub(crate) async fn find_upload(
         &self,
@@ -58,10 +92,8 @@ impl Draft {
         sent: StatFields,
     ) -> Result<Option<FileStatus>> {
         let filesystem = &self.staging.filesystem;
-        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        let status = match filesystem.stat(&Caller::larder(), request).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            reply => reply?.status,
+        let Some(status) = self.staging.current_status(&Caller::larder(), path).await? else {
+            return Ok(None);
         };
         let time = TimeMatch::of(filesystem.kind(&path.mount), &status, sent.modified);
         if status.length != sent.length || time == TimeMatch::Different {
@@ -82,19 +114,54 @@ impl Draft {
     }
 }
 
+/// Returns whether a file still has the content that it had `before`. In a directory, a new mode or
+/// link changes the version too.
+pub(crate) fn has_same_content(kind: StoreKind, before: &FileStatus, now: &FileStatus) -> bool {
+    before.version == now.version
+        || (kind == StoreKind::Directory
+            && (before.length, before.modified) == (now.length, now.modified))
+}
+
 impl Staging {
+    /// Asks the store for the file at `path`.
+    pub(crate) async fn current_status(
+        &self,
+        caller: &Caller,
+        path: &Path,
+    ) -> Result<Option<FileStatus>> {
+        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        match self.filesystem.stat(caller, request).await {
+            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
+                Err(Error::unavailable(format!("the store of {path} is unreachable")))
+            }
+            Ok(reply) => Ok(Some(reply.status)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns whether `staged` starts with all the data of `stored`.
     pub(crate) async fn starts_with(
         &self,
         staged: &Arc<StagedFile>,
         stored: FileHandle,
     ) -> Result<bool> {
-        let (filesystem, staged) = (Arc::clone(&self.filesystem), Arc::clone(staged));
+        let staged = Arc::clone(staged);
+        self.has_bytes_of(move |into, position| staged.read(into, position), stored).await
+    }
+
+    /// Returns whether `read`, which may block, starts with all the data of `stored`.
+    pub(crate) async fn has_bytes_of(
+        &self,
+        read: impl Fn(&mut [u8], u64) -> Result<usize> + Send + 'static,
+        stored: FileHandle,
+    ) -> Result<bool> {
+        let filesystem = Arc::clone(&self.filesystem);
         let compared = spawn_blocking(move || {
             let (mut local, mut remote, mut position) = (vec![0; CHUNK], vec![0; CHUNK], 0);
             while position < stored.status().length {
                 let count = filesystem.read_at(&stored, position, &mut remote)?;
-                let local_count = staged.read(&mut local[..count], position)?;
+                let local_count = read(&mut local[..count], position)?;
                 if count == 0 || local[..local_count] != remote[..count] {
                     return Ok(false);
                 }

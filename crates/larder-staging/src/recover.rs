@@ -12,8 +12,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, Grant, message::StatRequest};
-use larder_core::{ErrorKind, Path, PosixMetadata, Result, Version};
+use larder_client::{Caller, Grant, move_lock::MoveKind};
+use larder_core::{Path, PosixMetadata, Result, Version};
 
 use crate::{
     claim::ClaimState,
@@ -204,15 +204,20 @@ impl Draft {
 
 impl Recovery {
     /// Returns the interrupted directory renames that had copied all files.
-    pub fn copied_renames(&self) -> impl Iterator<Item = &DirectoryRename> {
-        self.unfinished.iter().map(|(_, rename)| rename).filter(|rename| rename.is_copied)
+    pub fn copied_renames(&self) -> impl Iterator<Item = &(RenameJournal, DirectoryRename)> {
+        self.unfinished.iter().filter(|(_, rename)| rename.is_copied)
     }
 
     /// Finishes or rolls back the interrupted directory renames.
     pub async fn finish_renames(&mut self, drafts: &Drafts) {
         for (journal, rename) in self.unfinished.drain(..) {
             let (from, to) = (&rename.from, &rename.to);
-            match drafts.staging.finish_rename(&Grant::internal(), &journal, &rename).await {
+            let finish = async {
+                let (staging, grant) = (&drafts.staging, Grant::internal());
+                let lock = staging.filesystem.lock_move(MoveKind::Directory, from, to).await?;
+                lock.scope(staging.finish_rename(&grant, &journal, &rename)).await
+            };
+            match finish.await {
                 Ok(()) => tracing::info!(%from, %to, "recovered an interrupted directory rename"),
                 Err(error) => {
                     tracing::warn!(
@@ -282,12 +287,7 @@ impl Staging {
 
     /// Returns the store's current version of `path`, if it exists.
     async fn version(&self, path: &Path) -> Result<Option<Version>> {
-        let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        match self.filesystem.stat(&Caller::larder(), request).await {
-            Ok(reply) => Ok(Some(reply.status.version)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(self.current_status(&Caller::larder(), path).await?.map(|status| status.version))
     }
 }
 

@@ -223,11 +223,9 @@ impl Draft {
             DataSource::Staged(staged) if !state.bytes.are_saved() => Arc::clone(staged),
             _ => {
                 return SaveRequest::Metadata(CopyRequest {
-                    to: path.key,
-                    from: state.path.clone(),
                     attributes: Some(attributes),
-                    only_if: None,
                     source: state.stored.clone(),
+                    ..CopyRequest::new(state.path.clone(), path)
                 });
             }
         };
@@ -241,13 +239,9 @@ impl Draft {
             draft.advance_upload(number, position);
             Ok(())
         });
-        // Only a bulk write passes a version on to the store, which enforces it atomically.
-        let (only_if, is_bulk) =
-            (to.only_if.clone(), matches!(to.only_if, Some(Precondition::Matches(_))));
-        SaveRequest::Bytes(
-            number,
-            WriteRequest { path, length, body, attributes, only_if, is_bulk },
-        )
+        let only_if = to.only_if.clone();
+        let request = WriteRequest { path, length, body, attributes, only_if, is_bulk: false };
+        SaveRequest::Bytes(number, request)
     }
 
     /// Returns whether the mount of `path`, the draft's path, refers to another store location.
@@ -280,7 +274,7 @@ impl Draft {
                 self.advance_upload(number, u64::MAX);
                 written
             }
-            SaveRequest::Metadata(request) => filesystem.copy(writer, request).await,
+            SaveRequest::Metadata(request) => Ok(filesystem.copy(writer, request).await?.copy),
         }
     }
 

@@ -89,7 +89,7 @@ impl Vfs {
         let recovery = recovery.transpose()?;
         let copied = recovery.iter().flat_map(Recovery::copied_renames);
         *self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner) =
-            copied.map(|rename| self.rename_locks.begin(rename, Intent::Read)).collect();
+            copied.map(|(_, rename)| self.rename_locks.begin(rename, Intent::Read)).collect();
         for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
             if draft.has_no_writer() {
                 runtime.spawn(Arc::clone(self).finalize(draft));

@@ -20,7 +20,7 @@ use std::{
     },
 };
 
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, Version};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 
 /// `FUSE_UNIQUE_RESEND` in the kernel's `linux/fuse.h`.
@@ -69,6 +69,8 @@ struct PendingRequest {
     slot: Slot,
     /// The inode that the change applies to, or zero; `None` if no change has begun.
     subject: Option<u64>,
+    /// The version that a rename has copied or replaced, and may remove from the old name.
+    moved: Option<Version>,
     /// Whether a previous process began the change.
     is_repeat: bool,
     /// Whether the record is inherited, and the kernel has not resent the request.
@@ -82,9 +84,12 @@ impl PendingRequests {
 
     pub(crate) fn restore(&self, records: Vec<Record>) -> Result<()> {
         for record in records {
-            let subject: Option<u64> = record.read()?;
+            let (subject, moved) = record.read_with(|input| {
+                let subject = Option::<u64>::decode(input)?;
+                Some((subject, if input.is_empty() { None } else { Some(Version::decode(input)?) }))
+            })?;
             let (slot, is_repeat) = (record.slot, subject.is_some());
-            let request = PendingRequest { slot, subject, is_repeat, is_unclaimed: true };
+            let request = PendingRequest { slot, subject, moved, is_repeat, is_unclaimed: true };
             self.lock().insert(record.key, request);
         }
         Ok(())
@@ -109,6 +114,19 @@ impl PendingRequests {
     pub(crate) fn repeated(&self, id: RequestId) -> Option<u64> {
         let pending = id.is_resent().then(|| self.lock())?;
         pending.get(&id.number()).filter(|request| request.is_repeat)?.subject
+    }
+
+    /// Journals the version that the rename `id` may remove, before the file takes its new name.
+    pub(crate) fn record_moved(&self, id: RequestId, version: Option<Version>) {
+        if let Some(request) = self.lock().get_mut(&id.number()) {
+            request.moved = version;
+            self.write(id, request);
+        }
+    }
+
+    /// Returns the version that was journaled for the rename `id`.
+    pub(crate) fn moved(&self, id: RequestId) -> Option<Version> {
+        self.lock().get(&id.number())?.moved.clone()
     }
 
     /// Removes the record of a request that has been answered.
@@ -165,7 +183,10 @@ impl PendingRequests {
 
     fn write(&self, id: RequestId, request: &mut PendingRequest) {
         let (name, counter) = ((RecordKind::Request, id.number()), request.slot.counter());
-        request.slot = self.journal.put(name, counter, |out| request.subject.encode(out));
+        request.slot = self.journal.put(name, counter, |out| {
+            request.subject.encode(out);
+            request.moved.iter().for_each(|version| version.encode(out));
+        });
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, PendingRequest>> {
@@ -226,6 +247,21 @@ mod tests {
         first.hand_over();
         first.end(FIRST);
         assert_eq!(successor(&first).repeated(AGAIN), Some(6), "the reply was discarded");
+    }
+
+    #[test]
+    fn the_moved_version_follows_the_record_that_earlier_releases_wrote() {
+        let first = first_process();
+        let encoded = |out: &mut Vec<u8>| out.extend([1, 5]);
+        let _slot = first.journal.put((RecordKind::Request, FIRST.number()), 0, encoded);
+        let second = successor(&first);
+        assert_eq!((second.repeated(AGAIN), second.moved(AGAIN)), (Some(5), None));
+        second.record_moved(AGAIN, Some(Version::new("v1")));
+        let third = successor(&second);
+        assert_eq!(
+            (third.repeated(AGAIN), third.moved(AGAIN)),
+            (Some(5), Some(Version::new("v1")))
+        );
     }
 
     #[test]

@@ -1,247 +1,250 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copying and moving files between any two mounts.
+//! The one copy of a file, within a mount or between any two.
+//!
+//! The store makes the copy if its credentials reach both files, it can copy at all, and it
+//! enforces the precondition as well as on an upload. Otherwise the bytes are streamed through this
+//! node. [`Filesystem::copy_by`] makes that choice for every route. Jobs and the S3 front end give
+//! it their own requests, because a job resumes large uploads and an S3 client's headers are
+//! forwarded.
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
 use larder_core::{
-    Attribute, Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, MountName, Path,
-    Result, RetryPolicy, StoreKind, TransferProgress,
+    Attribute, Attributes, Error, ErrorKind, FileStatus, MountName, Path, Result, RetryPolicy,
+    StoreKind, TransferProgress,
     attribute::{Carried, Distance, Lookups, Route, StoreFamily},
 };
 use larder_protocol::wire::{
-    message::{ListRequest, ListStart, StatRequest},
-    write::{CopyRequest, WriteRequest},
+    message::{CacheOutcome, StatRequest},
+    write::{CopyRequest, Precondition, Receipt, WriteRequest},
 };
+use quick_cache::sync::Cache;
 
 use super::Filesystem;
-use crate::{Caller, Grant, access::with_copy_source, read::ReadOptions};
+use crate::{Grant, access::with_copy_source, read::ReadOptions};
 
-/// The coarsest resolution of a store's modification times. Writes this far apart get different
-/// times.
-const MTIME_RESOLUTION: Duration = Duration::from_secs(1);
+/// How often the copy of a file's current version begins, if the file keeps changing.
+const ATTEMPTS_MAX: u32 = 3;
+/// How long copies between two mounts are streamed after their store has refused one.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(60);
+/// Maximum number of such pairs of mounts that are remembered.
+const REFUSALS_MAX: usize = 256;
+
+/// When the credentials of a destination mount were last unable to read a source mount.
+#[derive(Debug)]
+pub(super) struct Refusals(Cache<(MountName, MountName), Duration>);
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Self(Cache::new(REFUSALS_MAX))
+    }
+}
 
 impl Filesystem {
-    /// Moves a file by copying it and then removing the source, if it is unchanged. Returns the
-    /// copy, and the attributes that it could not keep.
+    /// Copies one version of a file, and returns the receipt that a move needs.
     ///
     /// # Errors
-    /// `Invalid` if both paths name the same file; `Stale` if the source was modified during the
-    /// copy, in which case it is kept. Otherwise as [`Filesystem::copy_to`].
-    pub async fn move_to(
-        self: &Arc<Self>,
-        grant: &Grant,
-        from: Path,
-        to: Path,
-    ) -> Result<(FileStatus, Vec<Attribute>)> {
-        if self.mounts.file_id(&from)? == self.mounts.file_id(&to)? {
-            return Err(Error::invalid(format!("{from} and {to} are the same file")));
-        }
-        let now = StatRequest { now: true, ..StatRequest::new(from.clone()) };
-        let before = self.stat(grant, now.clone()).await?.status;
-        // Two mounts may point to the same store through different addresses, so source and target
-        // may be the same file, which must not be removed. A copy onto itself keeps the version, so
-        // detect that case by also comparing the modification time.
-        let fingerprint =
-            |status: &FileStatus| (status.version.clone(), status.modified.0.div_euclid(1_000));
-        let stat_target = StatRequest { now: true, ..StatRequest::new(to.clone()) };
-        let may_be_same_file = from.mount != to.mount
-            && self
-                .stat(grant, stat_target)
-                .await
-                .is_ok_and(|it| fingerprint(&it.status) == fingerprint(&before));
-        if may_be_same_file {
-            self.clock().sleep(MTIME_RESOLUTION).await;
-        }
-        let copied = self.copy_reporting(grant, from.clone(), to.clone()).await?;
-        let after = self.stat(grant, now).await?.status;
-        let written = |it: &FileStatus| {
-            let attributes = it.attributes.clone()?.writable();
-            Some(Attributes { missing: MissingAttributes::Nothing, ..attributes })
-        };
-        if after.version != before.version
-            || written(&after).zip(written(&before)).is_some_and(|(after, before)| after != before)
-            || (may_be_same_file && fingerprint(&after) != fingerprint(&before))
-        {
-            return Err(Error::stale(format!(
-                "{from} was modified while being copied to {to}; the source was not removed"
-            )));
-        }
-        if self.is_listed(grant, &to).await? == Some(false) {
-            return Err(Error::unsupported(format!(
-                "the store accepted {to} but does not list it under that name, so {from} was not \
-                 removed; choose another name"
-            )));
-        }
-        self.remove(grant, from).await?;
-        Ok(copied)
-    }
-
-    /// Returns whether the store currently lists a file under exactly this name, or `None` if it
-    /// refuses to list. Some stores accept a key and then hide or rewrite it.
-    ///
-    /// # Errors
-    /// Any other error from the store.
-    pub async fn is_listed(&self, caller: &Caller, path: &Path) -> Result<Option<bool>> {
-        // Skip the check for a local directory: it never alters names, and listing it would read
-        // every entry.
-        if self.kind(&path.mount) == StoreKind::Directory {
-            return Ok(Some(true));
-        }
-        let key = path.key.as_str();
-        let Some(page) = self.first_keys(caller, &path.mount, key).await? else { return Ok(None) };
-        if !page.contains(&path.key) {
-            return Ok(Some(false));
-        }
-        // If an object `a` exists, MinIO omits the keys under `a/` (except the directory marker)
-        // from a listing of `a/`, although a longer prefix finds them. So check each parent of the
-        // key that is also an object.
-        for (slash, _) in key.match_indices('/').filter(|(slash, _)| *slash > 0) {
-            let above = Path::new(path.mount.clone(), Key::new(&key[..slash])?);
-            if self.bulk_stat(caller, above).await.is_ok() {
-                let below = self.first_keys(caller, &path.mount, &key[..=slash]).await?;
-                let is_evidence = |it: &Key| it.as_str().len() > slash + 1 || *it == path.key;
-                if below.is_some_and(|keys| !keys.iter().any(is_evidence)) {
-                    return Ok(Some(false));
+    /// As [`Filesystem::read`] and [`Filesystem::write`]; `Stale` if the source has changed;
+    /// `Unsupported` if the copy would lose protection.
+    pub fn copy<'a>(
+        self: &'a Arc<Self>,
+        grant: &'a Grant,
+        request: CopyRequest,
+    ) -> BoxFuture<'a, Result<Receipt>> {
+        let may_repeat =
+            request.source.is_none() && !matches!(request.only_if, Some(Precondition::Matches(_)));
+        async move {
+            for _ in (1..ATTEMPTS_MAX).filter(|_| may_repeat) {
+                match self.copy_once(grant, request.clone()).await {
+                    Err(error) if error.kind() == ErrorKind::Stale => {}
+                    copied => return copied,
                 }
             }
+            self.copy_once(grant, request).await
         }
-        Ok(Some(true))
+        .boxed()
     }
 
-    /// Fetches the first keys with a prefix from the store; `None` if it refuses to list.
-    async fn first_keys(
-        &self,
-        caller: &Caller,
-        mount: &MountName,
-        prefix: &str,
-    ) -> Result<Option<Vec<Key>>> {
-        // Request more than one key: MinIO serves a one-key listing by direct lookup, which also
-        // finds keys that normal listings omit.
-        let request = ListRequest {
-            mount: mount.clone(),
-            prefix: prefix.to_owned(),
-            delimiter: None,
-            start: ListStart::Beginning,
-            max: 2,
-            current: false,
-            now: true,
-        };
-        match self.list(caller, request).await {
-            Ok(reply) => Ok(Some(reply.page.entries.iter().map(|it| it.key.clone()).collect())),
-            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Copies a file with its attributes. The copy is server-side within a mount. Between mounts,
-    /// or if the store rejects the copy, the bytes are streamed through this process.
+    /// Copies a file, or the given version of it, as `cp -p` would.
     ///
     /// # Errors
-    /// As [`Filesystem::read`] and [`Filesystem::write`]; `Unsupported` if the copy would lose
-    /// protection.
-    pub async fn copy_to(
+    /// As [`Filesystem::copy`].
+    pub async fn copy_file(
         self: &Arc<Self>,
         grant: &Grant,
-        from: Path,
+        (from, source): (Path, Option<FileStatus>),
         to: Path,
-    ) -> Result<FileStatus> {
-        Ok(self.copy_reporting(grant, from, to).await?.0)
-    }
-
-    /// Like [`Filesystem::copy_to`], and also returns the attributes that the copy could not keep.
-    ///
-    /// # Errors
-    /// As [`Filesystem::copy_to`].
-    pub async fn copy_reporting(
-        self: &Arc<Self>,
-        grant: &Grant,
-        from: Path,
-        to: Path,
-    ) -> Result<(FileStatus, Vec<Attribute>)> {
-        let mut request = CopyRequest::new(from.clone(), to.key.clone());
-        if from.mount != to.mount {
-            return Box::pin(self.copy_through(grant, to.mount, request)).await;
-        }
-        if self.kind(&to.mount) != StoreKind::Directory
-            || from == to
-            || from.key.as_str().ends_with('/')
-        {
-            return Ok((self.copy_as(grant, to.mount, request).await?, Vec::new()));
+    ) -> Result<Receipt> {
+        let mut request = CopyRequest { source, ..CopyRequest::new(from.clone(), to.clone()) };
+        let is_local = from.mount == to.mount && self.kind(&to.mount) == StoreKind::Directory;
+        if !is_local || from == to || from.key.as_str().ends_with('/') {
+            return self.copy(grant, request).await;
         }
         // A file that the copy replaces would otherwise pass on its own owner.
         let own = self.look_up_attributes(grant, from.clone(), None, Lookups::default()).await?;
         let carried = self.carry(&self.route(&from, &to)?, &to, own).await?;
         request.attributes = Some(carried.attributes.clone());
-        let copy = self.copy(grant, request).await?;
-        Ok((copy, self.check_copy(grant, &to, carried).await?))
+        let receipt = self.copy(grant, request).await?;
+        Ok(Receipt { dropped: self.check_copy(grant, &to, carried).await?, ..receipt })
     }
 
-    /// Copies a file to a key in `mount`, with the attributes and preconditions of `request`.
+    /// Runs `at_server` if the store can make this copy, and `streamed` if it can't or refuses.
     ///
     /// # Errors
-    /// As [`Filesystem::copy_to`], or a failed precondition.
-    pub async fn copy_as(
-        self: &Arc<Self>,
+    /// That of the last one that ran.
+    pub async fn copy_by<T>(
+        &self,
         grant: &Grant,
-        mount: MountName,
-        request: CopyRequest,
-    ) -> Result<FileStatus> {
-        if request.from.mount == mount {
-            match self.copy(grant, request.clone()).await {
-                Err(error) if error.kind() == ErrorKind::Invalid => {}
-                copied => return copied,
-            }
+        request: &CopyRequest,
+        at_server: BoxFuture<'_, Result<T>>,
+        streamed: BoxFuture<'_, Result<T>>,
+    ) -> Result<T> {
+        let CopyRequest { from, to, .. } = request;
+        if !self.may_copy_at_server(request).await? {
+            return streamed.await;
         }
-        Ok(Box::pin(self.copy_through(grant, mount, request)).await?.0)
+        let error = match at_server.await {
+            Err(error) => error,
+            copied => return copied,
+        };
+        match error.kind() {
+            // New attributes justify an upload only if the store has no other way.
+            ErrorKind::Unsupported if from != to || !to.key.as_str().ends_with('/') => {
+                return streamed.await;
+            }
+            _ if from == to => return Err(error),
+            ErrorKind::Invalid => return streamed.await,
+            ErrorKind::Denied => {}
+            // A store may hide another account's bucket. But the cache may still have a source that
+            // is really gone.
+            ErrorKind::NotFound => drop(self.bulk_stat(grant, from.clone()).await?),
+            _ => return Err(error),
+        }
+        let copied = streamed.await?;
+        if from.mount != to.mount {
+            self.refusals.0.insert((from.mount.clone(), to.mount.clone()), self.clock.elapsed());
+        }
+        Ok(copied)
     }
 
-    /// Streams a file through this process. Returns the copy and the attributes that it lacks.
-    async fn copy_through(
+    async fn may_copy_at_server(&self, request: &CopyRequest) -> Result<bool> {
+        let refused = self.refusals.0.get(&(request.from.mount.clone(), request.to.mount.clone()));
+        let is_refused = refused.is_some_and(|at| self.clock.elapsed() < at + REFUSAL_LIFETIME);
+        Ok(!is_refused && self.worker.writes.can_copy(request).await?)
+    }
+
+    /// Fetches a file's metadata from its store, and its first bytes too if a read will follow.
+    pub(super) async fn current_status(
+        &self,
+        grant: &Grant,
+        path: &Path,
+        expects_read: bool,
+    ) -> Result<FileStatus> {
+        let request = StatRequest::with_attributes(path.clone());
+        let reply = self.stat(grant, StatRequest { now: true, expects_read, ..request }).await?;
+        match reply.outcome {
+            CacheOutcome::StaleIfError => {
+                Err(Error::unavailable(format!("cannot copy {path}: its store is unreachable")))
+            }
+            _ => Ok(reply.status),
+        }
+    }
+
+    async fn copy_once(
         self: &Arc<Self>,
         grant: &Grant,
-        mount: MountName,
-        request: CopyRequest,
-    ) -> Result<(FileStatus, Vec<Attribute>)> {
-        let CopyRequest { from, to, attributes, only_if, source: pinned } = request;
-        let (to, mut backoff) = (Path::new(mount, to), RetryPolicy::THROTTLED_WRITE.backoff());
-        let route = self.route(&from, &to)?;
-        let source = match &pinned {
-            Some(status) => status.clone(),
-            None => {
-                self.stat(grant, StatRequest { now: true, ..StatRequest::new(from.clone()) })
-                    .await?
-                    .status
+        mut request: CopyRequest,
+    ) -> Result<Receipt> {
+        let source = match &request.source {
+            Some(source) if source.attributes.is_some() => source.clone(),
+            None => self.current_status(grant, &request.from, false).await?,
+            Some(listed) => {
+                let is_read = self.kind(&request.from.mount) == StoreKind::Objects
+                    && !self.may_copy_at_server(&request).await?;
+                let now = self.current_status(grant, &request.from, is_read).await?;
+                if listed.version.is_known() && now.version != listed.version {
+                    return Err(Error::stale(format!("{} has changed", request.from)));
+                }
+                now
             }
         };
-        let tags = source.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
-        let lookups =
-            Lookups { tags: tags && route.keeps(Attribute::Tags), acl: true, is_bulk: false };
-        let found = self.look_up_attributes(grant, from.clone(), Some(&source), lookups).await?;
-        let options = ReadOptions { attributes: true, pinned, ..ReadOptions::default() };
+        request.source = Some(source.clone());
+        let at_server = self.copy_at_server(grant, &request, &source).boxed();
+        let streamed = self.stream_copy(grant, &request, &source).boxed();
+        let (copy, dropped) = self.copy_by(grant, &request, at_server, streamed).await?;
+        Ok(Receipt { source, copy, dropped })
+    }
+
+    /// Returns the copy and the attributes that it lacks.
+    async fn copy_at_server(
+        &self,
+        grant: &Grant,
+        request: &CopyRequest,
+        source: &FileStatus,
+    ) -> Result<(FileStatus, Vec<Attribute>)> {
+        if request.from.mount == request.to.mount {
+            return Ok((self.writer.copy(grant, request.clone()).await?, Vec::new()));
+        }
+        let carried = self.plan(grant, request, source).await?;
+        let attributes = Some(carried.attributes.clone());
+        let copy = self.writer.copy(grant, CopyRequest { attributes, ..request.clone() }).await?;
+        Ok((copy, self.check_copy(grant, &request.to, carried).await?))
+    }
+
+    /// Returns the copy and the attributes that it lacks.
+    async fn stream_copy(
+        &self,
+        grant: &Grant,
+        request: &CopyRequest,
+        source: &FileStatus,
+    ) -> Result<(FileStatus, Vec<Attribute>)> {
+        let CopyRequest { from, to, only_if, .. } = request;
+        let carried = self.plan(grant, request, source).await?;
+        // A copy onto itself must not bring back content that another writer has replaced.
+        let same = (from == to).then(|| Precondition::Matches(source.version.clone()));
+        let options = ReadOptions { pinned: Some(source.clone()), ..ReadOptions::default() };
+        let mut backoff = RetryPolicy::THROTTLED_WRITE.backoff();
         loop {
-            let source_stream = self.read(grant, &from, options.clone()).await?;
-            // A stat shows more than a read, such as an Azure blob's tier.
-            let read = &source_stream.head.status;
-            let is_known = source.version == read.version && source.attributes.is_some();
-            let FileStatus { length, attributes: own, .. } =
-                if is_known { &source } else { read }.clone();
-            let mut attributes = attributes.clone().unwrap_or_else(|| *own.unwrap_or_default());
-            attributes.absorb(&found);
-            let carried = self.carry(&route, &to, attributes).await?;
-            let record = TransferProgress::current().chunk_recorder(0);
-            let body = source_stream.into_stream().inspect_ok(record).boxed();
-            let (path, only_if) = (to.clone(), only_if.clone());
-            let attributes = carried.attributes.clone();
-            let request = WriteRequest { path, length, body, attributes, only_if, is_bulk: false };
-            match with_copy_source(from.to_string(), self.write(grant, request)).await {
+            let bytes = self.read(grant, from, options.clone()).await?.into_stream();
+            let write = WriteRequest {
+                path: to.clone(),
+                length: source.length,
+                body: bytes.inspect_ok(TransferProgress::current().chunk_recorder(0)).boxed(),
+                attributes: carried.attributes.clone(),
+                only_if: only_if.clone().or(same.clone()),
+                is_bulk: false,
+            };
+            match with_copy_source(from.to_string(), self.write(grant, write)).await {
                 Err(error) if backoff.wait(&error, self.clock()).await => {}
-                Err(error) => return Err(route.explain(&carried, error)),
-                Ok(copy) => return Ok((copy, self.check_copy(grant, &to, carried).await?)),
+                Err(error) => return Err(self.route(from, to)?.explain(&carried, error)),
+                Ok(copy) => return Ok((copy, self.check_copy(grant, to, carried).await?)),
             }
         }
+    }
+
+    /// Returns the attributes of a copy, with those that a store keeps by itself within a mount.
+    async fn plan(
+        &self,
+        grant: &Grant,
+        request: &CopyRequest,
+        source: &FileStatus,
+    ) -> Result<Carried> {
+        let CopyRequest { from, to, attributes, .. } = request;
+        if let Some(attributes) = attributes.as_ref().filter(|_| from.mount != to.mount) {
+            return Ok(Carried::whole(attributes.clone()));
+        }
+        let (route, own) = (self.route(from, to)?, source.attributes.as_deref());
+        let mut attributes = attributes.as_ref().or(own).cloned().unwrap_or_default();
+        let lookups = Lookups { acl: true, ..Lookups::default() };
+        attributes
+            .absorb(&self.look_up_attributes(grant, from.clone(), Some(source), lookups).await?);
+        let has_tags = own.into_iter().chain([&attributes]).any(|it| it.has(Attribute::Tags));
+        if has_tags && route.keeps(Attribute::Tags) {
+            let lookups = Lookups { tags: true, ..Lookups::default() };
+            attributes.absorb(&self.look_up_attributes(grant, from.clone(), None, lookups).await?);
+        }
+        self.carry(&route, to, attributes).await
     }
 
     fn route(&self, from: &Path, to: &Path) -> Result<Route> {

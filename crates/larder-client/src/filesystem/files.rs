@@ -9,7 +9,7 @@ use larder_protocol::wire::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
     },
     service::ChangeListener,
-    write::{CopyRequest, Removal, WriteRequest},
+    write::{Removal, WriteRequest},
 };
 
 use super::Filesystem;
@@ -311,19 +311,7 @@ impl Filesystem {
     /// # Errors
     /// As [`Filesystem::write`].
     pub fn remove(&self, grant: &Grant, path: Path) -> impl Future<Output = Result<()>> {
-        self.writer.remove(grant, path, Removal::Foreground)
-    }
-
-    /// Copies a file server-side within its mount.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`].
-    pub fn copy(
-        &self,
-        grant: &Grant,
-        request: CopyRequest,
-    ) -> impl Future<Output = Result<FileStatus>> {
-        self.writer.copy(grant, request)
+        self.writer.remove(grant, path, Removal::default())
     }
 
     /// Returns the writer, for multipart uploads, forwarded requests, links, buckets and jobs.

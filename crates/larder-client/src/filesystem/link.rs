@@ -9,10 +9,12 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
-use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, Path, Result, RetryPolicy};
+use larder_core::{
+    Attributes, Error, ErrorKind, FileStatus, Key, Path, RemovalCondition, Result, RetryPolicy,
+};
 use larder_protocol::wire::{
     message::{CacheOutcome, ListRequest, StatRequest},
-    write::{AtomicCreate, ByteStream, CopyRequest, Precondition, WriteRequest},
+    write::{AtomicCreate, ByteStream, CopyRequest, Precondition, Removal, WriteRequest},
 };
 
 use super::Filesystem;
@@ -143,7 +145,14 @@ impl Filesystem {
     pub fn remove_placeholder<'a>(&'a self, path: &'a Path, id: u64) -> BoxFuture<'a, Result<()>> {
         let attempt = move || async move {
             match self.find_own(path, id).await? {
-                Some(_) => self.remove(&Grant::internal(), path.clone()).await,
+                Some(own) => {
+                    let (grant, own) = (Grant::internal(), RemovalCondition::JustSeen(own.version));
+                    let removal = Removal { only_if: own, is_bulk: false };
+                    match self.writer.remove(&grant, path.clone(), removal).await {
+                        Err(error) if error.kind() == ErrorKind::Stale => Ok(()),
+                        removed => removed,
+                    }
+                }
                 None => Ok(()),
             }
         };
@@ -172,22 +181,18 @@ impl Filesystem {
     ) -> Result<FileStatus> {
         // The store enforces the precondition, so no request has to check it first.
         let only_if = Precondition::Unique;
-        if let (LinkContent::Stored(source), AtomicCreate::UploadOrCopy) =
-            (&request.content, method)
-        {
-            let copy = CopyRequest {
-                attributes: Some(request.attributes_with_id()),
-                only_if: Some(only_if.clone()),
-                source: Some(source.clone()),
-                ..CopyRequest::new(request.from.clone(), request.to.clone())
-            };
-            match self.copy(grant, copy).await {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported) => {}
-                copied => return self.or_own(&request.target(), request.id, copied).await,
+        let sent = match (&request.content, method) {
+            (LinkContent::Stored(source), AtomicCreate::UploadOrCopy) => {
+                let copy = CopyRequest {
+                    attributes: Some(request.attributes_with_id()),
+                    only_if: Some(only_if),
+                    source: Some(source.clone()),
+                    ..CopyRequest::new(request.from.clone(), request.target())
+                };
+                self.copy(grant, copy).await.map(|receipt| receipt.copy)
             }
-        }
-        let sent = self.upload_link(grant, request, only_if).await;
+            _ => self.upload_link(grant, request, only_if).await,
+        };
         self.or_own(&request.target(), request.id, sent).await
     }
 
@@ -209,7 +214,7 @@ impl Filesystem {
             length: request.content.length(),
             body,
             attributes: request.attributes_with_id(),
-            // Only a bulk write has the store enforce a version, because its caller can retry it.
+            // Nothing reads these versions before the next one replaces them.
             is_bulk: matches!(only_if, Precondition::Matches(_)),
             only_if: Some(only_if),
         };

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The crate's entry point. [`Filesystem`] wires up the components and delegates each call to one
 //! of them. Some calls go directly to the worker once they are authorized. The methods are grouped
-//! into `access`, `files`, `batch`, `copy`, `link`, `bulk` and `node`.
+//! into `access`, `files`, `batch`, `copy`, `moves`, `link`, `bulk` and `node`.
 
 mod access;
 mod attributes;
@@ -10,6 +10,7 @@ mod bulk;
 mod copy;
 mod files;
 mod link;
+mod moves;
 mod node;
 
 use std::sync::{Arc, Weak};
@@ -81,6 +82,7 @@ pub struct Filesystem {
     models: Arc<OpenModels>,
     local: Arc<LocalFiles>,
     writer: Arc<Writer>,
+    refusals: copy::Refusals,
 }
 
 impl Filesystem {
@@ -120,6 +122,7 @@ impl Filesystem {
             models,
             local: LocalFiles::new(&resources, FileCompleter::new(&prefetcher)),
             writer: Writer::new(&resources, &authorizer, &transfers),
+            refusals: copy::Refusals::default(),
             authorizer,
             delegated,
             tree,

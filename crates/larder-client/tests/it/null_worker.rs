@@ -17,6 +17,7 @@ use larder_protocol::wire::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, LoadReply,
         LoadRequest, OmittedReport, StatRequest, WorkerReport,
     },
+    move_lock::{MoveGuard, MoveKind},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
@@ -24,8 +25,8 @@ use larder_protocol::wire::{
     },
     table::PinnedTables,
     write::{
-        AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply,
-        ForwardRequest, OpenUpload, Removal, UploadRequest, WriteRequest,
+        AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
+        OpenUpload, Removal, UploadRequest, WriteRequest,
     },
 };
 
@@ -88,10 +89,13 @@ implement!(WriteService [
     begin_upload(Path, Attributes) -> Box<dyn OpenUpload>;
     remove(Path, Removal) -> ();
     copy(CopyRequest) -> FileStatus;
-    bulk_copy(BulkCopy) -> FileStatus;
     entry_operation(Path, EntryOperation) -> Vec<SymlinkEntry>;
     forward(ForwardRequest) -> ForwardReply;
 ] {
+    async fn can_copy(&self, _: &CopyRequest) -> Result<bool> { Ok(false) }
+    async fn lock_move(&self, _: MoveKind, _: &Path, _: &Path) -> Result<MoveGuard> {
+        unsupported()
+    }
     async fn atomic_create(&self, _: &Path, _: u64) -> Result<AtomicCreate> { unsupported() }
 });
 

@@ -233,6 +233,12 @@ impl Route {
 }
 
 impl Carried {
+    /// Returns the attributes of a copy that gets exactly `attributes`, and has lost none.
+    #[must_use]
+    pub fn whole(attributes: Attributes) -> Self {
+        Self { attributes, ..Self::default() }
+    }
+
     /// Returns the store-specific attributes that `copy` should have and lacks.
     #[must_use]
     pub fn missing_in(&self, copy: &Attributes) -> Vec<Attribute> {

@@ -13,7 +13,10 @@ use axum::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_LENGTH;
-use larder_client::{Grant, write::WriteRequest};
+use larder_client::{
+    Grant,
+    write::{Receipt, WriteRequest},
+};
 use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
 
@@ -88,7 +91,8 @@ async fn rename(
     let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
     let grant = Grant::deferred(call.caller);
     let transfer = call.context.filesystem.move_to(&grant, from, to.clone());
-    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
+    let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;
+    Ok(Json((copy, dropped).into()))
 }
 
 async fn copy(
@@ -98,6 +102,7 @@ async fn copy(
 ) -> JsonReply<CopyResponse> {
     let (from, to): (Path, Path) = (body.from.parse()?, body.to.parse()?);
     let grant = Grant::deferred(call.caller);
-    let transfer = call.context.filesystem.copy_reporting(&grant, from, to.clone());
-    Ok(Json(transfers.run(&to, Box::pin(transfer)).await?.into()))
+    let transfer = call.context.filesystem.copy_file(&grant, (from, None), to.clone());
+    let Receipt { copy, dropped, .. } = transfers.run(&to, Box::pin(transfer)).await?;
+    Ok(Json((copy, dropped).into()))
 }

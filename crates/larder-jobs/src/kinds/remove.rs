@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use larder_async_trait::async_trait;
-use larder_core::{FileStatus, Result};
+use larder_core::{FileStatus, RemovalCondition, Result};
 use larder_protocol::wire::job::JobCounters;
 
 use crate::{
@@ -80,18 +80,18 @@ impl FileWork for Remover {
 impl Remover {
     async fn remove(&self, listed: &Entry) -> Result<JobCounters> {
         let (key, done) = (&listed.key, count_processed(listed.status.length));
-        let (mut file, mut version) = (listed.clone(), None);
+        let (mut file, mut only_if) = (listed.clone(), RemovalCondition::None);
         if self.task.filters_by_metadata() {
             let Some(now) = self.task.from.stat(key).await? else { return Ok(done) };
             if !self.task.includes(&now) {
                 return Ok(JobCounters { excluded_files: 1, ..JobCounters::default() });
             }
-            (version, file) = (Some(now.status.version.clone()), now);
+            (only_if, file) = (RemovalCondition::JustSeen(now.status.version.clone()), now);
         }
         if !listed.is_marker() && self.is_newer_than_job(&file.status) {
             return Err(concurrent_write_error(&self.task.from, key));
         }
-        self.task.from.remove(&file, version).await?;
+        self.task.from.remove(&file, only_if).await?;
         self.task.remove_emptied(&self.task.from, key, KeptDirectories::None).await;
         Ok(done)
     }

@@ -10,11 +10,11 @@ use futures::StreamExt;
 use larder_client::{
     Filesystem, Grant, MountRecord,
     message::StatRequest,
-    write::{FetchReply, FetchRequest, Precondition, WriteRequest},
+    write::{FetchReply, FetchRequest, Precondition, Removal, WriteRequest},
 };
 use larder_core::{
-    Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, MountName, Path, RangeSpec, Result,
-    StoreKind, UnixMillis, Version, tree::Symlinks,
+    Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, MountName, Path, RangeSpec,
+    RemovalCondition, Result, StoreKind, UnixMillis, Version, tree::Symlinks,
 };
 use larder_ufs::{
     Condition, Fingerprint, NewFile, ReadOutcome, WritePrecondition,
@@ -199,8 +199,7 @@ impl Location {
     pub(crate) fn uri(&self) -> String {
         match self {
             Self::Mount { filesystem, directory, .. } => {
-                let uri =
-                    |record| MountRecord { endpoint: None, ..record }.file_uri(&directory.key);
+                let uri = |record: MountRecord| record.store_uri(&directory.key);
                 filesystem.mount(&directory.mount).map_or_else(|_| directory.to_string(), uri)
             }
             Self::Local { prefix, .. } => format!("{FILE}/{prefix}"),
@@ -321,9 +320,8 @@ impl Location {
         })
     }
 
-    /// Removes a file or link. With `version`, removes only that version if the store supports
-    /// conditional deletes.
-    pub(crate) async fn remove(&self, file: &Entry, version: Option<Version>) -> Result<()> {
+    /// Removes a file or link.
+    pub(crate) async fn remove(&self, file: &Entry, only_if: RemovalCondition) -> Result<()> {
         match self.inspect(&file.key).await {
             LocalEntryKind::LinkAbove(link) => Err(Error::denied(format!(
                 "refusing to remove files behind the symbolic link {}; remove the link, or \
@@ -331,24 +329,34 @@ impl Location {
                 self.name(&link)
             ))),
             LocalEntryKind::Link => Box::pin(self.remove_link(&file.key)).await,
-            _ => self.delete(&file.key, version).await,
+            // The job's own removals change these versions, so the caller's check must do.
+            _ if self.is_directory()
+                && (file.is_marker() || self.view().hard_links.contains(&file.status)) =>
+            {
+                self.delete(&file.key, RemovalCondition::None).await
+            }
+            _ => self.delete(&file.key, only_if).await,
         }
     }
 
     /// Deletes a key in the store.
-    pub(crate) async fn delete(&self, key: &str, version: Option<Version>) -> Result<()> {
-        match self {
+    pub(crate) async fn delete(&self, key: &str, only_if: RemovalCondition) -> Result<()> {
+        let removed = match self {
             Self::Mount { filesystem, caller, .. } => {
-                filesystem.writer().bulk_remove(caller, self.path(key)?, version).await
+                let removal = Removal { only_if, is_bulk: true };
+                filesystem.writer().remove(caller, self.path(key)?, removal).await
             }
-            Self::Local { store, .. } => bulk(store).delete(&self.store_key(key)?).await,
-        }
+            Self::Local { store, .. } => {
+                store.remove(&self.store_key(key)?, &only_if, Urgency::Bulk).await
+            }
+        };
+        removed.map_err(|error| if error.kind() == ErrorKind::Stale { modified() } else { error })
     }
 
     /// Removes a listed file. Fails with `Stale` if it was modified since.
     pub(crate) async fn remove_unchanged(&self, listed: &Entry) -> Result<()> {
         let Some(now) = self.stat_unchanged(listed).await? else { return Ok(()) };
-        self.remove(&now, Some(now.status.version.clone())).await
+        self.remove(&now, RemovalCondition::JustSeen(now.status.version.clone())).await
     }
 
     /// Stats a listed file that is about to be removed. Fails with `Stale` if it was modified.
@@ -357,7 +365,7 @@ impl Location {
         // Skip the modification check for directories, because the job's own removals change them.
         let is_directory = listed.is_marker() && self.is_directory();
         if !is_directory && !self.is_unchanged(&listed.status, &now.status) {
-            return Err(Error::stale("file was modified during the job and was not removed"));
+            return Err(modified());
         }
         Ok(Some(now))
     }
@@ -401,6 +409,10 @@ impl Location {
     pub(crate) fn path(&self, key: &str) -> Result<Path> {
         self.name(key).parse()
     }
+}
+
+fn modified() -> Error {
+    Error::stale("file was modified during the job and was not removed")
 }
 
 /// Returns whether two versions of a local file differ at most in their ctime.

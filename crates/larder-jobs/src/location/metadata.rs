@@ -79,8 +79,8 @@ impl Location {
             Self::Mount { filesystem, caller, .. } => {
                 let (attributes, only_if) =
                     (Some(attributes), Some(Precondition::Matches(version)));
-                let copy = CopyRequest::new(self.path(key)?, at_store);
-                filesystem.copy(caller, CopyRequest { attributes, only_if, ..copy }).await
+                let copy = CopyRequest::new(self.path(key)?, self.path(key)?);
+                Ok(filesystem.copy(caller, CopyRequest { attributes, only_if, ..copy }).await?.copy)
             }
             Self::Local { store, .. } => {
                 let over = WritePrecondition::IfVersion(&version);

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Detects locations that contain each other, or a snapshot folder, by their resolved names.
 
-use larder_client::MountRecord;
 use larder_core::{Error, Path, Result, StoreKind, path::snapshot_folder};
 
 use crate::{
@@ -59,7 +58,7 @@ pub(crate) async fn canonical_location(
         let apart = (record.kind == StoreKind::Snapshot).then(|| record.name.to_string());
         let endpoint =
             apart.or_else(|| Some(record.endpoint.as_ref()?.trim_end_matches('/').to_lowercase()));
-        (endpoint, MountRecord { endpoint: None, ..record }.file_uri(&path.key))
+        (endpoint, record.store_uri(&path.key))
     };
     let Some(directory) = uri.strip_prefix(FILE) else { return Ok((endpoint, uri)) };
     let directory = canonicalize_existing(directory.as_ref()).await;

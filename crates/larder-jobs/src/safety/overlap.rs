@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, future::try_join_all, stream};
 use larder_client::{message::ListStart, write::FetchReply};
-use larder_core::{Clock, Error, FileStatus, Result, StoreKind, Version, fence};
+use larder_core::{Clock, Error, FileStatus, RemovalCondition, Result, StoreKind, Version, fence};
 use larder_protocol::wire::job::CopySpec;
 use tokio::sync::{Mutex, OnceCell};
 
@@ -275,7 +275,8 @@ impl Probe {
         let mut written = Vec::new();
         let outcome = self.write_and_look(&mut written).await;
         for (location, entry) in written {
-            if let Err(error) = fence::exempt(location.remove(&entry, None)).await {
+            if let Err(error) = fence::exempt(location.remove(&entry, RemovalCondition::None)).await
+            {
                 tracing::warn!(
                     file = location.name(&entry.key),
                     %error,

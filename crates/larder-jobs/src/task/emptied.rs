@@ -3,6 +3,8 @@
 
 use larder_protocol::wire::job::JobOptions;
 
+use larder_core::RemovalCondition;
+
 use crate::{location::directory::Location, select::filter::Selection, task::file_task::Task};
 
 /// Which directories stay when they become empty.
@@ -41,7 +43,7 @@ impl Task {
             }
             let stays = kept == KeptDirectories::InSource
                 && self.from.has_below(marker).await.unwrap_or(true);
-            if stays || location.delete(marker, None).await.is_err() {
+            if stays || location.delete(marker, RemovalCondition::None).await.is_err() {
                 return;
             }
         }

@@ -10,7 +10,7 @@
 //! the store lists it.
 
 use futures::TryStreamExt;
-use larder_core::{Error, ErrorKind, FileStatus, Result};
+use larder_core::{Error, ErrorKind, FileStatus, RemovalCondition, Result};
 
 use crate::{
     location::{
@@ -138,7 +138,7 @@ impl Copier {
         if to.location.has_below(to.key).await? {
             return Err(self.conflict_error(to.location, to.key, "is a directory, not a file"));
         }
-        to.location.delete(&directory_of(to.key), None).await?;
+        to.location.delete(&directory_of(to.key), RemovalCondition::None).await?;
         self.copy(to, from).await
     }
 
@@ -175,7 +175,7 @@ impl Copier {
             CopyReadiness::Deferred | CopyReadiness::MayBeUnlisted => false,
         };
         if hides_files {
-            to.remove(&copy, None).await?;
+            to.remove(&copy, RemovalCondition::None).await?;
             return Err(self.conflict_error(
                 to,
                 &copy.key,
@@ -185,7 +185,7 @@ impl Copier {
         let listed = to.confirm_listed(&copy.key).await;
         // Remove a hidden marker now, because no listing would ever find it again.
         if listed.is_err() && copy.is_marker() && !may_be_rewritten(&copy.key) {
-            to.remove(&copy, None).await?;
+            to.remove(&copy, RemovalCondition::None).await?;
         }
         listed
     }
@@ -253,7 +253,7 @@ impl Copier {
             let ends = marker.key.rmatch_indices('/').map(|(slash, _)| &marker.key[..=slash]);
             for key in ends.filter(|it| it.len() >= directory.len()) {
                 if to.is_empty_or_gone(key).await {
-                    to.delete(key, None).await?;
+                    to.delete(key, RemovalCondition::None).await?;
                 }
             }
         }

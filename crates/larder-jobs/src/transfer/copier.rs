@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state of a copy, move or sync job, which the other modules of this folder operate on.
 
-use std::sync::{Mutex, atomic::AtomicBool};
+use std::sync::Mutex;
 
 use larder_core::{Result, attribute::Carried};
 use larder_protocol::wire::job::{CopySpec, JobOptions, SkipCriterion};
@@ -37,9 +37,6 @@ pub(crate) struct Copier {
     /// revision, which may be shared with older nodes that do not support those rounds.
     pub(crate) has_late_rounds: bool,
     pub(super) match_policy: MatchPolicy,
-    /// Whether to try server-side copies. This requires both locations to be in the same store, and
-    /// is cleared once the store denies such a copy.
-    pub(super) server_side_copy: AtomicBool,
     /// Copies from the destination to `--backup-dir`, if that is set.
     pub(crate) backup: Option<Box<Copier>>,
     pub(crate) overlap: OverlapGuard,
@@ -92,7 +89,6 @@ impl Copier {
             removes_extra: spec.removes_extra.is_some(),
             has_late_rounds: options.revision.is_some() && !options.is_dry_run,
             match_policy: MatchPolicy { by_date: spec.by_date, chosen: options.same_by },
-            server_side_copy: AtomicBool::new(task.from.is_in_store_of(&to)),
             backup: backup.map(Box::new),
             overlap: OverlapGuard::new(task.clone(), to.clone(), backup_directory, spec),
             carrier: Carrier::new(&task)?,

@@ -2,9 +2,10 @@
 //! Copies one file between locations. The copy is always a single complete version, and never
 //! overwrites a concurrent write at the destination.
 
-use std::sync::{PoisonError, atomic::Ordering};
+use std::sync::PoisonError;
 
-use larder_client::write::BulkCopy;
+use futures::FutureExt;
+use larder_client::write::CopyRequest;
 use larder_core::{Attributes, Error, ErrorKind, FileStatus, Result};
 
 use crate::{
@@ -91,39 +92,28 @@ impl Copier {
         from: &Entry,
     ) -> Result<FileStatus> {
         let is_local_link = from.status.is_link() && self.task.from.is_directory();
-        if is_local_link || !self.server_side_copy.load(Ordering::Relaxed) {
-            return self.copy_through_node(to, from).await;
-        }
-        match self.copy_server_side(to, from).await {
-            // One mount's credentials may not have access to the other mount, so fall back to
-            // copying through this node.
-            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound) => {
-                let copied = self.copy_through_node(to, from).await?;
-                self.server_side_copy.store(false, Ordering::Relaxed);
-                Ok(copied)
-            }
-            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported) => {
-                self.copy_through_node(to, from).await
-            }
-            copied => copied,
-        }
-    }
-
-    async fn copy_server_side(&self, to: CopyTarget<'_>, from: &Entry) -> Result<FileStatus> {
-        let Location::Mount { filesystem, caller, .. } = to.location else {
-            return Err(Error::unsupported("a local directory does not support server-side copy"));
+        let streamed = self.copy_through_node(to, from).boxed();
+        let (Location::Mount { filesystem, caller, .. }, Some(_), false) =
+            (to.location, self.task.from.mount(), is_local_link)
+        else {
+            return streamed.await;
         };
-        let status = self.task.from.full_status(from).await?;
-        let found =
-            self.carrier.look_up(&Entry { key: from.key.clone(), status: status.clone() }).await?;
-        let request = BulkCopy {
-            from: self.task.from.path(&from.key)?,
-            to: to.location.path(to.key)?,
-            attributes: self.plan(to, &status, &found).await?,
-            status,
-            only_if: unchanged_precondition(to.existing),
+        let request = CopyRequest {
+            only_if: Some(unchanged_precondition(to.existing)),
+            source: Some(from.status.clone()),
+            is_bulk: true,
+            ..CopyRequest::new(self.task.from.path(&from.key)?, to.location.path(to.key)?)
         };
-        filesystem.writer().bulk_copy(caller, request).await
+        let at_server = async {
+            let source =
+                Entry { key: from.key.clone(), status: self.task.from.full_status(from).await? };
+            let found = self.carrier.look_up(&source).await?;
+            let attributes = Some(self.plan(to, &source.status, &found).await?);
+            let request =
+                CopyRequest { attributes, source: Some(source.status), ..request.clone() };
+            filesystem.writer().copy(caller, request).await
+        };
+        filesystem.copy_by(caller, &request, at_server.boxed(), streamed).await
     }
 
     /// Copies a file by streaming it through this node.

@@ -229,10 +229,10 @@ impl Copier {
         counters
     }
 
-    /// Returns the requests that a move adds for each file: it stats source and copy, then removes
-    /// the source.
+    /// Returns the requests that a move adds for each file: it stats source and copy, then checks
+    /// and removes the source.
     fn estimate_move(&self) -> RequestEstimate {
-        RequestEstimate::cheap(if self.moves { 3 } else { 0 })
+        RequestEstimate::cheap(if self.moves { 4 } else { 0 })
     }
 }
 

@@ -2,7 +2,7 @@
 //! Copies that involve a symbolic link in a local directory. They replace the link itself, never
 //! its target.
 
-use larder_core::{Error, FileStatus, Result, link::EntryOperation};
+use larder_core::{Error, FileStatus, RemovalCondition, Result, link::EntryOperation};
 
 use crate::{
     location::{
@@ -76,7 +76,8 @@ impl Copier {
         };
         if let Err(error) = rename.await {
             // If this cleanup fails, a later job removes the file.
-            let _ = directory.remove(&Entry { key: key.clone(), status }, None).await;
+            let _ =
+                directory.remove(&Entry { key: key.clone(), status }, RemovalCondition::None).await;
             return Err(error);
         }
         // A rename changes the version.

@@ -5,7 +5,9 @@
 //! exist when the link is copied. And only the final listing shows which names the destination
 //! hides or rewrites.
 
-use larder_core::{Attribute, Error, ErrorKind, Result, attribute::Route};
+use larder_core::{
+    Attribute, Error, ErrorKind, RemovalCondition, Result, Validator, attribute::Route,
+};
 use larder_protocol::wire::job::JobCounters;
 
 use crate::{
@@ -74,7 +76,8 @@ impl Copier {
                     &Box::pin(self.lost_attributes(&now, copy)).await.map_err(kept)?,
                 );
             }
-            source.remove(&now, Some(now.status.version.clone())).await?;
+            let copied = Validator::new(now.status.version.clone(), None);
+            source.remove(&now, RemovalCondition::Unchanged(copied)).await?;
         }
         self.task.remove_emptied(&source, &from.key, self.kept_directories()).await;
         Ok(counters)

@@ -17,6 +17,7 @@ mod job_peers;
 mod listing;
 mod load_progress;
 pub mod message;
+pub mod move_lock;
 pub mod peer;
 pub mod prefetch;
 pub mod service;

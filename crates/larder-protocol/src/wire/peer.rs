@@ -20,6 +20,7 @@ use super::{
     batch::{PeerAnswers, PeerCall},
     interest::{Declaration, InterestReply, InterestRequest},
     message::{FreeReply, FreeRequest, ListPage, ListRequest, LoadReply},
+    move_lock::{LockReply, MoveLock},
 };
 use crate::{member::WorkerId, ring::Slot};
 
@@ -201,6 +202,10 @@ pub enum PeerOperation {
     Declare(Declaration),
     /// Register interests, and return the nodes that hold some.
     Interest(InterestRequest),
+    /// Take or renew the lock of a move. Earlier releases reject this.
+    LockMove(MoveLock),
+    /// Release the lock of a move. Earlier releases reject this.
+    UnlockMove(MoveLock),
     /// Return how many bytes of a file version are cached.
     #[serde(rename = "held")]
     CachedBytes {
@@ -247,6 +252,8 @@ pub enum PeerResponse {
     Changed(Vec<Path>),
     /// A registrar's response.
     Interest(InterestReply),
+    /// The state of a move's lock.
+    Lock(LockReply),
     /// A cached listing has returned a different version from the one that is about to be read.
     Conflict,
     /// An acknowledgement without data.

@@ -20,11 +20,12 @@ use super::message::{
     ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
     ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest, WorkerReport,
 };
+use super::move_lock::{MoveGuard, MoveKind};
 use super::prefetch::{PrefetchRequest, Prefetched};
 use super::table::PinnedTables;
 use super::write::{
-    AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
-    OpenUpload, Removal, UploadRequest, WriteRequest,
+    AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest, OpenUpload,
+    Removal, UploadRequest, WriteRequest,
 };
 
 /// A listener for files that are deleted or overwritten.
@@ -169,10 +170,13 @@ pub trait WriteService: Send + Sync + Debug {
     -> Result<Box<dyn OpenUpload>>;
     /// Removes a file. Succeeds if the file does not exist.
     async fn remove(&self, path: Path, removal: Removal) -> Result<()>;
-    /// Copies a file within the store (server-side copy).
+    /// Returns whether the store can make this copy, with its precondition as safe as on an upload.
+    /// This may probe the store, so call it only for an authorized writer.
+    async fn can_copy(&self, request: &CopyRequest) -> Result<bool>;
+    /// Has the store copy `request.source`, which must be given.
     async fn copy(&self, request: CopyRequest) -> Result<FileStatus>;
-    /// Performs a server-side copy for a job. Fails with `Unsupported` between different stores.
-    async fn bulk_copy(&self, request: BulkCopy) -> Result<FileStatus>;
+    /// Locks the names of a move on the nodes that need to know, until the guard is dropped.
+    async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard>;
     /// Returns how a file of `length` bytes can be created atomically. This may probe the store, so
     /// call it only for an authorized writer.
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate>;

@@ -8,7 +8,8 @@ use futures::{future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Method, StatusCode};
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, ByteRange, FileStatus, Key, MountName, Path, RangeSpec, Result, Version,
+    Attribute, Attributes, ByteRange, FileStatus, Key, MountName, Path, RangeSpec,
+    RemovalCondition, Result, Version,
 };
 
 /// A stream of bytes to or from a store. An error ends the stream and aborts the write.
@@ -85,9 +86,8 @@ pub struct FilePart {
     pub read_for_checksum: ReadPart,
 }
 
-/// A precondition for a write. `Absent` is checked atomically by the store, if the store supports
-/// that. In all other cases, Larder checks the file just before writing, and blocks other
-/// conditional writes through this node in the meantime.
+/// A precondition for a write. The store checks it atomically if it can. Otherwise Larder checks
+/// the file just before writing, and meanwhile blocks other conditional writes through this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precondition {
     /// The file must not exist; otherwise the write fails with `AlreadyExists`.
@@ -110,53 +110,51 @@ pub enum AtomicCreate {
     UploadOrCopy,
 }
 
-/// On whose behalf a file is removed.
-#[derive(Debug, Clone)]
-pub enum Removal {
-    /// A client, which is waiting.
-    Foreground,
-    /// A job. If it names a version and the store has another, the removal fails with `Stale`.
-    Bulk(Option<Version>),
+/// A request to remove a file. The default is a client's unconditional removal.
+#[derive(Debug, Clone, Default)]
+pub struct Removal {
+    /// What the file must still be.
+    pub only_if: RemovalCondition,
+    /// Whether a job removes it, at a lower priority than reads.
+    pub is_bulk: bool,
 }
 
-/// A request to copy a file within a mount.
+/// A request to copy a file.
 #[derive(Debug, Clone)]
 pub struct CopyRequest {
     /// The source path.
     pub from: Path,
-    /// The destination key.
-    pub to: Key,
+    /// The destination path.
+    pub to: Path,
     /// Attributes that replace those of the source. Copying a file onto itself updates its
     /// attributes.
     pub attributes: Option<Attributes>,
     /// A precondition on the destination. If it fails, nothing is copied.
     pub only_if: Option<Precondition>,
-    /// Recently fetched metadata of the source, including attributes. With an object store, this
-    /// saves a lookup and restricts the copy to this version.
+    /// The version to copy. If the store has another, the copy fails with `Stale`.
     pub source: Option<FileStatus>,
+    /// Whether a job copies it, at a lower priority than reads. A job has just fetched `source`,
+    /// and `attributes` are complete.
+    pub is_bulk: bool,
 }
 
 impl CopyRequest {
-    /// Creates an unconditional copy request that preserves the source's attributes.
+    /// Creates an unconditional request to copy the current version with its attributes.
     #[must_use]
-    pub fn new(from: Path, to: Key) -> Self {
-        Self { from, to, attributes: None, only_if: None, source: None }
+    pub fn new(from: Path, to: Path) -> Self {
+        Self { from, to, attributes: None, only_if: None, source: None, is_bulk: false }
     }
 }
 
-/// A job's request for a server-side copy of one file version, within a mount or between mounts.
+/// The proof of a copy, which a move needs to remove its source.
 #[derive(Debug, Clone)]
-pub struct BulkCopy {
-    /// The source path.
-    pub from: Path,
-    /// The expected metadata of the source. The copy fails with `Stale` if the version differs.
-    pub status: FileStatus,
-    /// The destination path.
-    pub to: Path,
-    /// The attributes to store.
-    pub attributes: Attributes,
-    /// A precondition on the destination.
-    pub only_if: Precondition,
+pub struct Receipt {
+    /// The version of the source that was copied.
+    pub source: FileStatus,
+    /// The version that the copy created.
+    pub copy: FileStatus,
+    /// The attributes that the copy could not keep.
+    pub dropped: Vec<Attribute>,
 }
 
 /// A request to read directly from the store, bypassing the cache. It is meant for bulk transfers,

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copies that the store cannot do server-side. Larder reads the source through the cache and
-//! writes it to the target.
+//! The source of a copy that is not forwarded, and CopyObject as a call of the file system.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -8,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use larder_client::{
     Grant, ReadOptions,
     message::StatRequest,
-    write::{ByteStream, CopyRequest, WriteRequest},
+    write::{ByteStream, CopyRequest},
 };
 use larder_core::{
     Attribute, Attributes, ByteRange, FileStatus, Key, Lease, MemoryBudget, Path, RangeSpec,
@@ -19,7 +18,7 @@ use s3s::dto::CopySource;
 
 use super::{
     direct::{self, attributes_of, write_error, xml_reply},
-    upload::{BodyError, set_content_md5},
+    upload::set_content_md5,
 };
 use crate::{
     condition::{self, ConditionResult, modified},
@@ -37,6 +36,7 @@ const BUDGET_DIVISOR: u64 = 2;
 const SOURCE: &str = "x-amz-copy-source";
 const RANGE: &str = "x-amz-copy-source-range";
 const TAGGING_DIRECTIVE: &str = "x-amz-tagging-directive";
+const TAGGING: &str = "x-amz-tagging";
 const META: &str = "x-amz-meta-";
 /// Prefixes of headers that control who may read or delete the copy.
 const STORE_ONLY_PREFIXES: [&str; 4] =
@@ -45,31 +45,31 @@ const STORE_ONLY_PREFIXES: [&str; 4] =
 /// this size.
 const BUFFERED_MAX: u64 = 16 << 20;
 
-/// The source of a copy, opened for reading.
+/// The version of a copy's source that its store has now.
 pub(super) struct SourceObject {
+    path: Path,
     status: FileStatus,
+    range: Option<ByteRange>,
+}
+
+/// The bytes of a copy's source.
+pub(super) struct SourceBody {
     pub(super) length: u64,
     pub(super) body: ByteStream,
 }
 
 impl SourceObject {
-    /// Opens the store's current version of the source, and checks its preconditions.
-    pub(super) async fn open(
+    /// Looks the source up, and checks its preconditions.
+    pub(super) async fn find(
         state: &S3State,
         caller: &Grant,
         headers: &HeaderMap,
     ) -> Result<Self, ErrorReply> {
         let (path, range) = (source_path(state, headers)?, range(headers)?);
-        let span = range.map_or(RangeSpec::All, RangeSpec::Range);
         // A client that moves a file deletes the source next, so a cached version will not do.
-        let read_current = async {
-            let stat = StatRequest { now: true, ..StatRequest::with_user_metadata(path.clone()) };
-            let pinned = Some(state.filesystem.stat(caller, stat).await?.status);
-            let options = ReadOptions { span, pinned, attributes: true, ..ReadOptions::default() };
-            state.filesystem.read(caller, &path, options).await
-        };
-        let stream = read_current.await.map_err(|error| state.object_error(&path, &error))?;
-        let status = stream.head.status.clone();
+        let stat = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
+        let found = state.filesystem.stat(caller, stat).await;
+        let status = found.map_err(|error| state.object_error(&path, &error))?.status;
         if !matches!(condition::evaluate(&conditions(headers), &status), ConditionResult::Proceed) {
             return Err(ErrorReply::precondition_failed());
         }
@@ -80,19 +80,50 @@ impl SourceObject {
             );
             return Err(ErrorReply::bad_request("InvalidRange", message));
         }
+        Ok(Self { path, status, range })
+    }
+
+    pub(super) async fn read(
+        self,
+        state: &S3State,
+        caller: &Grant,
+    ) -> Result<SourceBody, ErrorReply> {
+        let span = self.range.map_or(RangeSpec::All, RangeSpec::Range);
+        let options = ReadOptions { span, pinned: Some(self.status), ..ReadOptions::default() };
+        let stream = state.filesystem.read(caller, &self.path, options).await;
+        let stream = stream.map_err(|error| state.object_error(&self.path, &error))?;
         let length = stream.head.range.map_or(0, ByteRange::length);
-        Ok(Self { status, length, body: stream.into_stream() })
+        Ok(SourceBody { length, body: stream.into_stream() })
+    }
+
+    /// Returns the tags of the copy: those that the request names, or else the source's.
+    pub(super) async fn tags(
+        &self,
+        state: &S3State,
+        caller: &Grant,
+        headers: &HeaderMap,
+    ) -> Result<Option<String>, ErrorReply> {
+        if headers.get(TAGGING_DIRECTIVE).is_some_and(|value| value == "REPLACE") {
+            return Ok(headers.get(TAGGING).and_then(|it| it.to_str().ok()).map(str::to_owned));
+        }
+        if !self.status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags)) {
+            return Ok(None);
+        }
+        let lookups = Lookups { tags: true, ..Lookups::default() };
+        let found = state.filesystem.look_up_attributes(caller, self.path.clone(), None, lookups);
+        Ok(found.await.map_err(|error| state.object_error(&self.path, &error))?.tags)
     }
 
     /// Converts the headers of a CopyObject into those of an equivalent PutObject.
-    pub(super) fn put_headers(&self, copy_headers: &HeaderMap) -> HeaderMap {
+    pub(super) fn put_headers(&self, copy_headers: &HeaderMap, tags: Option<String>) -> HeaderMap {
         let mut headers = without_source(copy_headers);
-        let mut replaces = |name| headers.remove(name).is_some_and(|value| value == "REPLACE");
-        let (replaces_metadata, replaces_tags) =
-            (replaces("x-amz-metadata-directive"), replaces(TAGGING_DIRECTIVE));
-        if !replaces_tags {
-            headers.remove("x-amz-tagging");
-        }
+        let replaces_metadata =
+            headers.remove("x-amz-metadata-directive").is_some_and(|value| value == "REPLACE");
+        headers.remove(TAGGING_DIRECTIVE);
+        match tags.and_then(|tags| HeaderValue::try_from(tags).ok()) {
+            Some(tags) => headers.insert(TAGGING, tags),
+            None => headers.remove(TAGGING),
+        };
         if replaces_metadata {
             return headers;
         }
@@ -112,7 +143,9 @@ impl SourceObject {
         }
         headers
     }
+}
 
+impl SourceBody {
     /// Returns the body and adds its checksum to `headers`, because a bucket with Object Lock
     /// rejects uploads without one. Skips the checksum if the body is too large or memory is low.
     /// The caller must hold the returned lease until the body is sent.
@@ -147,59 +180,30 @@ pub(super) async fn object(
     headers: &HeaderMap,
 ) -> Result<Reply, ErrorReply> {
     let (from, only_if) = (source_path(state, headers)?, direct::condition(headers)?);
-    let replaces = |name| headers.get(name).is_some_and(|value| value == "REPLACE");
-    let new = replaces("x-amz-metadata-directive").then(|| attributes_of(headers));
-    let status = if from.mount == to.mount && conditions(headers).is_empty() {
-        let request =
-            CopyRequest { attributes: new, only_if, ..CopyRequest::new(from.clone(), to.key) };
-        state
-            .filesystem
-            .copy(caller, request)
-            .await
-            .map_err(|error| write_error(state, &from, &error))?
-    } else {
-        let SourceObject { status, length, body } =
-            SourceObject::open(state, caller, headers).await?;
-        let text = |name| Some(headers.get(name)?.to_str().ok()?.to_owned());
-        let attributes = Attributes {
-            storage_class: text("x-amz-storage-class"),
-            tags: text("x-amz-tagging").filter(|_| replaces(TAGGING_DIRECTIVE)),
+    let replaces = headers.get("x-amz-metadata-directive").is_some_and(|value| value == "REPLACE");
+    let attributes = replaces.then(|| attributes_of(headers));
+    let mut request = CopyRequest { attributes, only_if, ..CopyRequest::new(from.clone(), to) };
+    if from.mount != request.to.mount {
+        let source = SourceObject::find(state, caller, headers).await?;
+        let own = || *source.status.attributes.clone().unwrap_or_default();
+        let class = headers.get("x-amz-storage-class").and_then(|it| it.to_str().ok());
+        request.attributes = Some(Attributes {
+            storage_class: class.map(str::to_owned),
+            tags: source.tags(state, caller, headers).await?,
             // As in S3, the request and the bucket decide how the copy is protected.
             passed_on: Vec::new(),
-            ..new.unwrap_or_else(|| *status.attributes.unwrap_or_default())
-        };
-        let request = WriteRequest { path: to, length, body, attributes, only_if, is_bulk: false };
-        direct::write(state, caller, request, &BodyError::default()).await?
-    };
+            ..request.attributes.unwrap_or_else(own)
+        });
+        request.source = Some(source.status);
+    } else if !conditions(headers).is_empty() {
+        request.source = Some(SourceObject::find(state, caller, headers).await?.status);
+    }
+    let copied = state.filesystem.copy(caller, request).await;
+    let status = copied.map_err(|error| write_error(state, &from, &error))?.copy;
     let mut document = XmlWriter::new("CopyObjectResult");
     document.text("ETag", &status.version.to_etag());
     document.text("LastModified", &format_timestamp(modified(&status)));
     Ok(xml_reply(document.finish("CopyObjectResult")))
-}
-
-/// Puts the tags of a copy's source into its headers, so that they survive an upload.
-pub(super) async fn name_source_tags(
-    state: &S3State,
-    caller: &Grant,
-    headers: &mut HeaderMap,
-) -> Result<(), ErrorReply> {
-    if headers.get(TAGGING_DIRECTIVE).is_some_and(|value| value == "REPLACE") {
-        return Ok(());
-    }
-    let path = source_path(state, headers)?;
-    let find_tags = async {
-        let stat = StatRequest::with_user_metadata(path.clone());
-        let status = state.filesystem.stat(caller, stat).await?.status;
-        let tags = status.attributes.as_ref().is_some_and(|it| it.has(Attribute::Tags));
-        let lookups = Lookups { tags, ..Lookups::default() };
-        state.filesystem.look_up_attributes(caller, path.clone(), Some(&status), lookups).await
-    };
-    let tags = find_tags.await.map_err(|error| state.object_error(&path, &error))?.tags;
-    if let Some(tags) = tags.and_then(|tags| HeaderValue::try_from(tags).ok()) {
-        headers.insert("x-amz-tagging", tags);
-        headers.insert(TAGGING_DIRECTIVE, HeaderValue::from_static("REPLACE"));
-    }
-    Ok(())
 }
 
 /// Returns whether a copy has headers that only the target store can honour.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderMap, Method, header};
 use larder_client::{
     MountRecord, Principal,
     write::{ByteStream, Effect, ForwardRequest, Trailer},
@@ -13,12 +13,12 @@ use larder_client::{
 use larder_core::{Error, ErrorKind, Key, MountName, path::KEY_LENGTH_MAX};
 use s3s::{
     Body, S3Request,
-    dto::{CompletedMultipartUpload, CopySource, Delete},
+    dto::{CompletedMultipartUpload, Delete},
     xml::{Deserialize, Deserializer},
 };
 
 use super::{
-    CheckedHead, atomic, copy, direct,
+    CheckedHead, atomic, direct, forward_copy,
     mapping::NameMapping,
     reply,
     upload::{self, BodyError, Md5Check},
@@ -31,7 +31,7 @@ use crate::{
     headers::HeaderSink,
     operation::Operation,
     query::Query,
-    source::{COPY_SOURCE, copy_source, invalid_source},
+    source::COPY_SOURCE,
     state::{CheckedRequest, Reply, S3Call, S3State},
 };
 
@@ -60,19 +60,9 @@ pub(super) async fn handle(
     }
     let body_error = BodyError::default();
     let mut headers = allow_list::request_headers(operation, &request.headers);
-    let copy_effect = copy_effect(state, call, operation, &headers);
-    if Box::pin(atomic::needs_upload(state, head, &record, &request.headers)).await? {
-        Box::pin(copy::name_source_tags(state, head.caller, &mut headers)).await?;
-        return Box::pin(upload_source(state, head, mapping, &headers)).await;
-    }
+    Box::pin(atomic::check_supported(state, head, &record, &request.headers)).await?;
     if headers.contains_key(&COPY_SOURCE) {
-        match map_copy_source(state, &mapping, copy_source(&headers)?)? {
-            Some(source) => drop(headers.insert(COPY_SOURCE, source)),
-            None if operation == Operation::CopyObject && !copy::needs_store_features(&headers) => {
-                return direct::handle(state, head, record, request).await;
-            }
-            None => return Box::pin(upload_source(state, head, mapping, &headers)).await,
-        }
+        return Box::pin(forward_copy::handle(state, head, mapping, headers)).await;
     }
     let sent = match operation {
         Operation::DeleteObjects => {
@@ -81,29 +71,8 @@ pub(super) async fn handle(
         }
         _ => ForwardBody::from_request(call, operation, request, &body_error).await?,
     };
-    let sent = ForwardBody { effect: copy_effect.unwrap_or(sent.effect), ..sent };
     let reply = send(state, head, mapping, headers, sent).await;
     reply.map_err(|error| body_error.take().unwrap_or(error))
-}
-
-/// Copies from another store by reading the source here and uploading it.
-async fn upload_source(
-    state: &S3State,
-    head: CheckedHead<'_>,
-    mapping: NameMapping,
-    copy_headers: &HeaderMap,
-) -> Result<Reply, ErrorReply> {
-    let source = copy::SourceObject::open(state, head.caller, copy_headers).await?;
-    let (mut headers, effect, result) = match head.operation {
-        Operation::CopyObject => {
-            (source.put_headers(copy_headers), Effect::Write(key(head.call)?), "CopyObjectResult")
-        }
-        _ => (copy::without_source(copy_headers), part_effect(head.call)?, "CopyPartResult"),
-    };
-    let length = source.length;
-    let (body, _lease) = source.with_checksum(state.filesystem.budget(), &mut headers).await?;
-    let sent = ForwardBody { length, body, trailer: None, effect };
-    Ok(copy::to_copy_reply(state, result, send(state, head, mapping, headers, sent).await?))
 }
 
 /// Forwards a bodiless read that this front end normally serves itself.
@@ -131,7 +100,7 @@ pub(crate) async fn forward_read(
     send(state, CheckedHead { caller, call, operation }, mapping, headers, sent).await
 }
 
-async fn send(
+pub(super) async fn send(
     state: &S3State,
     head: CheckedHead<'_>,
     mapping: NameMapping,
@@ -251,11 +220,11 @@ fn store_error(error: &Error, call: &S3Call) -> ErrorReply {
 }
 
 /// The body of a forwarded request, and the request's effect on the cache.
-struct ForwardBody {
-    length: u64,
-    body: ByteStream,
-    trailer: Option<Trailer>,
-    effect: Effect,
+pub(super) struct ForwardBody {
+    pub(super) length: u64,
+    pub(super) body: ByteStream,
+    pub(super) trailer: Option<Trailer>,
+    pub(super) effect: Effect,
 }
 
 impl ForwardBody {
@@ -308,7 +277,7 @@ impl ForwardBody {
         Ok(Self::buffered(document, effect))
     }
 
-    fn buffered(document: Bytes, effect: Effect) -> Self {
+    pub(super) fn buffered(document: Bytes, effect: Effect) -> Self {
         let length = document.len() as u64;
         let body = stream::once(async move { Ok(document) }).boxed();
         Self { length, body, trailer: None, effect }
@@ -329,7 +298,7 @@ fn restore_in_place(document: Bytes) -> Result<Bytes, ErrorReply> {
 }
 
 /// Returns a request's effect on the cache, as far as its head determines it.
-fn effect(call: &S3Call, operation: Operation) -> Result<Effect, ErrorReply> {
+pub(super) fn effect(call: &S3Call, operation: Operation) -> Result<Effect, ErrorReply> {
     Ok(match operation {
         Operation::PutObject => Effect::Write(key(call)?),
         Operation::UploadPart => part_effect(call)?,
@@ -342,38 +311,19 @@ fn effect(call: &S3Call, operation: Operation) -> Result<Effect, ErrorReply> {
     })
 }
 
-fn part_effect(call: &S3Call) -> Result<Effect, ErrorReply> {
+pub(super) fn part_effect(call: &S3Call) -> Result<Effect, ErrorReply> {
     Ok(Effect::Part { key: key(call)?, upload: upload_id(call), number: part_number(call) })
 }
 
-/// Returns the effect of a server-side copy, with its source. Returns `None` for other requests,
-/// and for a source or range that only the store can judge.
-fn copy_effect(
-    state: &S3State,
-    call: &S3Call,
-    operation: Operation,
-    headers: &HeaderMap,
-) -> Option<Effect> {
-    if !matches!(operation, Operation::CopyObject | Operation::UploadPartCopy) {
-        return None;
-    }
-    let (from, key) = (copy::source_path(state, headers).ok()?, key(call).ok()?);
-    if operation == Operation::CopyObject {
-        return Some(Effect::Copy { from, key });
-    }
-    let (range, upload) = (copy::range(headers).ok()?, upload_id(call));
-    Some(Effect::PartCopy { from, range, key, upload, number: part_number(call) })
-}
-
-fn part_number(call: &S3Call) -> u32 {
+pub(super) fn part_number(call: &S3Call) -> u32 {
     call.query.get("partNumber").and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-fn key(call: &S3Call) -> Result<Key, ErrorReply> {
+pub(super) fn key(call: &S3Call) -> Result<Key, ErrorReply> {
     Key::new(call.address.key()).map_err(|error| ErrorReply::from_error(&error))
 }
 
-fn upload_id(call: &S3Call) -> String {
+pub(super) fn upload_id(call: &S3Call) -> String {
     call.query.get("uploadId").unwrap_or_default().to_owned()
 }
 
@@ -412,39 +362,6 @@ fn parameters(operation: Operation, query: &Query, mapping: &NameMapping) -> Vec
     }
     forwarded
 }
-
-/// Maps a copy source to the store's name for it. Returns `None` if the store cannot copy it
-/// server-side, for example because it is in another store.
-fn map_copy_source(
-    state: &S3State,
-    target: &NameMapping,
-    source: CopySource,
-) -> Result<Option<HeaderValue>, ErrorReply> {
-    let CopySource::Bucket { bucket, key, version_id } = source else {
-        return Err(invalid_source());
-    };
-    let mount = state.mount_of(&bucket)?;
-    let record = state.filesystem.mount(&mount).map_err(|error| ErrorReply::from_error(&error))?;
-    let source = NameMapping::for_mount(&record, String::new())
-        .filter(|source| source.endpoint == target.endpoint);
-    // Avoid a server-side copy if the key contains `?versionId=`. Ceph decodes the source before
-    // splitting off the version, so it would copy the wrong key.
-    let Some(source) = source.filter(|_| !key.contains("?versionId=")) else { return Ok(None) };
-    let name = percent_encoding::utf8_percent_encode(&source.to_store(&key), PATH).to_string();
-    let version = version_id
-        .map(|id| format!("?versionId={}", percent_encoding::utf8_percent_encode(&id, PATH)))
-        .unwrap_or_default();
-    let source = HeaderValue::try_from(format!("/{}/{name}{version}", source.bucket));
-    source.map(Some).map_err(|_| invalid_source())
-}
-
-/// The characters that are percent-encoded in the path of a copy source.
-const PATH: &percent_encoding::AsciiSet = &percent_encoding::NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~')
-    .remove(b'/');
 
 impl Operation {
     /// Returns the HTTP method for forwarding this operation.

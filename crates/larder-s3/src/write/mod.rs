@@ -6,7 +6,7 @@
 //!   key names, and `reply`, `view` and `upload_origin` filter the response.
 //! - For other stores, `direct` handles the request. `multipart` emulates multipart uploads, with
 //!   `completion`, `integrity` and `upload_listing`.
-//! - `copy` copies between stores, and `atomic` makes conditional creates atomic or rejects them.
+//! - `forward_copy` and `copy` copy, and `atomic` rejects creates that must be atomic and can't be.
 //! - `upload` reads request bodies, and `form` reads browser form uploads.
 
 mod atomic;
@@ -17,6 +17,7 @@ mod direct;
 mod form;
 mod form_fields;
 mod forward;
+mod forward_copy;
 mod integrity;
 mod mapping;
 mod multipart;

@@ -25,7 +25,7 @@ use s3s::{
 use super::{
     CheckedHead,
     completion::Completion,
-    copy::{SourceObject, copy_part_reply},
+    copy::{SourceBody, SourceObject, copy_part_reply},
     direct::{attributes_of, empty_reply, xml_reply},
     upload::{self, BodyError},
     upload_listing::{list_parts, list_uploads},
@@ -82,8 +82,8 @@ pub(super) async fn handle(
             Ok(reply)
         }
         Operation::UploadPartCopy => {
-            let SourceObject { length, body, .. } =
-                SourceObject::open(state, caller, &request.headers).await?;
+            let source = SourceObject::find(state, caller, &request.headers).await?;
+            let SourceBody { length, body } = source.read(state, caller).await?;
             let etag = stage_part(&upload, part_number(call)?, length, body).await?;
             Ok(copy_part_reply(state, &format!("\"{etag}\"")))
         }

@@ -8,13 +8,16 @@
 
 mod attributes;
 mod compatibility;
+mod copy;
 mod open;
+mod removal;
 mod store;
 
 pub use self::{
     compatibility::Compatibility,
+    copy::CopyOrigin,
     open::{StoreContext, open, open_in},
-    store::{CopyOrigin, MountedStore, StoreView},
+    store::{MountedStore, StoreView},
 };
 pub use crate::{
     limits::DEFAULT_MAX_CONCURRENT_REQUESTS,

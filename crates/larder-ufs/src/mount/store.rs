@@ -4,7 +4,7 @@
 use std::{fmt, path::Path, sync::Arc};
 
 use larder_core::{
-    Attribute, Attributes, Clock, Error, FileStatus, Key, Random, Result, UnixMillis, Version,
+    Attributes, Clock, Error, FileStatus, Key, Random, Result, UnixMillis,
     link::{EntryOperation, SymlinkEntry},
     request::{Wait, waiting},
     tree::{TreePage, TreeRequest},
@@ -24,8 +24,8 @@ use crate::{
     local::{LocalStore, OwnDirectories},
     priority::{Priority, Urgency},
     s3::{
-        CopySource, OpenS3Upload, PassthroughRequest, PassthroughResponse, PreconditionKind,
-        ReadyUpload, ResumableFile, S3Store,
+        OpenS3Upload, PassthroughRequest, PassthroughResponse, PreconditionKind, ReadyUpload,
+        ResumableFile, S3Store,
     },
     skipped::SkippedNames,
 };
@@ -52,22 +52,6 @@ pub struct MountedStore {
 
 /// A function that wraps a store to present a different view of its contents.
 pub type StoreView = Arc<dyn Fn(Arc<dyn UnderStorage>) -> Arc<dyn UnderStorage> + Send + Sync>;
-
-/// The source of a server-side copy.
-#[derive(Debug, Clone, Copy)]
-pub struct CopyOrigin<'a> {
-    /// The store of the source mount.
-    pub store: &'a MountedStore,
-    /// The source key.
-    pub key: &'a Key,
-    /// The source's metadata when it was last inspected.
-    pub status: &'a FileStatus,
-    /// The attributes for the copy. Outside of S3 it gets those of the source, but a local file
-    /// that it replaces keeps its owner unless these name one.
-    pub attributes: &'a Attributes,
-    /// The priority class of the copy request.
-    pub urgency: Urgency,
-}
 
 #[derive(Clone)]
 pub(super) enum Layers {
@@ -174,13 +158,6 @@ impl MountedStore {
         s3.enforces(guard).await
     }
 
-    /// Returns whether the store is known to copy only the version of the source that a request
-    /// names. [`MountedStore::copy_from`] then returns the version that the copy created.
-    #[must_use]
-    pub fn enforces_copy_source(&self) -> bool {
-        self.s3.as_ref().is_some_and(|s3| s3.enforces_copy_source())
-    }
-
     /// Returns whether the store is known to enforce a precondition, and waits for a slow probe.
     pub async fn confirms(&self, guard: PreconditionKind) -> bool {
         let Some(s3) = &self.s3 else { return true };
@@ -252,52 +229,6 @@ impl MountedStore {
         OpenS3Upload::begin(self.s3()?, &self.write_permits, key, attributes).await
     }
 
-    /// Copies one version of a file server-side, from a mount at the same endpoint.
-    ///
-    /// # Errors
-    /// `Unsupported` between two directories, or between a directory and a bucket; otherwise see
-    /// [`UnderStorage::copy`].
-    pub async fn copy_from(
-        &self,
-        from: CopyOrigin<'_>,
-        to: &Key,
-        precondition: WritePrecondition<'_>,
-    ) -> Result<FileStatus> {
-        let CopyOrigin { store, key, status, attributes, urgency } = from;
-        let priority = Priority::new(urgency);
-        if !(self.is_s3() && store.is_s3()) && store.uri(key) != self.uri(key) {
-            return Err(Error::unsupported("the two mounts use different stores"));
-        }
-        let (Ok((s3, share)), Some(store)) = (self.s3(), &store.s3) else {
-            let attributes = Some(attributes).filter(|it| it.has(Attribute::Owner));
-            return self.with_priority(&priority).copy(key, to, attributes, precondition).await;
-        };
-        let from = CopySource { store, key, status, is_exact: true };
-        let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
-        share.with_permit(&priority, to.name(), copy).await
-    }
-
-    /// Deletes a file at bulk priority. The delete is conditional on `version` if one is given and
-    /// the store supports it.
-    ///
-    /// # Errors
-    /// `Stale` if the file has a different version; otherwise see [`UnderStorage::delete`].
-    pub async fn delete_version(&self, key: &Key, version: Option<&Version>) -> Result<()> {
-        let priority = Priority::new(Urgency::Bulk);
-        if let (Some((remote, meter)), Layers::Budgeted { share, .. }, Some(_)) =
-            (&self.remote, &self.layers, version.filter(|it| it.is_known()))
-        {
-            let removal = || meter.count("delete", remote.delete_version(key, version));
-            return share.with_retries(&priority, key.name(), removal).await;
-        }
-        match self.s3().ok().zip(version) {
-            Some(((s3, share), version)) => {
-                share.with_retries(&priority, key.name(), || s3.remove_version(key, version)).await
-            }
-            None => self.with_priority(&priority).delete(key).await,
-        }
-    }
-
     /// Returns the creation time of the bucket, if the store reports it.
     ///
     /// # Errors
@@ -346,7 +277,7 @@ impl MountedStore {
         share.with_permit(&Priority::new(Urgency::Foreground), "", listing).await
     }
 
-    fn s3(&self) -> Result<(&Arc<S3Store>, &BudgetShare)> {
+    pub(super) fn s3(&self) -> Result<(&Arc<S3Store>, &BudgetShare)> {
         match (&self.s3, &self.layers) {
             (Some(s3), Layers::Budgeted { share, .. }) => Ok((s3, share)),
             _ => Err(Error::unsupported("the store of this mount does not support the S3 API")),

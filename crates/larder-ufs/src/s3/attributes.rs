@@ -15,8 +15,7 @@ use http::{
     header::{CONTENT_LENGTH, RANGE},
 };
 use larder_core::{
-    Attribute, Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, Result,
-    UnixMillis, Version,
+    Attribute, Attributes, Error, ErrorKind, FileStatus, Key, Result, UnixMillis, Version,
     attribute::{Encryption, Lookups, StoreDefaults, field},
 };
 use larder_xml::Element;
@@ -104,7 +103,8 @@ impl S3Store {
         known: Option<&FileStatus>,
         lookups: Lookups,
     ) -> bool {
-        let is_unknown = is_from_write(known) || (lookups.acl && self.may_have_acls());
+        let is_unknown =
+            known.is_some_and(FileStatus::is_from_write) || (lookups.acl && self.may_have_acls());
         lookups.tags || (is_unknown && !self.has_written(key, known))
     }
 
@@ -116,7 +116,7 @@ impl S3Store {
         lookups: Lookups,
     ) -> Result<Attributes> {
         let (mut found, is_own) = (Attributes::default(), self.has_written(key, known));
-        if !is_own && is_from_write(known) {
+        if !is_own && known.is_some_and(FileStatus::is_from_write) {
             let status = self.fetch_status(key).await?;
             found.absorb(&status.attributes.unwrap_or_default());
         }
@@ -311,12 +311,6 @@ impl S3Store {
         let mut headers = self.opened_with.0.write_headers.iter();
         headers.find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.as_str())
     }
-}
-
-/// Returns whether `known` comes from the response to a write, which shows no protection.
-fn is_from_write(known: Option<&FileStatus>) -> bool {
-    let attributes = known.and_then(|it| it.attributes.as_deref());
-    attributes.is_some_and(|it| it.missing == MissingAttributes::All)
 }
 
 /// Converts an `AccessControlPolicy` to one header for each permission.

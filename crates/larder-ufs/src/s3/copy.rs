@@ -48,6 +48,8 @@ pub(crate) struct CopySource<'a> {
     pub(crate) status: &'a FileStatus,
     /// Whether the copy must fail if the source is no longer this version.
     pub(crate) is_exact: bool,
+    /// Whether to copy in parts, because the store enforces the precondition only on a completion.
+    pub(crate) is_in_parts: bool,
 }
 
 impl CopySource<'_> {
@@ -113,7 +115,8 @@ impl S3Store {
         if let Some((new, own)) = attributes.as_mut().zip(status.attributes.as_deref()) {
             new.inherit_encryption(own);
         }
-        let from = CopySource { store: self, key: from, status, is_exact: false };
+        let from =
+            CopySource { store: self, key: from, status, is_exact: false, is_in_parts: false };
         self.copy_from_source(from, to, attributes.as_ref(), precondition).await
     }
 
@@ -148,6 +151,10 @@ impl S3Store {
             attributes_of_copy(attributes.map(|new| with_content_type(new, to)).as_ref(), source);
         let (name, what) = (self.client.endpoint.name_to_write(to)?, self.client.endpoint.uri(to));
         let target = UploadTarget { name: &name, what: &what, query: &[], precondition };
+        if from.is_in_parts {
+            let etag = self.copy_parts(from, &target, &copy).await?;
+            return self.status_after_write(to, source.length, headers::version(&etag)).await;
+        }
         // A copy that takes the source's metadata does not take its redirect, nor in MinIO its
         // `Expires`.
         let are_new =

@@ -146,7 +146,7 @@ impl S3Store {
     }
 
     /// Returns whether the store is known to enforce `kind`, or `None` if unknown.
-    fn known_enforcement(&self, kind: PreconditionKind) -> Option<bool> {
+    pub(crate) fn known_enforcement(&self, kind: PreconditionKind) -> Option<bool> {
         self.capabilities.supports(kind.missing_capability()).or(self.is_amazon().then_some(true))
     }
 

@@ -4,9 +4,12 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt, stream};
-use larder_client::write::Precondition;
+use larder_client::{
+    move_lock::MoveKind,
+    write::{Precondition, Receipt},
+};
 use larder_core::{Error, ErrorKind, FileStatus, Key, Path, Result};
-use larder_staging::{CopiedFile, DirectoryRename, Draft, Drafts, SaveTrigger, name_conflict};
+use larder_staging::{DirectoryRename, Draft, Drafts, RenameJournal, SaveTrigger, name_conflict};
 
 use crate::{
     directories::first_two,
@@ -33,15 +36,6 @@ impl Vfs {
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         let _changes = self.rename_locks.exclude(&rename, Intent::Change).await;
         self.directories.save_below(to).await?;
-        let existing =
-            self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
-        if only_if.is_some() && !existing.entries.is_empty() {
-            return Err(name_conflict(to));
-        }
-        let is_taken = existing.entries.iter().any(|entry| entry.key != to.key);
-        if is_taken || self.has_drafts_below(drafts, to).await {
-            return Err(Error::not_empty(format!("{to} is not empty")));
-        }
         self.directories.save_below(from).await?;
         // The rename publishes the files, so it reports an upload that has failed.
         for (_, draft) in drafts.below(from) {
@@ -50,8 +44,7 @@ impl Vfs {
                 self.retire(&draft);
             }
         }
-        // Save pending metadata first. Saving it later would make the originals look newer than
-        // their copies, and the originals would then not be removed.
+        // Save pending metadata first: an original that changes after its copy is not removed.
         stream::iter(drafts.below(from))
             .for_each_concurrent(CONCURRENCY, |(_, draft)| async move {
                 self.save_metadata_now(&draft).await;
@@ -59,6 +52,7 @@ impl Vfs {
             .await;
         let _guard = self.files.changes.begin(from.clone());
         if !self.namespace.is_object_store(from) {
+            self.check_empty(to, only_if).await?;
             let renaming = async { self.namespace.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
                 // The paths are on different file systems. `EXDEV` makes the caller copy instead,
@@ -69,46 +63,71 @@ impl Vfs {
                 moved => moved,
             };
         }
-        let journal = drafts.staging.journal_rename(&rename)?;
-        let copied = match drafts.staging.copy_all(&current_grant(), &journal, &rename).await {
+        let lock = self.namespace.filesystem().lock_move(MoveKind::Directory, from, to).await?;
+        self.check_empty(to, only_if).await?;
+        lock.scope(self.copy_and_remove(&mut rename)).await
+    }
+
+    /// Fails if the new name of a directory has entries or, with `only_if`, exists.
+    async fn check_empty(&self, to: &Path, only_if: Option<Precondition>) -> Result<()> {
+        let existing =
+            self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
+        if only_if.is_some() && !existing.entries.is_empty() {
+            return Err(name_conflict(to));
+        }
+        let is_taken = existing.entries.iter().any(|entry| entry.key != to.key);
+        if is_taken || self.has_drafts_below(self.drafts_of(to)?, to).await {
+            return Err(Error::not_empty(format!("{to} is not empty")));
+        }
+        Ok(())
+    }
+
+    async fn copy_and_remove(self: &Arc<Self>, rename: &mut DirectoryRename) -> Result<()> {
+        let (staging, grant) = (&self.drafts_of(&rename.from)?.staging, &current_grant());
+        let journal = &staging.journal_rename(rename)?;
+        let copied = match staging.copy_all(grant, journal, rename).await {
             Ok(copied) => copied,
             Err(error) => {
-                drafts.staging.finish_rename(&current_grant(), &journal, &rename).await?;
-                return Err(error);
+                staging.finish_rename(grant, journal, rename).await?;
+                return Err(match error.kind() {
+                    ErrorKind::AlreadyExists => Error::not_empty(error.message()),
+                    _ => error,
+                });
             }
         };
         rename.is_copied = true;
-        journal.put(&rename)?;
-        let reads = self.rename_locks.exclude(&rename, Intent::Read).await;
-        self.switch_to_copies(&rename, &copied).await?;
+        journal.put(rename)?;
+        let reads = self.rename_locks.exclude(rename, Intent::Read).await;
+        self.switch_to_copies((journal, rename), &copied).await?;
         drop(reads);
-        drafts.staging.finish_rename(&current_grant(), &journal, &rename).await
+        staging.finish_rename(grant, journal, rename).await
     }
 
     /// Moves the drafts and inodes below the old directory to their copies. No call may be running
     /// there.
     pub(super) async fn switch_to_copies(
         self: &Arc<Self>,
-        rename: &DirectoryRename,
-        copied: &HashMap<Key, CopiedFile>,
+        (journal, rename): (&RenameJournal, &DirectoryRename),
+        copied: &HashMap<Key, Receipt>,
     ) -> Result<()> {
         let drafts = self.drafts_of(&rename.from)?;
         for draft in self.hold_drafts_below(&rename.from)? {
             let _lock = draft.operation_lock.lock().await;
             let path = draft.path();
             let stored = match (copied.get(&path.key), draft.copy_source().map(|it| it.0)) {
-                (Some(copy), own)
-                    if own.as_ref().is_none_or(|it| it.version == copy.source_version) =>
+                (Some(receipt), own)
+                    if own.as_ref().is_none_or(|it| it.version == receipt.source.version) =>
                 {
-                    Some(copy.status.clone())
+                    Some(receipt.copy.clone())
                 }
                 (_, Some(own)) if self.namespace.is_superseded(&path, &own, false).await? => {
                     Some(own)
                 }
                 // Uploaded after the directory was copied, so copy the new version too.
-                (_, Some(_)) => {
-                    let (filesystem, to) = (self.namespace.filesystem(), rename.new_path(&path)?);
-                    Some(filesystem.copy_to(&current_grant(), path, to).await?)
+                (earlier, Some(own)) => {
+                    let (staging, grant) = (&drafts.staging, &current_grant());
+                    let copy = staging.copy_one(grant, (journal, rename), (&path, own), earlier);
+                    copy.await?.map(|receipt| receipt.copy)
                 }
                 (_, None) => None,
             };
@@ -145,7 +164,7 @@ impl Vfs {
     }
 
     /// Rebinds all inodes below the old directory to their new paths.
-    fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, CopiedFile>) {
+    fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, Receipt>) {
         let from = &rename.from;
         self.directories.on_renamed(rename);
         let mut known = self.inodes.find(|inode| match inode {
@@ -162,8 +181,8 @@ impl Vfs {
                 Inode::Directory(path) => rename.new_path(path).map(Inode::Directory),
                 Inode::File(path, status) => {
                     let copy =
-                        copied.get(&path.key).filter(|copy| copy.source_version == status.version);
-                    let status = copy.map_or(status, |copy| &copy.status).clone();
+                        copied.get(&path.key).filter(|copy| copy.source.version == status.version);
+                    let status = copy.map_or(status, |receipt| &receipt.copy).clone();
                     rename.new_path(path).map(|path| Inode::File(path, status))
                 }
                 Inode::Root | Inode::Draft(_) => continue,

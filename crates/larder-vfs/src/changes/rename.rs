@@ -1,14 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Renames files. Object stores have no rename, so the file is copied and the original removed.
+//! Renames files. Object stores have no rename, so the file is copied, and the version that was
+//! copied is removed.
 
 use std::{pin::pin, sync::Arc};
 
 use larder_client::{
     message::StatRequest,
-    write::{CopyRequest, Precondition},
+    move_lock::{MoveGuard, MoveKind},
+    write::{CopyRequest, Precondition, Receipt},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Result, StoreKind, link::EntryOperation,
+    Attributes, Error, ErrorKind, FileStatus, Path, Result, StoreKind, link::EntryOperation,
 };
 use larder_staging::{ClaimState, Draft, name_conflict};
 
@@ -16,6 +18,7 @@ use super::names::EntryLocation;
 use crate::{
     handles::DraftHold,
     inodes::Inode,
+    open_retry::is_outdated,
     process::ProcessTask,
     refusal::Refusal,
     rename_locks::Intent,
@@ -67,6 +70,7 @@ impl Vfs {
         let (inode, _hold) = self.lookup_held(old).await?;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
+        let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
         match &inode {
             Inode::Directory(path) => {
                 // Fail if the destination is a file, because the renamed directory would hide it.
@@ -110,6 +114,19 @@ impl Vfs {
         }
         self.on_renamed(number, &from, &to);
         Ok(())
+    }
+
+    /// Keeps out the moves that would remove a file's copy. A directory takes its lock later.
+    async fn lock_file_move(
+        &self,
+        inode: &Inode,
+        from: &Path,
+        to: &Path,
+    ) -> Result<Option<MoveGuard>> {
+        if matches!(inode, Inode::Directory(_)) {
+            return Ok(None);
+        }
+        self.namespace.filesystem().lock_move(MoveKind::File, from, to).await.map(Some)
     }
 
     /// Looks up a name. If it is a draft, it stays one until the hold is dropped.
@@ -161,32 +178,24 @@ impl Vfs {
         to: &EntryLocation<'_>,
         only_if: Option<Precondition>,
     ) -> Result<()> {
-        let is_new = self.is_just_saved(number, &from.file);
-        let status = if is_new {
-            status.clone()
-        } else {
-            self.namespace.revalidate(&from.file, status).await?
+        // The copy and the removal name this version, so the store has the last word either way.
+        let status = match self.is_just_saved(number, &from.file) {
+            true => status.clone(),
+            false => self.namespace.revalidate(&from.file, status).await?,
         };
         if self.rename_in_place((number, &status), from, to).await? {
             return Ok(());
         }
-        let source = status.attributes.as_deref().map(|own| (status.clone(), own.clone()));
-        let request = CopyRequest { only_if, ..self.copy_request(from, to, source).await };
-        let copied = self.replacing(to, Box::pin(self.namespace.copy_file(request))).await?;
-        // If the source was overwritten during the copy, fail with `Stale` so that the kernel
-        // retries the rename with the current version.
-        self.namespace
-            .check_version(
-                StatRequest { now: !is_new, ..StatRequest::new(from.file.clone()) },
-                &status,
-            )
-            .await?;
-        self.record_copy(number, &status.version, &copied.version);
+        let own = status.attributes.as_deref().cloned();
+        let request = CopyRequest { only_if, ..self.copy_request(from, to, (&status, own)).await };
+        let Receipt { source, copy, .. } = self.replacing(to, self.namespace.copy(request)).await?;
+        self.requests.record_moved(current_request(), Some(source.version));
+        self.record_copy(number, &status.version, &copy.version);
         // If the copy's length differs, so does its content. Keep the old version in this inode, so
         // that the kernel looks up a new inode for the copy.
-        let copied = if copied.length == status.length { copied } else { status };
-        self.inodes.rebind(number, Inode::File(to.file.clone(), copied));
-        self.remove_once(&from.file).await
+        let copy = if copy.length == status.length { copy } else { status };
+        self.inodes.rebind(number, Inode::File(to.file.clone(), copy));
+        self.remove_moved(&from.file).await
     }
 
     /// Renames a file natively if its store is backed by a directory, and returns whether it was
@@ -246,39 +255,32 @@ impl Vfs {
             return Ok(());
         }
         let claim = if only_if.is_some() { ClaimState::Exclusive } else { ClaimState::Overwrite };
-        let mut request = self.copy_request(from, to, draft.copy_source()).await;
-        if draft.is_active() && !draft.has_only_metadata_changes() && !inherits {
-            // Do not pass the source's metadata to the copy, because the draft's next upload will
-            // replace the copy anyway.
-            (request.source, request.attributes) = (None, None);
+        let mut request = None;
+        if let Some((status, attributes)) = draft.copy_source() {
+            // Keep the stored attributes if the draft's next upload will replace the copy anyway.
+            let is_final = !draft.is_active() || draft.has_only_metadata_changes() || inherits;
+            let copy = self.copy_request(from, to, (&status, is_final.then_some(attributes))).await;
+            request = Some(CopyRequest { only_if: only_if.clone(), ..copy });
         }
-        let attributes = request.attributes.clone();
+        let attributes = request.as_ref().and_then(|it| it.attributes.clone());
+        self.requests.record_moved(current_request(), draft.own_version().await?);
         let copy = async {
-            match draft.stored() {
-                Some(_) => {
-                    match Box::pin(self.namespace.copy_file(CopyRequest { only_if, ..request }))
-                        .await
-                    {
-                        // Another writer has removed the version that the draft will replace.
-                        Err(error)
-                            if error.kind() == ErrorKind::NotFound && draft.has_unsaved_data() =>
-                        {
-                            Ok(None)
-                        }
-                        copied => copied.map(Some),
-                    }
+            if let Some(request) = request {
+                match self.namespace.copy(request).await {
+                    // Another writer has replaced or removed the draft's base.
+                    Err(error) if is_outdated(&error) && draft.has_unsaved_data() => {}
+                    copied => return copied.map(|receipt| Some(receipt.copy)),
                 }
-                None if only_if.is_some() => {
-                    self.namespace.check_absent(&to.file).await.map(|()| None)
-                }
-                None => Ok(None),
             }
+            if only_if.is_some() {
+                self.namespace.check_absent(&to.file).await?;
+            }
+            Ok(None)
         };
         let stored = self.replacing(to, copy).await?;
         if let Some((of, copy)) = draft.stored().zip(stored.as_ref()) {
             self.record_copy(draft.number, &of, &copy.version);
         }
-        let was_stored = draft.may_be_stored();
         let replaces =
             if stored.is_none() { self.namespace.replaced_version(&to.file).await } else { None };
         from.drafts.remove(draft);
@@ -289,10 +291,7 @@ impl Vfs {
         }
         to.drafts.insert(draft);
         draft.reopen(&current_grant());
-        if was_stored {
-            self.remove_once(&from.file).await?;
-        }
-        Ok(())
+        self.remove_moved(&from.file).await
     }
 
     /// Builds the request that copies a file to its new name. A file without a content type, such
@@ -302,11 +301,12 @@ impl Vfs {
         &self,
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
-        source: Option<(FileStatus, Attributes)>,
+        (status, attributes): (&FileStatus, Option<Attributes>),
     ) -> CopyRequest {
-        let request = CopyRequest::new(from.file.clone(), to.file.key.clone());
-        let Some((status, mut attributes)) =
-            source.filter(|_| self.namespace.is_object_store(&from.file))
+        let request = CopyRequest::new(from.file.clone(), to.file.clone());
+        let request = CopyRequest { source: Some(status.clone()), ..request };
+        let Some(mut attributes) =
+            attributes.filter(|_| self.namespace.is_object_store(&from.file))
         else {
             return request;
         };
@@ -323,7 +323,7 @@ impl Vfs {
                     content_type_of(&replaced).or_else(|| self.content_types.take(&to.file))
             }
         }
-        CopyRequest { attributes: Some(attributes), source: Some(status), ..request }
+        CopyRequest { attributes: Some(attributes), ..request }
     }
 
     /// Returns the attributes of the object at `location`. The kernel has just looked it up, so

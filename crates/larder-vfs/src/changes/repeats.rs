@@ -6,8 +6,10 @@
 
 use std::sync::{Arc, PoisonError};
 
-use larder_client::write::Precondition;
-use larder_core::{ErrorKind, FileStatus, Path, PosixMetadata, Result};
+use larder_client::write::{Precondition, Removal};
+use larder_core::{
+    ErrorKind, FileStatus, Path, PosixMetadata, RemovalCondition, Result, Validator,
+};
 use larder_staging::{DirectoryRename, Recovery};
 
 use super::names::EntryLocation;
@@ -55,8 +57,24 @@ impl Vfs {
 
     /// Removes a file or a directory's marker from the store. A repeat accepts that it is gone.
     pub(super) async fn remove_once(&self, path: &Path) -> Result<()> {
-        let is_repeat = self.begin_change();
-        match self.namespace.filesystem().remove(&current_grant(), path.clone()).await {
+        self.remove_if(path, RemovalCondition::None).await
+    }
+
+    /// Ends the rename of a file: removes the version that was journaled for it from its old name.
+    /// Any other version was written after the rename, and stays.
+    pub(super) async fn remove_moved(&self, path: &Path) -> Result<()> {
+        let Some(version) = self.requests.moved(current_request()) else { return Ok(()) };
+        match self.remove_if(path, RemovalCondition::Unchanged(Validator::new(version, None))).await
+        {
+            Err(error) if error.kind() == ErrorKind::Stale => Ok(()),
+            removed => removed,
+        }
+    }
+
+    async fn remove_if(&self, path: &Path, only_if: RemovalCondition) -> Result<()> {
+        let (is_repeat, removal) = (self.begin_change(), Removal { only_if, is_bulk: false });
+        let writer = self.namespace.filesystem().writer();
+        match writer.remove(&current_grant(), path.clone(), removal).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
             // It may have been the last entry, and be gone.
             Err(error) if error.is_transient() => {
@@ -111,7 +129,7 @@ impl Vfs {
         };
         if is_rebound {
             // Only the removal of the original follows the rebinding.
-            return self.remove_once(&from).await.map(|()| true);
+            return self.remove_moved(&from).await.map(|()| true);
         }
         if self.namespace.is_object_store(&from) || !self.is_gone(old).await? {
             return Ok(false);
@@ -172,12 +190,12 @@ impl Vfs {
     pub(crate) async fn recover_renames(self: &Arc<Self>, recovery: &mut Recovery) {
         let Some(drafts) = &self.drafts else { return };
         let mut guards = Vec::new();
-        for rename in recovery.copied_renames().filter(|_| self.is_adopted) {
+        for (journal, rename) in recovery.copied_renames().filter(|_| self.is_adopted) {
             let changes = self.rename_locks.begin(rename, Intent::Change);
             guards.push((changes, self.files.changes.begin(rename.from.clone())));
             let switched = async {
-                let copied = drafts.staging.find_copies(&current_grant(), rename).await?;
-                self.switch_to_copies(rename, &copied).await
+                let copied = drafts.staging.find_copies(&current_grant(), journal, rename).await?;
+                self.switch_to_copies((journal, rename), &copied).await
             };
             if let Err(error) = switched.await {
                 let (from, to) = (&rename.from, &rename.to);

@@ -264,16 +264,11 @@ impl Vfs {
             false => (changes.permissions, changes.modified),
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);
-        let (from, to) = (path.clone(), path.key.clone());
-        let attributes = Some(attributes);
-        let request = CopyRequest { from, to, attributes, only_if: None, source: Some(status) };
-        match self.namespace.filesystem().copy(&current_grant(), request).await {
-            Ok(status) => self.inodes.rebind(number, Inode::File(path.clone(), status)),
-            // The store does not support this copy, or not for a file this large. Keep the old
-            // metadata.
-            Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Invalid) => {
-                tracing::debug!(%path, %error, "the store cannot update permissions or times");
-            }
+        let (attributes, source) = (Some(attributes), Some(status));
+        let request =
+            CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };
+        match self.namespace.copy(request).await {
+            Ok(receipt) => self.inodes.rebind(number, Inode::File(path.clone(), receipt.copy)),
             Err(error) => {
                 if !error.is_transient() || !self.rebind_if_applied(number, path, requested).await {
                     return Err(error);

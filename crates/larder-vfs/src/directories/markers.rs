@@ -233,7 +233,7 @@ impl Directories {
         let status = self.filesystem.stat(&grant, stat).await?.status;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         PosixMetadata { permissions: None, modified: Some(time) }.apply_to(&mut attributes);
-        let copy = CopyRequest::new(directory.clone(), directory.key.clone());
+        let copy = CopyRequest::new(directory.clone(), directory.clone());
         let copy = CopyRequest { attributes: Some(attributes), source: Some(status), ..copy };
         self.filesystem.copy(&grant, copy).await.map(drop)
     }

@@ -4,7 +4,7 @@
 use larder_client::{
     Caller, FileHandle,
     message::{CacheOutcome, StatReply, StatRequest},
-    write::CopyRequest,
+    write::{CopyRequest, Receipt},
 };
 use larder_core::{
     Attribute, Error, ErrorKind, FileStatus, Path, Result, Version, attribute::Lookups,
@@ -76,16 +76,7 @@ impl Namespace {
     /// # Errors
     /// `Stale` if the store has another version. The kernel then repeats the lookup.
     pub(crate) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
-        self.check_version(StatRequest { now: true, ..StatRequest::new(path.clone()) }, status)
-            .await
-    }
-
-    pub(crate) async fn check_version(
-        &self,
-        request: StatRequest,
-        status: &FileStatus,
-    ) -> Result<FileStatus> {
-        let path = request.path.clone();
+        let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };
         let now = self.filesystem.stat(&current_grant(), request).await?.status;
         if now.version == status.version {
             return Ok(now);
@@ -93,8 +84,8 @@ impl Namespace {
         Err(Error::stale(format!("{path} was overwritten since its name was looked up")))
     }
 
-    pub(crate) async fn copy_file(&self, request: CopyRequest) -> Result<FileStatus> {
-        self.filesystem.copy_as(&current_grant(), request.from.mount.clone(), request).await
+    pub(crate) async fn copy(&self, request: CopyRequest) -> Result<Receipt> {
+        self.filesystem.copy(&current_grant(), request).await
     }
 
     /// Asks the store whether another writer has replaced or removed the version `saved`.

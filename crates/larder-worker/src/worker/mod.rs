@@ -36,7 +36,8 @@ use crate::{
     rules::{PinnedFiles, Rule, RuleEngine, RuleSet},
     status::{LeafResolver, StatResolver},
     write::{
-        CatchUp, ChangePublisher, CopySources, Forwarder, PreconditionChecker, WriteCache, Writer,
+        CatchUp, ChangePublisher, CopySources, Forwarder, MoveLocks, PreconditionChecker,
+        WriteCache, Writer,
     },
 };
 
@@ -316,6 +317,7 @@ impl Worker {
         let preconditions = PreconditionChecker::new(&resources, &foundation);
         let write_cache = WriteCache::new(&resources, &foundation);
         let sources = CopySources::new(&resources, &foundation);
+        let shared = (&sources, &MoveLocks::new(&resources, &foundation.router));
         let evictor = Evictor::new(&resources, &foundation);
         let loader = Loader::new(&resources, &foundation, &fetcher, &opener, &contents);
         let directories = CacheDirectories::new(&resources);
@@ -324,8 +326,8 @@ impl Worker {
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
             catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
-            writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, &sources),
-            forwarder: Forwarder::new(&resources, &publisher, &write_cache, &sources),
+            writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),
+            forwarder: Forwarder::new(&resources, &publisher, &write_cache, shared),
             prefetcher: Arc::clone(&loader),
             loader,
             purger: Purger::new(&resources, &foundation, &evictor),

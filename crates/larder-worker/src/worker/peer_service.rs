@@ -73,7 +73,9 @@ impl PeerService for Worker {
             }
             PeerOperation::CatchUp { .. }
             | PeerOperation::Declare(_)
-            | PeerOperation::Interest(_) => {
+            | PeerOperation::Interest(_)
+            | PeerOperation::LockMove(_)
+            | PeerOperation::UnlockMove(_) => {
                 unreachable!("it was answered above")
             }
             PeerOperation::CachedBytes { key, version, length } => {
@@ -133,6 +135,13 @@ impl Worker {
             }
             PeerOperation::Interest(request) => {
                 self.interests.serve(request).map(PeerResponse::Interest)
+            }
+            PeerOperation::LockMove(lock) => {
+                Ok(PeerResponse::Lock(self.writer.locks.lock_for_peer(lock)))
+            }
+            PeerOperation::UnlockMove(lock) => {
+                self.writer.locks.unlock(lock);
+                Ok(PeerResponse::Ack)
             }
             _ => return None,
         })

@@ -18,6 +18,7 @@ use larder_protocol::wire::{
         ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         WorkerReport,
     },
+    move_lock::{MoveGuard, MoveKind},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
@@ -25,8 +26,8 @@ use larder_protocol::wire::{
     },
     table::{PinnedTables, TableFile},
     write::{
-        AtomicCreate, BulkCopy, CopyRequest, FetchReply, FetchRequest, ForwardReply,
-        ForwardRequest, OpenUpload, Removal, UploadRequest, WriteRequest,
+        AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
+        OpenUpload, Removal, UploadRequest, WriteRequest,
     },
 };
 
@@ -170,8 +171,12 @@ impl WriteService for Worker {
         self.writer.handle_copy(request).await
     }
 
-    async fn bulk_copy(&self, request: BulkCopy) -> Result<FileStatus> {
-        self.writer.handle_bulk_copy(request).await
+    async fn can_copy(&self, request: &CopyRequest) -> Result<bool> {
+        Ok(self.writer.copy_guard(request).await?.is_some())
+    }
+
+    async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard> {
+        self.writer.locks.lock(kind, from, to).await
     }
 
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate> {

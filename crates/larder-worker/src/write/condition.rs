@@ -37,18 +37,12 @@ const SHORT_UPLOAD_MAX: u64 = 1 << 20;
 /// committed.
 pub(super) type DeferredKeyLock = Arc<Mutex<Option<KeyLock>>>;
 
-/// Returns the precondition for the store to enforce. A version precondition is sent only for
-/// background jobs, because only they can retry an upload.
-pub(super) fn store_precondition(
-    only_if: Option<&Precondition>,
-    urgency: Urgency,
-) -> WritePrecondition<'_> {
+/// Returns the precondition for the store to enforce.
+pub(super) fn store_precondition(only_if: Option<&Precondition>) -> WritePrecondition<'_> {
     match only_if {
         Some(Precondition::Absent | Precondition::Unique) => WritePrecondition::IfAbsent,
-        Some(Precondition::Matches(version)) if urgency == Urgency::Bulk => {
-            WritePrecondition::IfVersion(version)
-        }
-        Some(Precondition::Matches(_)) | None => WritePrecondition::None,
+        Some(Precondition::Matches(version)) => WritePrecondition::IfVersion(version),
+        None => WritePrecondition::None,
     }
 }
 
@@ -191,7 +185,8 @@ impl PreconditionChecker {
 
     /// Checks that the source of a copy still has the expected version, since a store may copy
     /// whichever version it has. Amazon S3 enforces the expected version, but Ceph does not. An
-    /// S3-compatible store is therefore queried too, unless it has just reported that version.
+    /// S3-compatible store is therefore queried too, unless it has just reported that version. The
+    /// response to a write is no such report for a copy that replaces the source's own attributes.
     /// For a mounted directory, changed permissions or a new hard link do not count as a new
     /// version.
     ///
@@ -200,11 +195,13 @@ impl PreconditionChecker {
     pub(super) async fn check_copy_source(
         &self,
         mount: &Mount,
-        path: &Path,
+        (path, to): (&Path, &Path),
         expected: &FileStatus,
     ) -> Result<()> {
-        let is_expected =
-            |state| matches!(state, PathState::Present(it) if it.version == expected.version);
+        let is_expected = |state| {
+            matches!(state, PathState::Present(it)
+                if it.version == expected.version && !(path == to && it.is_from_write()))
+        };
         if mount.storage.enforces_copy_source()
             || (mount.storage.is_s3() && self.recent_answer(path).is_some_and(is_expected))
         {

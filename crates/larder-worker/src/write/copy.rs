@@ -1,126 +1,141 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Copies a file within its store. The copy shares the cached pages of its source if it provably
-//! has the same bytes (`copy_proof`).
+//! Has a store copy a file. The copy shares the cached pages of its source if it provably has the
+//! same bytes (`copy_proof`).
 
 use std::sync::Arc;
 
-use larder_core::{Attributes, ErrorKind, FileStatus, Path, Result, StoreKind, attribute::Lookups};
+use larder_core::{Error, ErrorKind, FileStatus, Result, StoreKind, attribute::Lookups};
 use larder_protocol::wire::write::{CopyRequest, Precondition};
 use larder_ufs::{
     WritePrecondition,
     mount::{CopyOrigin, PreconditionKind},
-    priority::Urgency,
 };
 
 use super::{
-    condition::store_precondition, copy_proof::CachedSource, task::run_to_completion,
-    writer::Writer,
+    condition::store_precondition,
+    copy_proof::CachedSource,
+    writer::{Writer, urgency},
 };
 use crate::mount::Mount;
 
 impl Writer {
+    /// Returns the request that commits a server-side copy, or `None` if the file must be uploaded.
+    pub(crate) async fn copy_guard(
+        &self,
+        request: &CopyRequest,
+    ) -> Result<Option<PreconditionKind>> {
+        let CopyRequest { from, to, only_if, source, .. } = request;
+        let (origin, mount) =
+            (self.mounts.get(&from.mount)?, self.mounts.writable_mount(&to.mount)?);
+        let are_s3 = origin.storage.is_s3() && mount.storage.is_s3();
+        if from.mount != to.mount && !(are_s3 && origin.record.endpoint == mount.record.endpoint) {
+            return Ok(None);
+        }
+        // Ceph decodes a source before it splits off the version, and would copy another key.
+        if are_s3 && from.key.name().contains("?versionId=") {
+            return Ok(None);
+        }
+        let length = source.as_ref().map_or(0, |it| it.length);
+        Ok(mount.storage.copy_guard(&to.key, length, store_precondition(only_if.as_ref())).await)
+    }
+
     pub(crate) async fn handle_copy(self: &Arc<Self>, request: CopyRequest) -> Result<FileStatus> {
-        let mount = self.mounts.writable_mount(&request.from.mount)?;
+        let guard = self.copy_guard(&request).await?;
+        let (Some(guard), Some(source)) = (guard, request.source.clone()) else {
+            return Err(Error::unsupported("the store can't make this copy"));
+        };
+        let (origin, mount) =
+            (self.mounts.get(&request.from.mount)?, self.mounts.get(&request.to.mount)?);
+        let request = Box::pin(complete_request(&origin, request, &source)).await?;
         let this = Arc::clone(self);
-        let request = Box::pin(self.complete_request(&mount, request)).await?;
-        run_to_completion(async move { this.copy(&mount, &request).await }).await
+        self.run_change(&Arc::clone(&mount), request.to.key.clone(), async move {
+            this.copy((&origin, &mount), &request, (&source, guard)).await
+        })
+        .await
     }
 
-    /// Adds what an S3 store leaves out of a copy and a stat does not show, above all the ACL.
-    async fn complete_request(&self, mount: &Mount, request: CopyRequest) -> Result<CopyRequest> {
-        if !mount.storage.is_s3() {
-            return Ok(request);
-        }
-        let CopyRequest { from, source, attributes, .. } = &request;
-        // Without `source` the store is asked for the attributes anyway.
-        let cached = || {
-            let status = self.preconditions.metadata.last_status(from)?;
-            Some(FileStatus { attributes: None, ..status })
-        };
-        let (known, lookups) =
-            (source.clone().or_else(cached), Lookups { acl: true, ..Lookups::default() });
-        let found = mount.storage.look_up_attributes(&from.key, known.as_ref(), lookups).await?;
-        if found == Attributes::default() {
-            return Ok(request);
-        }
-        let source = match source {
-            Some(source) => source.clone(),
-            None => mount.storage.foreground().stat(&from.key).await?,
-        };
-        let own = source.attributes.as_deref();
-        let mut attributes = attributes.as_ref().or(own).cloned().unwrap_or_default();
-        attributes.absorb(&found);
-        Ok(CopyRequest { attributes: Some(attributes), source: Some(source), ..request })
-    }
-
-    async fn copy(&self, mount: &Arc<Mount>, request: &CopyRequest) -> Result<FileStatus> {
-        let CopyRequest { from, attributes, only_if, source, .. } = request;
-        let (to, urgency) =
-            (Path::new(from.mount.clone(), request.to.clone()), Urgency::Foreground);
-        let guard = (PreconditionKind::CopyAbsent, false);
-        let check =
-            self.preconditions.local_precondition(mount, &to, only_if.as_ref(), guard).await;
+    async fn copy(
+        &self,
+        (origin, mount): (&Arc<Mount>, &Mount),
+        request: &CopyRequest,
+        (source, guard): (&FileStatus, PreconditionKind),
+    ) -> Result<FileStatus> {
+        let CopyRequest { from, to, only_if, is_bulk, .. } = request;
+        let (checker, urgency) = (&self.preconditions, urgency(*is_bulk));
+        // A mounted directory does its own check for a job, which ignores the hard link count.
+        let precondition = only_if.as_ref().filter(|_| !(*is_bulk && mount.storage.is_directory()));
+        let check = checker.local_precondition(mount, to, precondition, (guard, *is_bulk)).await;
         let _permit = mount.storage.acquire_write_permit().await;
         let started = self.clock.timestamp();
-        let _lock = self.preconditions.lock_and_check(mount, &to, check.as_ref(), urgency).await?;
-        if let Some(status) = source
-            && let Err(error) = self.preconditions.check_copy_source(mount, from, status).await
+        if !is_bulk && let Err(error) = checker.check_copy_source(origin, (from, to), source).await
         {
-            return self.finish_write(mount, from, Err(error), started).await;
+            return self.finish_write(origin, from, Err(error), started).await;
         }
-        let mut cached = self.sources.find(mount, from);
-        // Name the source's version if that is a cheap proof, even if the caller did not.
-        let is_provable = cached.is_some() && mount.storage.enforces_copy_source() && *from != to;
-        let exact = match source {
-            None if is_provable => mount.storage.foreground().stat(&from.key).await.ok(),
-            source => source.clone().filter(|_| mount.storage.is_s3()),
-        };
-        if let Some(status) = &exact
-            && let Some(attributes) = attributes.as_ref().or(status.attributes.as_deref())
-        {
-            let store = &mount.storage;
-            let origin = CopyOrigin { store, key: &from.key, status, attributes, urgency };
-            let over = store_precondition(only_if.as_ref(), urgency);
-            match self.copy_version(origin, cached.take(), (mount, &to), over).await {
-                Ok(copied) => return self.finish_write(mount, &to, Ok(copied), started).await,
-                Err(_) if source.is_none() => {}
-                Err(error) if error.kind() == ErrorKind::Stale => {
-                    return self.finish_write(mount, from, Err(error), started).await;
-                }
-                // Fall back to the plain copy below, which retries and refreshes credentials.
-                Err(_) => {
-                    let same = Precondition::Matches(status.version.clone());
-                    self.preconditions.check_precondition(mount, from, &same, urgency).await?;
-                }
-            }
-            cached = self.sources.find(mount, from);
-        }
+        let _lock = checker.lock_and_check(mount, to, check.as_ref(), urgency).await?;
+        let cached = self.sources.find(origin, from);
+        let is_unchanged = from == to && request.attributes.is_none();
         let copied = match cached {
-            Some(cached) if *from == to && !mount.storage.is_s3() => {
+            _ if !is_unchanged && (mount.storage.is_s3() || (*is_bulk && from != to)) => {
+                copy_version((origin, mount), request, source, cached).await
+            }
+            Some(cached) if from == to && !mount.storage.is_s3() => {
                 update_attributes(mount, request, cached).await
             }
             cached => copy_current(mount, request, cached).await,
         };
-        self.finish_write(mount, &to, mount.record_result(copied), started).await
+        // S3 reports a changed source and a failed precondition with the same status.
+        if let Err(error) = &copied
+            && mount.storage.is_s3()
+            && matches!(error.kind(), ErrorKind::Stale | ErrorKind::AlreadyExists)
+        {
+            let same = Precondition::Matches(source.version.clone());
+            if let Err(error) = checker.check_precondition(origin, from, &same, urgency).await {
+                return self.finish_write(origin, from, Err(error), started).await;
+            }
+        }
+        self.finish_write(mount, to, mount.record_result(copied), started).await
     }
+}
 
-    /// Copies the version that `origin` names.
-    pub(super) async fn copy_version(
-        &self,
-        origin: CopyOrigin<'_>,
-        mut cached: Option<CachedSource>,
-        (mount, to): (&Mount, &Path),
-        over: WritePrecondition<'_>,
-    ) -> Result<FileStatus> {
-        if let Some(cached) = &mut cached {
-            cached.expect_copy(Some(&origin.status.version));
-        }
-        let copied = mount.storage.copy_from(origin, &to.key, over).await?;
-        if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
-            cached.share_with((mount, to), &copied.version).await;
-        }
-        Ok(copied)
+/// Adds what an S3 store leaves out of a copy and a stat does not show, above all the ACL. A copy
+/// by a job or to another mount comes with all its attributes.
+async fn complete_request(
+    mount: &Mount,
+    mut request: CopyRequest,
+    source: &FileStatus,
+) -> Result<CopyRequest> {
+    if !mount.storage.is_s3() || request.is_bulk || request.from.mount != request.to.mount {
+        return Ok(request);
     }
+    let lookups = Lookups { acl: true, ..Lookups::default() };
+    let found = mount.storage.look_up_attributes(&request.from.key, Some(source), lookups).await?;
+    if found != Default::default() {
+        let own = || source.attributes.as_deref().cloned().unwrap_or_default();
+        request.attributes.get_or_insert_with(own).absorb(&found);
+    }
+    Ok(request)
+}
+
+/// Copies the version `status`.
+async fn copy_version(
+    (origin, mount): (&Mount, &Mount),
+    CopyRequest { from, to, attributes, only_if, is_bulk, .. }: &CopyRequest,
+    status: &FileStatus,
+    mut cached: Option<CachedSource>,
+) -> Result<FileStatus> {
+    if let Some(cached) = &mut cached {
+        cached.expect_copy(Some(&status.version));
+    }
+    let none = Default::default();
+    let attributes = attributes.as_ref().or(status.attributes.as_deref()).unwrap_or(&none);
+    let (store, urgency) = (&origin.storage, urgency(*is_bulk));
+    let from = CopyOrigin { store, key: &from.key, status, attributes, urgency };
+    let copied =
+        mount.storage.copy_from(from, &to.key, store_precondition(only_if.as_ref())).await?;
+    if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
+        cached.share_with((mount, to), &copied.version).await;
+    }
+    Ok(copied)
 }
 
 /// Copies whichever version the store has.
@@ -132,11 +147,10 @@ async fn copy_current(
     if let Some(cached) = &mut cached {
         cached.expect_copy(None);
     }
-    let over = store_precondition(only_if.as_ref(), Urgency::Foreground);
-    let copied = mount.storage.foreground().copy(&from.key, to, attributes.as_ref(), over).await?;
+    let (store, over) = (mount.storage.foreground(), store_precondition(only_if.as_ref()));
+    let copied = store.copy(&from.key, &to.key, attributes.as_ref(), over).await?;
     if let Some(cached) = cached.filter(|it| it.length() == copied.length) {
-        let to = Path::new(from.mount.clone(), to.clone());
-        cached.share_with((mount, &to), &copied.version).await;
+        cached.share_with((mount, to), &copied.version).await;
     }
     Ok(copied)
 }
@@ -158,16 +172,12 @@ async fn update_attributes(
         }
         return Ok(copied);
     }
-    // A store may ignore the precondition on a copy. `source` has just been checked at the store.
-    let is_checked = source.as_ref().is_some_and(|it| it.version == cached.status.version);
-    if store_precondition(only_if.as_ref(), Urgency::Foreground) != WritePrecondition::None
-        || !(is_checked || cached.is_current().await)
-    {
+    // A store may ignore the precondition on a copy, but `source` has just been checked there.
+    if only_if.is_some() || source.as_ref().is_none_or(|it| it.version != cached.status.version) {
         return copy_current(mount, request, None).await;
     }
     let over = WritePrecondition::IfVersion(&cached.status.version);
-    match mount.storage.foreground().copy(&path.key, &path.key, attributes.as_ref(), over).await {
-        Err(error) if error.kind() == ErrorKind::Stale => copy_current(mount, request, None).await,
-        copied => copied.inspect(|copied| cached.link((mount, path), copied)),
-    }
+    let store = mount.storage.foreground();
+    let copied = store.copy(&path.key, &path.key, attributes.as_ref(), over).await;
+    copied.inspect(|copied| cached.link((mount, path), copied))
 }

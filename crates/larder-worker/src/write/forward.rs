@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, future::OptionFuture, stream};
+use futures::{StreamExt, TryFutureExt, future::OptionFuture, stream};
 use http::{
     HeaderMap, HeaderName, StatusCode,
     header::{CONTENT_LENGTH, ETAG},
@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use super::{
     change::ChangePublisher,
     copy_proof::{CachedSource, CopySources},
+    move_locks::MoveLocks,
     multipart::{ForwardedUploads, PendingPart},
     provisional_pages::BodyCacher,
     task::run_to_completion,
@@ -54,6 +55,7 @@ pub(crate) struct Forwarder {
     write_cache: Arc<WriteCache>,
     uploads: ForwardedUploads,
     sources: Arc<CopySources>,
+    locks: Arc<MoveLocks>,
 }
 
 impl Forwarder {
@@ -61,7 +63,7 @@ impl Forwarder {
         resources: &Resources,
         publisher: &Arc<ChangePublisher>,
         write_cache: &Arc<WriteCache>,
-        sources: &Arc<CopySources>,
+        (sources, locks): (&Arc<CopySources>, &Arc<MoveLocks>),
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),
@@ -70,6 +72,7 @@ impl Forwarder {
             write_cache: Arc::clone(write_cache),
             uploads: ForwardedUploads::new(write_cache),
             sources: Arc::clone(sources),
+            locks: Arc::clone(locks),
         })
     }
 
@@ -81,8 +84,18 @@ impl Forwarder {
             Effect::None | Effect::Read(_) => self.mounts.get(&request.mount)?,
             _ => self.mounts.writable_mount(&request.mount)?,
         };
-        let this = Arc::clone(self);
-        run_to_completion(this.forward_to_store(mount, request)).await
+        let keys: Vec<_> = changed_by(&request.effect).into_iter().map(|(key, _)| key).collect();
+        let guard = self.locks.begin_change(&mount, &keys).await?;
+        let forwarded = Arc::clone(self).forward_to_store(mount, request);
+        // A copy or a completion is in progress until its response has ended.
+        let until_end = |reply: ForwardReply| match guard {
+            Some(guard) => {
+                let body = reply.body.inspect(move |_| _ = &guard).boxed();
+                ForwardReply { body, ..reply }
+            }
+            None => reply,
+        };
+        run_to_completion(forwarded.map_ok(until_end)).await
     }
 
     async fn forward_to_store(

@@ -9,12 +9,11 @@
 //! - `condition` checks write preconditions.
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `multipart` uploads a file in parts.
-//! - `bulk` copies files for jobs.
+//! - `move_locks` keeps other changes out of a move, and `lock_table` holds those locks.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
 //! has already applied it.
 
-mod bulk;
 mod by_name;
 mod catch_up;
 mod change;
@@ -24,6 +23,8 @@ mod copy;
 mod copy_proof;
 mod digest;
 mod forward;
+mod lock_table;
+mod move_locks;
 mod multipart;
 mod notifier;
 mod provisional_pages;
@@ -36,5 +37,6 @@ pub(crate) use change::ChangePublisher;
 pub(crate) use condition::PreconditionChecker;
 pub(crate) use copy_proof::CopySources;
 pub(crate) use forward::Forwarder;
+pub(crate) use move_locks::MoveLocks;
 pub(crate) use write_through::WriteCache;
 pub(crate) use writer::Writer;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use larder_core::{Clock, ErrorKind, FileStatus, Path, Result, Timestamp};
+use futures::{FutureExt, future::BoxFuture};
+use larder_core::{Clock, ErrorKind, FileStatus, Key, Path, Result, Timestamp};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::write::{Precondition, Removal, WriteRequest};
 use larder_ufs::{
@@ -17,6 +17,7 @@ use super::{
     change::ChangePublisher,
     condition::{PreconditionChecker, store_precondition},
     copy_proof::CopySources,
+    move_locks::MoveLocks,
     task::run_to_completion,
     write_through::WriteCache,
 };
@@ -36,6 +37,7 @@ pub(crate) struct Writer {
     pub(super) preconditions: Arc<PreconditionChecker>,
     pub(super) write_cache: Arc<WriteCache>,
     pub(super) sources: Arc<CopySources>,
+    pub(crate) locks: Arc<MoveLocks>,
 }
 
 impl Writer {
@@ -44,7 +46,7 @@ impl Writer {
         publisher: &Arc<ChangePublisher>,
         preconditions: &Arc<PreconditionChecker>,
         write_cache: &Arc<WriteCache>,
-        sources: &Arc<CopySources>,
+        (sources, locks): (&Arc<CopySources>, &Arc<MoveLocks>),
     ) -> Arc<Self> {
         Arc::new(Self {
             mounts: Arc::clone(&resources.mounts),
@@ -54,6 +56,7 @@ impl Writer {
             preconditions: Arc::clone(preconditions),
             write_cache: Arc::clone(write_cache),
             sources: Arc::clone(sources),
+            locks: Arc::clone(locks),
         })
     }
 
@@ -63,7 +66,7 @@ impl Writer {
     ) -> Result<FileStatus> {
         let mount = self.mounts.writable_mount(&request.path.mount)?;
         let this = Arc::clone(self);
-        run_to_completion(async move {
+        self.run_change(&Arc::clone(&mount), request.path.key.clone(), async move {
             let WriteRequest { path, length, body, attributes, only_if, is_bulk } = request;
             let guard = PreconditionKind::for_create(path.key.as_str(), length);
             // Skip the precondition check for a job that writes to a mounted directory. That
@@ -86,10 +89,10 @@ impl Writer {
                 false => this.write_cache.cache_written_body(&mount, &path, length, body),
             };
             let _permit = mount.storage.acquire_write_permit().await;
-            let urgency = if is_bulk { Urgency::Bulk } else { Urgency::Foreground };
+            let urgency = urgency(is_bulk);
             let (store, started) =
                 (mount.storage.with_priority(&Priority::new(urgency)), this.clock.timestamp());
-            let over = store_precondition(only_if.as_ref(), urgency);
+            let over = store_precondition(only_if.as_ref());
             let (first, at_end) = if is_first { (check, None) } else { (None, check) };
             let written = async {
                 let _lock = this
@@ -122,13 +125,10 @@ impl Writer {
     ) -> Result<()> {
         let mount = self.mounts.writable_mount(&path.mount)?;
         let this = Arc::clone(self);
-        run_to_completion(async move {
+        self.run_change(&Arc::clone(&mount), path.key.clone(), async move {
             let _permit = mount.storage.acquire_write_permit().await;
-            let started = this.clock.timestamp();
-            let removed = match removal {
-                Removal::Foreground => mount.storage.foreground().delete(&path.key).await,
-                Removal::Bulk(only) => mount.storage.delete_version(&path.key, only.as_ref()).await,
-            };
+            let (started, urgency) = (this.clock.timestamp(), urgency(removal.is_bulk));
+            let removed = mount.storage.remove(&path.key, &removal.only_if, urgency).await;
             let removed = mount.record_result(removed);
             if may_have_changed(&removed) {
                 let now = if removed.is_ok() {
@@ -141,6 +141,20 @@ impl Writer {
             removed
         })
         .await
+    }
+
+    /// Runs a change of the file `key` to its end, once no directory above it is being renamed.
+    pub(super) fn run_change<'a, T: Send + 'static>(
+        &'a self,
+        mount: &'a Mount,
+        key: Key,
+        change: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> impl Future<Output = Result<T>> {
+        let change = Box::pin(change);
+        async move {
+            let guard = self.locks.begin_change(mount, &[key]).await?;
+            run_to_completion(change.inspect(|_| drop(guard))).await
+        }
     }
 
     /// Runs `write` if the precondition `check` holds, and publishes the change. The file stays
@@ -173,6 +187,10 @@ impl Writer {
         }
         result
     }
+}
+
+pub(super) fn urgency(is_bulk: bool) -> Urgency {
+    if is_bulk { Urgency::Bulk } else { Urgency::Foreground }
 }
 
 /// Returns whether the file may differ from its cached state: the change succeeded, its outcome is

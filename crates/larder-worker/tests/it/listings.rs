@@ -153,7 +153,7 @@ async fn files_that_are_removed_and_written_again_are_all_listed() {
     names.iter().for_each(|name| drop(fixture.put(name, b"x")));
     assert_eq!(list_all(&fixture).await, names);
     for name in &names {
-        fixture.worker.remove(path(name), Removal::Foreground).await.unwrap();
+        fixture.worker.remove(path(name), Removal::default()).await.unwrap();
     }
     assert!(list_all(&fixture).await.is_empty());
     for name in &names {

@@ -182,7 +182,7 @@ async fn write_waits_until_a_frozen_peer_would_notice_its_freeze() {
         ..ReturningPeer::default()
     }));
     fixture.put("a", b"x");
-    let mut removal = std::pin::pin!(fixture.worker.remove(path("a"), Removal::Foreground));
+    let mut removal = std::pin::pin!(fixture.worker.remove(path("a"), Removal::default()));
     for (millis, is_done) in [(0, false), (300, false), (400, true)] {
         fixture.clock.advance(Duration::from_millis(millis));
         let patience = Duration::from_millis(if is_done { 30_000 } else { 200 });
@@ -203,7 +203,7 @@ async fn returning_peer_receives_missed_changes() {
     tokio::spawn(fixture.worker.keep_peers_consistent());
     for key in ["a", "b"] {
         fixture.put(key, b"x");
-        fixture.worker.remove(path(key), Removal::Foreground).await.unwrap();
+        fixture.worker.remove(path(key), Removal::default()).await.unwrap();
     }
     let pass = async || {
         for _ in 0..100 {
@@ -221,12 +221,12 @@ async fn returning_peer_receives_missed_changes() {
     };
     assert_notified(&["a", "b"]);
     fixture.put("c", b"x");
-    fixture.worker.remove(path("c"), Removal::Foreground).await.unwrap();
+    fixture.worker.remove(path("c"), Removal::default()).await.unwrap();
     pass().await;
     assert_notified(&["a", "b", "c"]);
 
     other.is_frozen.store(true, Ordering::SeqCst);
-    let remove = |key| fixture.worker.remove(path(key), Removal::Foreground);
+    let remove = |key| fixture.worker.remove(path(key), Removal::default());
     tokio::join!(remove("d"), pass()).0.unwrap();
     // The clock stands still, so a wait for the peer would never end.
     let removed = tokio::time::timeout(Duration::from_secs(30), remove("e")).await;

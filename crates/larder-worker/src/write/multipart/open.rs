@@ -93,15 +93,14 @@ impl OpenUpload for WorkerUpload {
     ) -> Result<FileStatus> {
         self.check_mount()?;
         let Self { writer, mount, path, upload, cached, last_number } = *self;
-        run_to_completion(Box::pin(async move {
+        let (this, target, key) = (Arc::clone(&writer), Arc::clone(&mount), path.key.clone());
+        this.run_change(&target, key, async move {
             let (only_if, guard) = (only_if.as_ref(), (PreconditionKind::CompleteAbsent, false));
             let check =
                 writer.preconditions.local_precondition(&mount, &path, only_if, guard).await;
             let _permit = mount.storage.acquire_write_permit().await;
             let complete = Box::pin(async {
-                // The caller has the file on disk, so like a job it can send it again.
-                let over = store_precondition(only_if, Urgency::Bulk);
-                let status = upload.complete(length, over).await?;
+                let status = upload.complete(length, store_precondition(only_if)).await?;
                 if let Some(cached) = cached {
                     let parts = (1..=last_number.into_inner()).map(|it| (it, LATEST.to_owned()));
                     cached.complete(&Vec::from_iter(parts), &status.version, true).await;
@@ -110,7 +109,7 @@ impl OpenUpload for WorkerUpload {
             });
             let check = (check.as_ref(), Urgency::Foreground);
             writer.checked_write((&mount, &path), check, complete).await
-        }))
+        })
         .await
     }
 }

@@ -8,7 +8,7 @@ use larder_core::{FileStatus, Path, Result};
 use larder_protocol::wire::write::UploadRequest;
 use larder_ufs::{mount::ResumableFile, priority::Urgency};
 
-use crate::write::{condition::store_precondition, task::run_to_completion, writer::Writer};
+use crate::write::{condition::store_precondition, writer::Writer};
 
 impl Writer {
     pub(crate) async fn handle_upload(
@@ -32,14 +32,15 @@ impl Writer {
             save_token: record_id,
         };
         let whole = mount.record_result(mount.storage.send_missing(&path.key, &file).await)?;
+        // A rename that the completion waits for may need the permit.
+        drop(permit);
         let this = Arc::clone(self);
-        Box::pin(run_to_completion(async move {
-            let _permit = permit;
-            let (only_if, urgency) = (only_if.as_ref(), Urgency::Bulk);
-            let over = store_precondition(only_if, urgency);
-            let complete = Box::pin(mount.storage.complete(&path.key, whole, over));
-            this.checked_write((&mount, &path), (only_if, urgency), complete).await
-        }))
+        self.run_change(&Arc::clone(&mount), path.key.clone(), async move {
+            let _permit = mount.storage.acquire_write_permit().await;
+            let only_if = only_if.as_ref();
+            let complete = mount.storage.complete(&path.key, whole, store_precondition(only_if));
+            this.checked_write((&mount, &path), (only_if, Urgency::Bulk), Box::pin(complete)).await
+        })
         .await
     }
 

@@ -1,0 +1,137 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves: a copy, and then the removal of the version that its receipt names.
+
+use std::{sync::Arc, time::Duration};
+
+use larder_core::{
+    Error, ErrorKind, FileStatus, Key, MountName, Path, RemovalCondition, Result, StoreKind,
+    Validator,
+};
+use larder_protocol::wire::{
+    message::{ListRequest, ListStart},
+    move_lock::{MoveGuard, MoveKind},
+    write::{Receipt, Removal},
+};
+
+use super::Filesystem;
+use crate::{Caller, Grant};
+
+/// The coarsest resolution of a store's modification times. Writes this far apart get different
+/// times.
+const MTIME_RESOLUTION: Duration = Duration::from_secs(1);
+
+impl Filesystem {
+    /// Moves a file by copying it and then removing the source, if it is unchanged.
+    ///
+    /// # Errors
+    /// `Invalid` if both paths name the same file; `Stale` if the source was modified during the
+    /// copy, in which case it is kept. Otherwise as [`Filesystem::copy`].
+    pub async fn move_to(self: &Arc<Self>, grant: &Grant, from: Path, to: Path) -> Result<Receipt> {
+        if self.mounts.file_id(&from)? == self.mounts.file_id(&to)? {
+            return Err(Error::invalid(format!("{from} and {to} are the same file")));
+        }
+        let _lock = self.lock_move(MoveKind::File, &from, &to).await?;
+        let source = self.current_status(grant, &from, false).await?;
+        // Two mounts may point to the same store through different addresses, so source and target
+        // may be the same file. A copy onto itself keeps the version, and must get a later time.
+        let fingerprint = |it: &FileStatus| (it.version.clone(), it.modified.0.div_euclid(1_000));
+        let is_source = |it: FileStatus| fingerprint(&it) == fingerprint(&source);
+        if from.mount != to.mount
+            && self.current_status(grant, &to, false).await.is_ok_and(is_source)
+        {
+            self.clock().sleep(MTIME_RESOLUTION).await;
+        }
+        let modified = |error: Error| match error.kind() {
+            ErrorKind::Stale => Error::stale(format!(
+                "{from} was modified while being copied to {to}; the source was not removed"
+            )),
+            _ => error,
+        };
+        let copy = self.copy_file(grant, (from.clone(), Some(source)), to.clone());
+        let receipt = copy.await.map_err(modified)?;
+        if self.is_listed(grant, &to).await? == Some(false) {
+            return Err(Error::unsupported(format!(
+                "the store accepted {to} but does not list it under that name, so {from} was not \
+                 removed; choose another name"
+            )));
+        }
+        let removal = self.remove_unchanged(grant, from.clone(), Validator::of(&receipt.source));
+        removal.await.map_err(modified).map(|()| receipt)
+    }
+
+    /// Removes a file unless it has changed. A missing file is not an error.
+    ///
+    /// # Errors
+    /// `Stale` if it has changed; otherwise as [`Filesystem::write`].
+    pub async fn remove_unchanged(&self, grant: &Grant, path: Path, seen: Validator) -> Result<()> {
+        let removal = Removal { only_if: RemovalCondition::Unchanged(seen), is_bulk: false };
+        self.writer.remove(grant, path, removal).await
+    }
+
+    /// Keeps other changes through Larder out of a move, until the guard is dropped.
+    ///
+    /// # Errors
+    /// `Exhausted` if another move or an upload takes too long.
+    pub async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard> {
+        self.worker.writes.lock_move(kind, from, to).await
+    }
+
+    /// Returns whether the store currently lists a file under exactly this name, or `None` if it
+    /// refuses to list. Some stores accept a key and then hide or rewrite it.
+    ///
+    /// # Errors
+    /// Any other error from the store.
+    pub async fn is_listed(&self, caller: &Caller, path: &Path) -> Result<Option<bool>> {
+        // Skip the check for a local directory: it never alters names, and listing it would read
+        // every entry.
+        if self.kind(&path.mount) == StoreKind::Directory {
+            return Ok(Some(true));
+        }
+        let key = path.key.as_str();
+        let Some(page) = self.first_keys(caller, &path.mount, key).await? else { return Ok(None) };
+        if !page.contains(&path.key) {
+            return Ok(Some(false));
+        }
+        // If an object `a` exists, MinIO omits the keys under `a/` (except the directory marker)
+        // from a listing of `a/`, although a longer prefix finds them. So check each parent of the
+        // key that is also an object.
+        for (slash, _) in key.match_indices('/').filter(|(slash, _)| *slash > 0) {
+            let above = Path::new(path.mount.clone(), Key::new(&key[..slash])?);
+            if self.bulk_stat(caller, above).await.is_ok() {
+                let below = self.first_keys(caller, &path.mount, &key[..=slash]).await?;
+                let is_evidence = |it: &Key| it.as_str().len() > slash + 1 || *it == path.key;
+                if below.is_some_and(|keys| !keys.iter().any(is_evidence)) {
+                    return Ok(Some(false));
+                }
+            }
+        }
+        Ok(Some(true))
+    }
+
+    /// Fetches the first keys with a prefix from the store; `None` if it refuses to list.
+    async fn first_keys(
+        &self,
+        caller: &Caller,
+        mount: &MountName,
+        prefix: &str,
+    ) -> Result<Option<Vec<Key>>> {
+        // Request more than one key: MinIO serves a one-key listing by direct lookup, which also
+        // finds keys that normal listings omit.
+        let request = ListRequest {
+            mount: mount.clone(),
+            prefix: prefix.to_owned(),
+            delimiter: None,
+            start: ListStart::Beginning,
+            max: 2,
+            current: false,
+            now: true,
+        };
+        match self.list(caller, request).await {
+            Ok(reply) => Ok(Some(reply.page.entries.iter().map(|it| it.key.clone()).collect())),
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Server-side copies, and the choice of a request that honours the copy's precondition.
+
+use larder_core::{Attribute, Attributes, Error, FileStatus, Key, Result};
+
+use super::store::MountedStore;
+use crate::{
+    WritePrecondition,
+    priority::{Priority, Urgency},
+    s3::{CopySource, PreconditionKind, needs_multipart},
+};
+
+/// The source of a server-side copy.
+#[derive(Debug, Clone, Copy)]
+pub struct CopyOrigin<'a> {
+    /// The store of the source mount.
+    pub store: &'a MountedStore,
+    /// The source key.
+    pub key: &'a Key,
+    /// The source's metadata when it was last inspected.
+    pub status: &'a FileStatus,
+    /// The attributes for the copy. Outside of S3 it gets those of the source, but a local file
+    /// that it replaces keeps its owner unless these name one.
+    pub attributes: &'a Attributes,
+    /// The priority class of the copy request.
+    pub urgency: Urgency,
+}
+
+impl MountedStore {
+    /// Returns the request that commits a server-side copy of `length` bytes with `precondition`.
+    /// Returns `None` if the store enforces the precondition only on an upload. May probe the
+    /// store.
+    pub async fn copy_guard(
+        &self,
+        to: &Key,
+        length: u64,
+        precondition: WritePrecondition<'_>,
+    ) -> Option<PreconditionKind> {
+        use PreconditionKind::{
+            CompleteAbsent, CompleteVersion, CopyAbsent, CopyVersion, PutAbsent, PutVersion,
+        };
+        let (copy, put, complete) = match precondition {
+            // A directory marker has no data to lose.
+            _ if to.as_str().ends_with('/') && length == 0 => return Some(CopyAbsent),
+            WritePrecondition::None => return Some(CopyAbsent),
+            WritePrecondition::IfAbsent => (CopyAbsent, PutAbsent, CompleteAbsent),
+            WritePrecondition::IfVersion(_) => (CopyVersion, PutVersion, CompleteVersion),
+        };
+        let upload = if needs_multipart(length) { complete } else { put };
+        if self.confirms(copy).await || !self.confirms(upload).await {
+            return Some(copy);
+        }
+        (upload == complete).then_some(complete)
+    }
+
+    /// Returns whether the store is known to copy only the version of the source that a request
+    /// names. [`MountedStore::copy_from`] then returns the version that the copy created.
+    #[must_use]
+    pub fn enforces_copy_source(&self) -> bool {
+        self.s3.as_ref().is_some_and(|s3| s3.enforces_copy_source())
+    }
+
+    /// Copies one version of a file server-side, from a mount at the same endpoint.
+    ///
+    /// # Errors
+    /// `Unsupported` between two directories, or between a directory and a bucket; otherwise see
+    /// [`crate::UnderStorage::copy`].
+    pub async fn copy_from(
+        &self,
+        from: CopyOrigin<'_>,
+        to: &Key,
+        precondition: WritePrecondition<'_>,
+    ) -> Result<FileStatus> {
+        let CopyOrigin { store, key, status, attributes, urgency } = from;
+        let priority = Priority::new(urgency);
+        if !(self.is_s3() && store.is_s3()) && store.uri(key) != self.uri(key) {
+            return Err(Error::unsupported("the two mounts use different stores"));
+        }
+        let (Ok((s3, share)), Some(store)) = (self.s3(), &store.s3) else {
+            let attributes = Some(attributes).filter(|it| it.has(Attribute::Owner));
+            return self.with_priority(&priority).copy(key, to, attributes, precondition).await;
+        };
+        let is_in_parts = matches!(
+            self.copy_guard(to, status.length, precondition).await,
+            Some(PreconditionKind::CompleteAbsent | PreconditionKind::CompleteVersion)
+        );
+        let from = CopySource { store, key, status, is_exact: true, is_in_parts };
+        let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
+        share.with_permit(&priority, to.name(), copy).await
+    }
+}

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The locks of moves that one node knows of, and its changes in progress. No I/O.
+//!
+//! Files are named by their URIs without the endpoint, so that two mounts of one bucket, even at
+//! two addresses, share their locks. At worst an unrelated change waits.
+
+use std::{collections::HashMap, time::Duration};
+
+use larder_protocol::wire::move_lock::{LockReply, MoveKind, MoveLock};
+
+/// The locks and the changes of one node.
+#[derive(Debug, Default)]
+pub(super) struct LockTable {
+    /// Each lock with its expiry.
+    locks: Vec<(MoveLock, Duration)>,
+    /// The files that each change in progress applies to.
+    changes: HashMap<u64, Vec<String>>,
+    last_change: u64,
+}
+
+impl LockTable {
+    /// Takes or renews a lock. A lock for which `is_superseded` holds does not exclude it.
+    pub(super) fn lock(
+        &mut self,
+        lock: &MoveLock,
+        (now, expiry): (Duration, Duration),
+        is_superseded: impl Fn(&MoveLock) -> bool,
+    ) -> LockReply {
+        self.locks.retain(|(other, expiry)| *expiry > now && other != lock);
+        if self.locks.iter().any(|(other, _)| conflict(lock, other) && !is_superseded(other)) {
+            return LockReply::Refused;
+        }
+        self.locks.push((lock.clone(), expiry));
+        match self.changes.values().flatten().any(|file| covers(lock, file)) {
+            true => LockReply::Draining,
+            false => LockReply::Granted,
+        }
+    }
+
+    pub(super) fn unlock(&mut self, lock: &MoveLock) {
+        self.locks.retain(|(other, _)| other != lock);
+    }
+
+    /// Registers a change of `files` and returns its number, unless it has to wait.
+    pub(super) fn begin_change(&mut self, files: &[String], now: Duration) -> Option<u64> {
+        self.locks.retain(|(_, expiry)| *expiry > now);
+        if self.locks.iter().any(|(lock, _)| files.iter().any(|file| covers(lock, file))) {
+            return None;
+        }
+        self.last_change += 1;
+        self.changes.insert(self.last_change, files.to_vec());
+        Some(self.last_change)
+    }
+
+    pub(super) fn end_change(&mut self, number: u64) {
+        self.changes.remove(&number);
+    }
+}
+
+fn covers(lock: &MoveLock, file: &str) -> bool {
+    lock.kind == MoveKind::Directory && (file.starts_with(&lock.from) || file.starts_with(&lock.to))
+}
+
+fn conflict(one: &MoveLock, other: &MoveLock) -> bool {
+    let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
+    match (one.kind, other.kind) {
+        (MoveKind::File, MoveKind::File) => one.from == other.to || one.to == other.from,
+        (MoveKind::Directory, MoveKind::Directory) => contains(one, other) || contains(other, one),
+        // The copy and the removal of the file wait like any change.
+        (MoveKind::File, MoveKind::Directory) | (MoveKind::Directory, MoveKind::File) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_protocol::member::WorkerId;
+
+    use super::*;
+
+    const LEASE: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(10));
+
+    fn lock(kind: MoveKind, from: &str, to: &str) -> MoveLock {
+        MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into() }
+    }
+
+    #[test]
+    fn a_directory_lock_drains_the_changes_below_it_and_holds_back_new_ones() {
+        let (mut table, rename) = (LockTable::default(), lock(MoveKind::Directory, "a/", "b/"));
+        let begin =
+            |table: &mut LockTable, file: &str, now| table.begin_change(&[file.into()], now);
+        let earlier = begin(&mut table, "a/x", LEASE.0).unwrap();
+        assert!(begin(&mut table, "ab", LEASE.0).is_some_and(|other| other != earlier));
+        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Draining);
+        assert_eq!(begin(&mut table, "a/y", LEASE.0), None);
+        assert_eq!(begin(&mut table, "b/deep/y", LEASE.0), None);
+        assert!(begin(&mut table, "c/y", LEASE.0).is_some());
+        table.end_change(earlier);
+        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Granted);
+        assert!(begin(&mut table, "a/y", LEASE.1).is_some(), "the lease has expired");
+    }
+
+    #[test]
+    fn moves_exclude_each_other_only_if_one_could_remove_the_copy_of_the_other() {
+        use MoveKind::{Directory, File};
+        let cases = [
+            (lock(File, "a", "b"), lock(File, "b", "c"), true),
+            (lock(File, "a", "b"), lock(File, "c", "a"), true),
+            (lock(File, "a", "b"), lock(File, "c", "b"), false),
+            (lock(File, "a/x", "b"), lock(Directory, "a/", "c/"), false),
+            (lock(Directory, "a/", "b/"), lock(Directory, "a/x/", "c/"), true),
+            (lock(Directory, "a/", "b/x/"), lock(Directory, "c/", "b/"), true),
+            (lock(Directory, "a/", "b/"), lock(Directory, "ab/", "c/"), false),
+        ];
+        for (first, second, is_excluded) in cases {
+            let mut table = LockTable::default();
+            assert_eq!(table.lock(&first, LEASE, |_| false), LockReply::Granted);
+            let is_refused = table.lock(&second, LEASE, |_| false) == LockReply::Refused;
+            assert_eq!(is_refused, is_excluded, "{first:?} {second:?}");
+            table.unlock(&first);
+            assert_eq!(table.lock(&second, LEASE, |_| false), LockReply::Granted);
+        }
+    }
+}

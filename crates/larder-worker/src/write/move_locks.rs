@@ -1,0 +1,262 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps other changes through Larder out of a move.
+//!
+//! The rename of a directory locks both of its names on every node. It begins once the changes in
+//! progress below them have ended, and new ones wait until it is over. The move of a file locks its
+//! names only at their owners, against moves that would remove its copy: `a` to `b` and `b` to `a`
+//! would otherwise each remove a file that the other relies on.
+//!
+//! A peer keeps a lock as a lease that the holder renews. A move does not wait for a peer that is
+//! unreachable or runs an earlier release. Changes through that peer then race like those made
+//! directly at the store, against which the removal's condition protects.
+//!
+//! A move that is refused anywhere releases all that it has, so waits form no cycle.
+//!
+//! Locking: one mutex guards the table, and is held only while it is read or updated.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use larder_core::{
+    Clock, Error, ErrorKind, Key, Path, Random, Result,
+    request::{Wait, waiting},
+};
+use larder_protocol::{
+    member::WorkerId,
+    wire::{
+        move_lock::{LockReply, MoveGuard, MoveKind, MoveLock},
+        peer::{PeerOperation, PeerResponse},
+    },
+};
+use tokio::sync::{Notify, oneshot};
+
+use super::lock_table::LockTable;
+use crate::{
+    mount::{Mount, WorkerMounts},
+    peers::PeerRouter,
+    resources::Resources,
+};
+
+/// How long a peer keeps a lock that is not renewed.
+const LEASE: Duration = Duration::from_secs(10);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a change or a move waits for the lock of another move.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(600);
+/// How long a rename waits for the changes in progress, during which new ones wait too.
+const DRAIN_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a move keeps asking a peer that counts as reachable and does not answer.
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The bounds of the random pause between two attempts, which grows with the time spent waiting.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Takes the locks of this node's moves, and applies those of all nodes to its changes.
+#[derive(Debug)]
+pub(crate) struct MoveLocks {
+    table: Mutex<LockTable>,
+    unlocked: Notify,
+    id: WorkerId,
+    random: Random,
+    clock: Clock,
+    mounts: Arc<WorkerMounts>,
+    router: Arc<PeerRouter>,
+}
+
+/// A change in progress, which a directory rename waits for.
+#[derive(Debug)]
+pub(super) struct ChangeGuard(Arc<MoveLocks>, u64);
+
+/// One attempt to take a lock. Dropping it releases the lock on all nodes.
+#[derive(Debug)]
+struct Attempt {
+    locks: Arc<MoveLocks>,
+    lock: MoveLock,
+    /// Ends the task that renews the lease.
+    _renewal: Option<oneshot::Sender<()>>,
+}
+
+impl MoveLocks {
+    pub(crate) fn new(resources: &Resources, router: &Arc<PeerRouter>) -> Arc<Self> {
+        Arc::new(Self {
+            table: Mutex::default(),
+            unlocked: Notify::new(),
+            id: resources.id,
+            random: Random::new(),
+            clock: resources.clock.clone(),
+            mounts: Arc::clone(&resources.mounts),
+            router: Arc::clone(router),
+        })
+    }
+
+    /// Waits until no directory above `keys` is being renamed. Call it before taking any permit.
+    pub(super) async fn begin_change(
+        self: &Arc<Self>,
+        mount: &Mount,
+        keys: &[Key],
+    ) -> Result<Option<ChangeGuard>> {
+        if keys.is_empty() || MoveGuard::is_in_scope() {
+            return Ok(None);
+        }
+        let files: Vec<_> = keys.iter().map(|key| mount.record.store_uri(key)).collect();
+        let deadline = self.clock.elapsed() + LOCK_WAIT_MAX;
+        while self.clock.elapsed() < deadline {
+            let unlocked = self.unlocked.notified();
+            if let Some(number) = self.table().begin_change(&files, self.clock.elapsed()) {
+                return Ok(Some(ChangeGuard(Arc::clone(self), number)));
+            }
+            tokio::select! {
+                biased;
+                () = waiting(Wait::Peer, unlocked) => {}
+                () = self.clock.sleep(PAUSE_MAX) => {}
+            }
+        }
+        Err(Error::exhausted("the file's directory is still being renamed; try again later"))
+    }
+
+    /// Takes the lock of a move.
+    pub(crate) async fn lock(
+        self: &Arc<Self>,
+        kind: MoveKind,
+        from: &Path,
+        to: &Path,
+    ) -> Result<MoveGuard> {
+        let ends = [(self.mounts.get(&from.mount)?, from), (self.mounts.get(&to.mount)?, to)];
+        let [from_uri, to_uri] = ends.each_ref().map(|(it, path)| it.record.store_uri(&path.key));
+        let mut lock = MoveLock { node: self.id, id: 0, kind, from: from_uri, to: to_uri };
+        let began = self.clock.elapsed();
+        while self.clock.elapsed() < began + LOCK_WAIT_MAX {
+            let mut nodes: Vec<_> = (ends.iter())
+                .flat_map(|(mount, path)| match (kind, self.router.peers(mount)) {
+                    (MoveKind::Directory, Some(peers)) => peers.reachable(),
+                    _ => vec![self.router.owner_of(mount, &path.key)],
+                })
+                .filter(|node| *node != self.id)
+                .collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            // The release of an earlier attempt may still be on its way.
+            lock.id = self.random.next();
+            if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes)).await? {
+                return Ok(MoveGuard::new(attempt));
+            }
+            self.pause(began).await;
+        }
+        Err(Error::exhausted(format!("{from} or {to} is still being moved; try again later")))
+    }
+
+    /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the
+    /// same peer is over, or belongs to a process that has ended.
+    pub(crate) fn lock_for_peer(&self, lock: &MoveLock) -> LockReply {
+        let now = self.clock.elapsed();
+        self.table().lock(lock, (now, now + LEASE), |other| other.node == lock.node)
+    }
+
+    /// Releases a lock on this node.
+    pub(crate) fn unlock(&self, lock: &MoveLock) {
+        self.table().unlock(lock);
+        self.unlocked.notify_waiters();
+    }
+
+    /// Returns `None` if another move has a lock that excludes this one.
+    async fn try_lock(
+        self: &Arc<Self>,
+        lock: &MoveLock,
+        mut nodes: Vec<WorkerId>,
+    ) -> Result<Option<Attempt>> {
+        let lock_here =
+            || self.table().lock(lock, (self.clock.elapsed(), Duration::MAX), |_| false);
+        if lock_here() == LockReply::Refused {
+            return Ok(None);
+        }
+        let renewal = (!nodes.is_empty()).then(|| {
+            let (sender, ended) = oneshot::channel();
+            tokio::spawn(Arc::clone(self).renew(lock.clone(), nodes.clone(), ended));
+            sender
+        });
+        let attempt = Attempt { locks: Arc::clone(self), lock: lock.clone(), _renewal: renewal };
+        let began = self.clock.elapsed();
+        loop {
+            let is_patient = self.clock.elapsed() < began + ANSWER_WAIT_MAX;
+            let replies =
+                join_all(nodes.iter().map(|node| self.ask(*node, lock, is_patient))).await;
+            match replies.iter().copied().fold(lock_here(), LockReply::max) {
+                LockReply::Granted => return Ok(Some(attempt)),
+                LockReply::Refused => return Ok(None),
+                LockReply::Draining if self.clock.elapsed() > began + DRAIN_WAIT_MAX => {
+                    return Err(Error::exhausted(
+                        "a file in the directory is still being uploaded; try again later",
+                    ));
+                }
+                LockReply::Draining => self.pause(began).await,
+            }
+            let mut replies = replies.into_iter();
+            nodes.retain(|_| replies.next() == Some(LockReply::Draining));
+        }
+    }
+
+    async fn ask(&self, node: WorkerId, lock: &MoveLock, is_patient: bool) -> LockReply {
+        let is_silent = || self.router.cluster().is_none_or(|peers| peers.is_silent(node));
+        if is_silent() {
+            return LockReply::Granted;
+        }
+        match self.router.tell_node(node, PeerOperation::LockMove(lock.clone())).await {
+            Ok(PeerResponse::Lock(reply)) => reply,
+            Err(error) if error.kind() == ErrorKind::Unavailable && is_patient => {
+                LockReply::Draining
+            }
+            _ => LockReply::Granted,
+        }
+    }
+
+    /// Renews a lock until it has `ended`, and then releases it. A directory's lock also goes to
+    /// the nodes that have joined or restarted since it was taken.
+    async fn renew(
+        self: Arc<Self>,
+        lock: MoveLock,
+        mut nodes: Vec<WorkerId>,
+        mut ended: oneshot::Receiver<()>,
+    ) {
+        loop {
+            let has_ended = tokio::select! {
+                biased;
+                _ = &mut ended => true,
+                () = self.clock.sleep(RENEWAL_INTERVAL) => false,
+            };
+            if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
+                nodes = peers.reachable();
+            }
+            let operation =
+                if has_ended { PeerOperation::UnlockMove } else { PeerOperation::LockMove };
+            let tell = |node: &WorkerId| self.router.tell_node(*node, operation(lock.clone()));
+            join_all(nodes.iter().map(tell)).await;
+            if has_ended {
+                return;
+            }
+        }
+    }
+
+    async fn pause(&self, began: Duration) {
+        let most = (self.clock.elapsed().saturating_sub(began) / 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = Duration::from_millis(1 + self.random.below(most.subsec_millis().into()));
+        waiting(Wait::Peer, self.clock.sleep(pause)).await;
+    }
+
+    fn table(&self) -> MutexGuard<'_, LockTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for ChangeGuard {
+    fn drop(&mut self) {
+        self.0.table().end_change(self.1);
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.locks.unlock(&self.lock);
+    }
+}
