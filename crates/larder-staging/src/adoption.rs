@@ -179,6 +179,8 @@ impl Drafts {
         state.phase =
             PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced }.into();
         (state.refusal, state.is_late) = (it.additions.refusal, it.additions.is_late);
+        // If in doubt, an upload is an edit: it then fails rather than replace another's version.
+        state.is_overwrite = state.stored.is_none() || state.is_truncated();
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));

@@ -122,7 +122,12 @@ impl Draft {
             sent => sent,
         };
         match &sent {
-            Ok(_) => self.claim.set(ClaimState::Overwrite),
+            Ok(_) => {
+                // A program that would not replace a file does not replace later versions either.
+                let is_claimed = self.claim.precondition().is_some();
+                self.lock().is_overwrite &= !is_claimed;
+                self.claim.set(ClaimState::Overwrite);
+            }
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 let state = self.lock();
                 let is_empty =

@@ -146,6 +146,8 @@ pub(crate) struct DraftState {
     pub(crate) refusal: Option<WriteRefusal>,
     /// Whether an upload may replace only the version it is based on; see [`crate::late`].
     pub(crate) is_late: bool,
+    /// Whether its writer began with an empty file, so that its uploads are not edits.
+    pub(crate) is_overwrite: bool,
     /// The uid of the last user who modified the draft; see [`crate::writer`].
     pub(crate) user: Option<u32>,
     pub(crate) opens: u32,
@@ -175,6 +177,7 @@ impl Draft {
         let draft = Self::new(staging, path, source, stat, Attributes::default());
         let mut state = draft.lock();
         (state.bytes.made, state.user, state.phase) = (1, user_of(writer), Phase::Creating);
+        state.is_overwrite = true;
         if let Err(error) = draft.prepare_write(&mut state, 0..0) {
             staged.remove();
             return Err(error);
@@ -230,6 +233,7 @@ impl Draft {
             rewrite: RewriteMarks::default(),
             refusal: None,
             is_late: false,
+            is_overwrite: false,
             user: None,
             opens: 0,
             writers: 0,
@@ -359,6 +363,8 @@ impl Draft {
         }
         state.opens += 1;
         state.writers += u32::from(access == OpenMode::Write);
+        // A new writer builds on the saved version, unless it truncates the file next.
+        state.is_overwrite &= access == OpenMode::Read || !state.bytes.are_saved();
         Ok(())
     }
 

@@ -206,7 +206,7 @@ impl DraftState {
     /// Forgets the failures of earlier content after a truncation to zero.
     fn start_over_if_empty(&mut self) {
         if self.stat.length == 0 {
-            (self.refusal, self.is_late) = (None, false);
+            (self.refusal, self.is_late, self.is_overwrite) = (None, false, true);
         }
     }
 }

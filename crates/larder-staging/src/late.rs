@@ -1,13 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Late uploads: those that follow a failed save, or the end of the process that staged the file.
+//! Uploads that replace only the version that their draft was based on.
 //!
-//! A close replaces whatever the store has, because the last close wins. But a program whose save
-//! has failed may be run again elsewhere, and its newer file must survive. So a late upload
-//! replaces only the version that the draft was based on, whoever triggers it. If that version was
-//! replaced or removed, the draft is kept aside. A truncation to zero makes the draft a new write.
+//! The close of a file that was truncated or newly created replaces whatever the store has, because
+//! the last close wins. Two kinds of uploads must not:
+//! - An *edit*, such as an append, contains the bytes of its base, and would undo what another
+//!   writer has changed since. If the file was removed, the edit creates it again.
+//! - A *late* upload follows a failed save, or the end of the process that staged the file. Its
+//!   program may have been run again elsewhere, and the newer file, or its removal, must survive.
 //!
-//! The version is checked before each attempt, so that a loser sends no data. The upload carries it
-//! as a precondition too, which the worker checks right before the commit if the store does not.
+//! A draft that loses is kept aside. A truncation to zero makes it a new write.
+//!
+//! The upload carries the version as a precondition. A late upload also checks it before each
+//! attempt, so that a loser sends no data.
 
 use larder_client::{Caller, write::Precondition};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, Version};
@@ -15,14 +19,16 @@ use larder_core::{Error, ErrorKind, FileStatus, Path, Result, Version};
 use crate::{
     claim::ClaimState,
     draft::{DataSource, Draft, DraftState},
+    own_upload::has_same_content,
 };
 
 impl Draft {
-    /// Returns the precondition of a late upload, or `None` if the next upload is not one. A claim
-    /// to an unused name has a precondition of its own.
-    pub(crate) fn late_precondition(&self, state: &DraftState) -> Option<Precondition> {
+    /// Returns the precondition of the next upload if it is an edit or late. A claim to an unused
+    /// name has a precondition of its own.
+    pub(crate) fn base_precondition(&self, state: &DraftState) -> Option<Precondition> {
         let has_data = state.phase.is_linked() && !state.bytes.are_saved();
-        (state.is_late && has_data && self.claim.get() == ClaimState::Overwrite)
+        let is_edit = state.stored.is_some() && !state.is_overwrite;
+        ((state.is_late || is_edit) && has_data && self.claim.get() == ClaimState::Overwrite)
             .then(|| state.base().cloned().map_or(Precondition::Absent, Precondition::Matches))
     }
 
@@ -31,40 +37,67 @@ impl Draft {
         self.is_pending() && self.lock().is_late
     }
 
-    /// If the next upload is late, checks that the store still has the version that it replaces.
-    /// The caller holds the operation lock.
+    /// If the next upload is late or follows one with an unknown outcome, checks that the store
+    /// still has the version that it replaces. The caller holds the operation lock.
     ///
     /// # Errors
     /// `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
-        let path = self.path();
-        let is_late = self.late_precondition(&self.lock()).is_some();
+        let is_due = {
+            let state = self.lock();
+            (state.is_late || state.is_stored_uncertain) && self.base_precondition(&state).is_some()
+        };
         // Without its mount the file waits, and its upload reports why.
-        if !is_late || self.staging.location_of(&path).is_none() || self.is_relocated(&path) {
+        let path = self.path();
+        if !is_due || self.staging.location_of(&path).is_none() || self.is_relocated(&path) {
             return Ok(());
         }
+        self.follow_store().await.map(drop)
+    }
+
+    /// Compares the draft's base with the store, and takes the store's state as the base if that
+    /// loses nothing. Returns whether the base has changed.
+    ///
+    /// # Errors
+    /// See [`Draft::check_not_superseded`].
+    pub(crate) async fn follow_store(&self) -> Result<bool> {
+        let path = self.path();
         let found = self.staging.current_status(&Caller::larder(), &path).await?;
-        if found.as_ref().map(|status| &status.version) == self.lock().base() {
-            return Ok(());
-        }
-        match found {
-            None => Err(self.give_way("another client removed the file in the meantime")),
-            Some(status) if self.was_sent(&path, &status).await? => {
-                let mut state = self.lock();
-                state.stored = Some(status);
-                self.update_record(&state);
-                Ok(())
+        let (stored, is_late) = {
+            let state = self.lock();
+            if found.as_ref().map(|status| &status.version) == state.base() {
+                return Ok(false);
             }
-            Some(_) => Err(self.give_way("the store now has a different version")),
+            (state.stored.clone(), state.is_late)
+        };
+        let kind = self.staging.filesystem.kind(&path.mount);
+        match &found {
+            None if is_late => {
+                return Err(self.give_way("another client removed the file in the meantime"));
+            }
+            None => self.claim.set(ClaimState::OpenOrCreate),
+            Some(found) if stored.is_some_and(|it| has_same_content(kind, &it, found)) => {}
+            Some(found) if self.was_sent(&path, found).await? => {}
+            Some(_) => return Err(self.give_way("the store now has a different version")),
         }
+        let mut state = self.lock();
+        (state.stored, state.replaces) = (found, None);
+        self.update_record(&state);
+        Ok(true)
     }
 
     /// Returns whether the stored file has the data of the last attempt, whose response was lost.
     async fn was_sent(&self, path: &Path, status: &FileStatus) -> Result<bool> {
-        let sent = {
+        let (sent, now) = {
             let state = self.lock();
-            state.attempt.or(state.inherited_attempt).unwrap_or(state.stat)
+            (state.attempt.or(state.inherited_attempt).unwrap_or(state.stat), state.stat)
         };
+        // If the draft was written since, only the time that was sent can tell.
+        if sent.modified != now.modified
+            && self.find_upload(path, sent).await?.is_some_and(|it| it.version == status.version)
+        {
+            return Ok(true);
+        }
         let DataSource::Staged(staged) = self.source() else { return Ok(false) };
         if status.length != sent.length {
             return Ok(false);
@@ -96,7 +129,7 @@ impl DraftState {
     }
 }
 
-/// Returns whether `error` may mean that the precondition of a late upload has failed.
+/// Returns whether `error` may mean that the precondition on a draft's base has failed.
 pub(crate) fn may_be_conflict(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound | ErrorKind::AlreadyExists)
 }

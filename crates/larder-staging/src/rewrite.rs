@@ -130,8 +130,12 @@ impl DraftState {
 
     fn is_rewrite(&self) -> bool {
         let is_renamed_over = self.stored.is_none() && self.replaces.is_some();
-        self.recorded == Some(Completeness::Part)
-            && (self.rewrite.truncated > self.bytes.saved || is_renamed_over)
+        self.recorded == Some(Completeness::Part) && (self.is_truncated() || is_renamed_over)
+    }
+
+    /// Returns whether stored data was cut off since the last save.
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.rewrite.truncated > self.bytes.saved
     }
 
     fn is_interrupted(&self) -> bool {

@@ -68,7 +68,8 @@ struct Attempt {
     request: SaveRequest,
     to: Destination,
     covers: ChangeSnapshot,
-    is_late: bool,
+    /// Whether it replaces only the draft's base; see [`crate::late`].
+    needs_base: bool,
 }
 
 /// The request that saves a draft's unsaved changes.
@@ -137,7 +138,8 @@ impl Draft {
         if matches!(purpose, Purpose::Save(_)) && self.lock().is_due(purpose) {
             self.check_not_superseded().await?;
         }
-        let Some(Attempt { request, to, covers, is_late }) = self.prepare(purpose, *method)? else {
+        let Some(Attempt { request, to, covers, needs_base }) = self.prepare(purpose, *method)?
+        else {
             return Ok(None);
         };
         let is_in_parts = matches!(request, SaveRequest::Parts(..));
@@ -148,7 +150,7 @@ impl Draft {
                 // The response to an earlier attempt may have been lost.
                 self.find_upload(&to.path, self.stat()).await.and_then(|found| found.ok_or(error))
             }
-            (sent, Purpose::Save(_)) if !is_late => self.resolve_claim(sent).await,
+            (sent, Purpose::Save(_)) if !needs_base => self.resolve_claim(sent).await,
             (sent, _) => sent,
         };
         let error = match sent {
@@ -167,12 +169,13 @@ impl Draft {
         if is_in_parts && error.kind() != ErrorKind::AlreadyExists {
             *method = UploadMethod::Body;
         }
-        if is_late && may_be_conflict(&error) && !is_relocated {
-            self.check_not_superseded().await?;
-            if error.kind() != ErrorKind::NotFound {
-                // The draft has not lost, so the other version was its own, or is gone again.
-                return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
-            }
+        // Unless the draft has lost, the other version was its own, or is gone again.
+        if needs_base
+            && may_be_conflict(&error)
+            && !is_relocated
+            && (self.follow_store().await? || error.kind() != ErrorKind::NotFound)
+        {
+            return Err(Error::unavailable(format!("{} changed during its upload", to.path)));
         }
         Err(error)
     }
@@ -188,13 +191,13 @@ impl Draft {
             return Ok(None);
         }
         state.check_complete()?;
-        let (to, is_late) = match purpose {
+        let (to, needs_base) = match purpose {
             Purpose::Rename(to) => (to.clone(), false),
             Purpose::Save(_) => {
-                let late = self.late_precondition(&state);
-                let (is_late, only_if) = (late.is_some(), late.or(self.claim.precondition()));
+                let base = self.base_precondition(&state);
+                let (needs_base, only_if) = (base.is_some(), base.or(self.claim.precondition()));
                 let writer = self.staging.grant_of(state.user);
-                (Destination { path: state.path.clone(), only_if, writer }, is_late)
+                (Destination { path: state.path.clone(), only_if, writer }, needs_base)
             }
         };
         let (at, request) = (self.staging.now(), self.request(&mut state, &to, method));
@@ -202,7 +205,7 @@ impl Draft {
         state.progress.upload_length =
             Some(if state.bytes.are_saved() { 0 } else { state.stat.length });
         let covers = ChangeSnapshot { bytes: state.bytes, metadata: state.metadata, at };
-        Ok(Some(Attempt { request, to, covers, is_late }))
+        Ok(Some(Attempt { request, to, covers, needs_base }))
     }
 
     fn request(
