@@ -106,7 +106,7 @@ def test_a_leased_blob_keeps_nobody_from_writing_beside_it(azure, larder):
 @pytest.mark.parametrize(("status", "error"), [
     (409, "BlobImmutableDueToPolicy"), (409, "BlobImmutableDueToLegalHold"), (412, "LeaseIdMissing"),
 ])
-def test_rm_discards_the_draft_of_a_locked_blob(azure, larder, status, error):
+def test_rm_sets_aside_the_draft_of_a_locked_blob(azure, larder, status, error):
     def waiting():
         return json.loads(larder.cli("--json", "status").stdout)["waiting"]["files"]["oldest"]
 
@@ -124,6 +124,9 @@ def test_rm_discards_the_draft_of_a_locked_blob(azure, larder, status, error):
     with pytest.raises(PermissionError):
         file.unlink()
     assert (waiting(), file.stat().st_size, file.read_text()) == ([], 3, "old")
+    kept = {it["path"]: it["place"] for it in json.loads(larder.cli("--json", "status").stdout)["kept"]}
+    with open(kept[f"/lake/{error}"]) as draft:
+        assert draft.read() == "a draft"
     del azure.refusals[error]
     file.write_text("newer")
     assert azure.blobs[error].body == b"newer"

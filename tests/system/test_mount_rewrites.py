@@ -4,12 +4,13 @@
 import json
 import os
 import pathlib
+import resource
 import signal
 import subprocess
 import sys
 
 import pytest
-from conftest import WAIT_S, until
+from conftest import WAIT_S, contents, until
 
 FORMER = b"the previous checkpoint"
 PRELUDE = """
@@ -159,6 +160,29 @@ def test_less_usual_ways_to_be_half_written(mounted, lake, put, stored, proxy):
     run("f = begin(); die()", lake / "unlisted")
     until(lambda: kept(mounted) == {"mapping": b"half", "again": b"ha", "unwritten": b"", "unlisted": b"half"})
     assert stored() == {"mapping": FORMER, "again": b"half", "unwritten": FORMER, "unlisted": FORMER}
+
+
+def test_a_killed_writer_replaces_nothing_if_the_store_cannot_be_asked(mounted, lake, put, stored, proxy):
+    assert not (lake / "unlisted").exists()
+    put("unlisted")
+    script = "f = begin(); print(flush=True); sys.stdin.readline(); die()"
+    with subprocess.Popen(command(script, lake / "unlisted"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+        writer.stdout.readline()
+        proxy.faults({"match": {"method": "HEAD"}, "action": {"status": {"code": 400, "body": ""}}})
+    until(lambda: kept(mounted) or stored() != {"unlisted": FORMER})
+    assert (stored(), kept(mounted)) == ({"unlisted": FORMER}, {"unlisted": b"half"})
+
+
+def test_a_killed_writer_replaces_nothing_if_proc_cannot_be_read(mounted, lake, put, stored):
+    put("last.pt")
+    script = "f = begin(); print(flush=True); sys.stdin.readline(); die()"
+    limits = resource.prlimit(mounted.process.pid, resource.RLIMIT_NOFILE)
+    with subprocess.Popen(command(script, lake / "last.pt"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+        writer.stdout.readline()
+        resource.prlimit(mounted.process.pid, resource.RLIMIT_NOFILE, (0, limits[1]))
+    resource.prlimit(mounted.process.pid, resource.RLIMIT_NOFILE, limits)
+    until(lambda: contents(mounted.state / "staging/kept", "**/*") or stored() != {"last.pt": FORMER})
+    assert (stored(), contents(mounted.state / "staging/kept", "**/*")) == ({"last.pt": FORMER}, [b"half"])
 
 
 def test_workers_that_outlive_the_trainer_upload_nothing(mounted, lake, put, stored):

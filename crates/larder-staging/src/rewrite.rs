@@ -81,15 +81,21 @@ impl Draft {
         true
     }
 
-    /// Discards a draft whose upload failed, unless a program is still writing it. Returns whether
-    /// it was discarded.
-    pub fn discard_if_refused(&self) -> bool {
+    /// Keeps a draft whose upload failed aside, unless a program is still writing it. Returns
+    /// whether it did.
+    pub fn keep_aside_if_refused(&self) -> bool {
         let mut state = self.lock();
         if state.writers > 0 || state.is_saved() || !state.progress.is_refused() {
             return false;
         }
+        if let DataSource::Staged(staged) = &state.source
+            && staged
+                .keep_aside(&state.path, "the store refused its upload and its removal")
+                .is_none()
+        {
+            return false;
+        }
         let made = state.bytes.made;
-        state.unlink();
         state.mark_abandoned(made);
         true
     }

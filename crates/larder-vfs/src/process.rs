@@ -16,11 +16,11 @@
 
 use std::{
     fs,
-    io::{BufRead, BufReader, ErrorKind},
+    io::{self, BufRead, BufReader, ErrorKind},
     time::Duration,
 };
 
-use rustix::fs::OFlags;
+use rustix::{fs::OFlags, io::Errno};
 
 /// The `SIGKILL` bit in a kernel signal set. The kernel converts every signal that terminates a
 /// process without a core dump into a `SIGKILL` for each of its threads.
@@ -34,7 +34,7 @@ const FLAGS_FIELD: usize = 9;
 const EXIT_CODE_FIELD: usize = 52;
 
 /// Maximum number of descriptors and mappings inspected per process.
-const DESCRIPTORS_MAX: usize = 1024;
+const DESCRIPTORS_MAX: usize = 65_536;
 const MAPPINGS_MAX: usize = 65_536;
 /// Maximum number of children inspected per thread, newest first.
 const CHILDREN_MAX: usize = 16;
@@ -85,22 +85,25 @@ impl ProcessTask {
         has_kill(&self.read("status"))
     }
 
-    /// Returns whether this task is exiting because of a signal.
-    pub(crate) fn is_killed(self) -> bool {
-        if !is_exiting(&self.read("status")) {
-            return false;
+    /// Returns whether this task is exiting because of a signal; `false` if Larder may not see it.
+    ///
+    /// # Errors
+    /// If /proc can't be read for another reason, such as a lack of descriptors.
+    pub(crate) fn is_killed(self) -> io::Result<bool> {
+        if !is_exiting(&self.try_read("status")?) {
+            return Ok(false);
         }
-        if stat_field(&self.read("stat"), EXIT_CODE_FIELD).is_some_and(|code| code & SIGNAL != 0) {
-            return true;
+        if stat_field(&self.try_read("stat")?, EXIT_CODE_FIELD).is_some_and(|it| it & SIGNAL != 0) {
+            return Ok(true);
         }
         // If this link is unreadable, the process belongs to another user and its exit code reads
         // as zero. In that case use the `PF_SIGNALED` flag, which anyone can read. Check it on the
         // main thread: a normal exit also sets the flag on every thread except the one that called
         // exit, which is usually the main thread.
         let link = fs::read_link(format!("/proc/{}/root", self.0));
-        let flags = || stat_field(&self.process().read("stat"), FLAGS_FIELD);
-        link.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
-            && flags().is_some_and(|flags| flags & PF_SIGNALED != 0)
+        let flags = stat_field(&self.process().try_read("stat")?, FLAGS_FIELD);
+        Ok(link.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+            && flags.is_some_and(|flags| flags & PF_SIGNALED != 0))
     }
 
     /// Returns whether this task has the file with this name, inode and device open for writing.
@@ -142,11 +145,22 @@ impl ProcessTask {
         ids.filter_map(|id| id.parse().ok().map(Self)).collect()
     }
 
-    /// Reads a /proc file of this task, or returns an empty string on failure. Decoding is lossy,
-    /// because a command name need not be UTF-8.
+    /// Reads a /proc file of this task, or returns an empty string on failure.
     fn read(self, name: &str) -> String {
-        let bytes = fs::read(format!("/proc/{}/{name}", self.0)).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        self.try_read(name).unwrap_or_default()
+    }
+
+    /// Reads a /proc file of this task, which is empty if the task is gone or hidden. Decoding is
+    /// lossy, because a command name need not be UTF-8.
+    fn try_read(self, name: &str) -> io::Result<String> {
+        let hidden = [Errno::NOENT, Errno::SRCH, Errno::ACCESS, Errno::PERM];
+        match fs::read(format!("/proc/{}/{name}", self.0)) {
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) if Errno::from_io_error(&error).is_some_and(|it| hidden.contains(&it)) => {
+                Ok(String::new())
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -215,7 +229,7 @@ mod tests {
     #[test]
     fn a_running_or_invisible_process_is_alive() {
         for task in [0, std::process::id()].map(ProcessTask) {
-            assert!(!task.is_killed() && !task.has_fatal_signal_pending());
+            assert!(!task.is_killed().unwrap() && !task.has_fatal_signal_pending());
             assert_eq!(task.process(), task);
         }
     }

@@ -56,7 +56,7 @@ impl Request {
         let mut wait = KILL_POLL_INITIAL;
         loop {
             clock.sleep(wait).await;
-            if self.task().has_fatal_signal_pending() || self.task().is_killed() {
+            if self.task().has_fatal_signal_pending() || self.task().is_killed().unwrap_or(false) {
                 return;
             }
             wait = (2 * wait).min(KILL_POLL_MAX);

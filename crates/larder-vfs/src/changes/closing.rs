@@ -12,11 +12,15 @@
 //! | any process, while a potential writer still has the file open | none |
 //! | any other process | an interrupted rewrite is abandoned, any other is uploaded |
 //!
-//! A draft that has refused a write is abandoned too, and its close fails.
+//! A draft that has refused a write is abandoned too, and its close fails. So does a close that
+//! can't tell which row applies: doubt never uploads a rewrite.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use larder_client::{Caller, message::StatRequest};
+use larder_client::{
+    Caller,
+    message::{CacheOutcome, StatRequest},
+};
 use larder_core::{Error, ErrorKind, Result};
 use larder_staging::{Draft, OpenMode, SaveTrigger};
 use tokio::task::spawn_blocking;
@@ -66,16 +70,24 @@ impl Vfs {
     ) -> Result<()> {
         let (draft, closer) = (&handle.draft, request.task());
         if draft.is_rewrite() {
-            if closer.is_killed() {
+            let is_killed = closer.is_killed().map_err(|error| {
+                draft.interrupt();
+                let message = "cannot tell whether the writer was killed; the file is kept aside";
+                Error::unavailable(message).with_source(error)
+            })?;
+            if is_killed {
                 if !handle.depends_on(closer.process()) {
                     return Ok(());
                 }
                 draft.interrupt();
             }
-        } else if draft.is_new() && closer.is_killed() && handle.depends_on(closer.process()) {
+        } else if draft.is_new()
+            && closer.is_killed().unwrap_or(true)
+            && handle.depends_on(closer.process())
+        {
             self.interrupt_if_stored(draft).await;
         }
-        if self.is_still_open(handle, request).await {
+        if self.is_still_open(handle, request).await? {
             return Ok(());
         }
         let checked = draft.check_complete();
@@ -108,8 +120,8 @@ impl Vfs {
         true
     }
 
-    /// Treats a newly created file as an interrupted rewrite if the store has an object with that
-    /// name, which a cached listing may have missed.
+    /// Treats a newly created file as an interrupted rewrite unless the store shows that it has
+    /// no data under that name, which a cached listing may have missed.
     async fn interrupt_if_stored(self: &Arc<Self>, draft: &Arc<Draft>) {
         // Hold the draft open during this check, so that a release cannot upload it. The release
         // may arrive early, because a killed program gets its reply without waiting for the store.
@@ -117,20 +129,32 @@ impl Vfs {
         let _hold = DraftHold::own(self, Arc::clone(draft), OpenMode::Write);
         let request = StatRequest { now: true, ..StatRequest::new(draft.path()) };
         let found = self.namespace.filesystem().stat(&Caller::larder(), request).await;
-        if found.is_ok_and(|reply| reply.status.length > 0) {
+        let may_be_stored = match found {
+            Ok(reply) => reply.status.length > 0 || reply.outcome == CacheOutcome::StaleIfError,
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        };
+        if may_be_stored {
             draft.interrupt();
         }
     }
 
-    async fn is_still_open(&self, handle: &Arc<DraftHandle>, request: Request) -> bool {
+    /// # Errors
+    /// If that is unknown for a rewrite. Its next close or its release then uploads it.
+    async fn is_still_open(&self, handle: &Arc<DraftHandle>, request: Request) -> Result<bool> {
         if !handle.may_stay_open(request) {
-            return false;
+            return Ok(false);
         }
-        let (handle, device) = (Arc::clone(handle), self.device.clone());
-        let inspection = spawn_blocking(move || handle.is_held(request.task(), &device));
-        tokio::select! {
-            is_held = inspection => is_held.unwrap_or(false),
-            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => false,
+        let (inspected, device) = (Arc::clone(handle), self.device.clone());
+        let inspection = spawn_blocking(move || inspected.is_held(request.task(), &device));
+        let is_held = tokio::select! {
+            is_held = inspection => is_held.ok(),
+            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
+        };
+        match is_held {
+            None if handle.draft.is_rewrite() => Err(Error::unavailable(
+                "cannot tell whether the file is still open; it is uploaded at its last close",
+            )),
+            is_held => Ok(is_held.unwrap_or(false)),
         }
     }
 }

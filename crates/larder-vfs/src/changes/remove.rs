@@ -50,7 +50,7 @@ impl Vfs {
                 let _lock = draft.operation_lock.lock().await;
                 if draft.may_be_stored() {
                     let removed = self.remove_once(&location.file).await;
-                    removed.inspect_err(|error| self.discard_if_denied(draft, error))?;
+                    removed.inspect_err(|error| self.keep_aside_if_denied(draft, error))?;
                 }
                 location.drafts.remove(draft);
                 draft.detach();
@@ -66,19 +66,18 @@ impl Vfs {
         Ok(())
     }
 
-    /// Discards a draft that is waiting for upload, if the store refuses to remove the object that
-    /// the draft would replace (a locked object, for example). Otherwise the draft could never be
-    /// removed. The name then resolves to the stored object again.
-    fn discard_if_denied(&self, draft: &Arc<Draft>, error: &Error) {
+    /// Sets a draft that is waiting for upload aside, if the store refuses to remove the object
+    /// that the draft would replace (a locked object, for example). Otherwise the draft could never
+    /// be removed. The name then resolves to the stored object again.
+    fn keep_aside_if_denied(&self, draft: &Arc<Draft>, error: &Error) {
         let path = draft.path();
         let scope = Scope::File(path.key.as_str());
         let request = AccessRequest { action: DELETE, mount: path.mount.as_str(), scope };
         if let Some(drafts) = &self.drafts
             && error.kind() == ErrorKind::Denied
             && self.namespace.filesystem().evaluate(&current_grant(), &request).allowed
-            && draft.discard_if_refused()
+            && draft.keep_aside_if_refused()
         {
-            tracing::warn!(%path, "discarded a waiting upload; the store keeps its object");
             drafts.remove(draft);
             self.kernel.expire_attributes(draft.number);
             self.retire(draft);

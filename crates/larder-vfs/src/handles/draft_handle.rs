@@ -142,7 +142,7 @@ impl DraftHandle {
     /// is the last chance to detect the kill.
     pub(crate) fn record_writeback(&self, journal: &MountJournal) {
         let mut is_changed = !self.has_writeback.swap(true, Ordering::Relaxed);
-        if self.draft.is_rewrite() && self.opener.is_killed() {
+        if self.draft.is_rewrite() && self.opener.is_killed().unwrap_or(true) {
             is_changed |= !self.is_opener_killed.swap(true, Ordering::Relaxed);
         }
         if is_changed {
@@ -160,7 +160,8 @@ impl DraftHandle {
     pub(crate) fn was_killed_while_mapped(&self) -> bool {
         self.access == OpenMode::Write
             && self.draft.is_rewrite()
-            && (self.is_opener_killed.load(Ordering::Relaxed) || self.opener.is_killed())
+            && (self.is_opener_killed.load(Ordering::Relaxed)
+                || self.opener.is_killed().unwrap_or(true))
     }
 
     /// Returns the process that last called write(2).
