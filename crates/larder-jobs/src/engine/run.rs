@@ -147,8 +147,8 @@ impl JobRunner {
             let may_take = steal_timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
             let NextAction { state, round, is_listed, range, blocker, .. } = next;
             // Moves that started at the same time have not seen each other.
-            let cycle = || scheduler.check_no_cycle(&run.job).err();
-            let blocker = blocker.or_else(|| Some(JobError::new("", &cycle()?)));
+            let cycle = scheduler.check_no_cycle(&run.job).await.err();
+            let blocker = blocker.or(cycle.map(|error| JobError::new("", &error)));
             match state {
                 JobState::Stopped | JobState::Done => {
                     run.end_subtasks(tasks, mine).await;

@@ -102,10 +102,23 @@ impl Scheduler {
     }
 
     /// Rejects a move whose files other unfinished moves would bring back.
-    pub(crate) fn check_no_cycle(&self, job: &Job) -> Result<()> {
-        let active =
-            |it: &TrackedJob| Move::of(&it.job).filter(|_| !it.last_change.state.has_ended());
-        Move::of(job).map_or(Ok(()), |own| own.check_no_cycle(self.registry.filter_map(active)))
+    pub(crate) async fn check_no_cycle(&self, job: &Job) -> Result<()> {
+        let is_other_move = |it: &TrackedJob| {
+            it.job.id != job.id
+                && !it.last_change.state.has_ended()
+                && Move::ends(&it.job).is_some()
+        };
+        if Move::ends(job).is_none() {
+            return Ok(());
+        }
+        let mut others = Vec::new();
+        for other in self.registry.filter_map(|it| is_other_move(it).then(|| it.job.clone())) {
+            others.extend(Move::of(&self.context(&other)).await);
+        }
+        if others.is_empty() {
+            return Ok(());
+        }
+        Move::of(&self.context(job)).await.map_or(Ok(()), |own| own.check_no_cycle(others))
     }
 
     /// Writes changed job state to disk, and drops the oldest finished jobs.

@@ -127,7 +127,7 @@ impl Jobs {
         if kinds::needs_lease(&job) {
             (job.voters, job.options.revision) = (scheduler.choose_voters(), Some(LEASE_REVISION));
         }
-        scheduler.check_no_cycle(&job)?;
+        scheduler.check_no_cycle(&job).await?;
         let context = scheduler.context(&job);
         kind.open(&context)?;
         kind.validate(&context).await?;
