@@ -193,6 +193,15 @@ impl CopyWork {
                 return StepOutcome::default();
             }
             Ok((counters, digest)) => (Ok(counters), digest),
+            Err(error) if Box::pin(task.has_vanished(from, &error)).await => {
+                // An earlier copy is now an extra file, and counts against `--max-delete`.
+                let mut outcome = match &item.to {
+                    Some(copy) if self.spec.removes_extra.is_some() => StepOutcome::extra(to, copy),
+                    _ => StepOutcome::default(),
+                };
+                outcome.counters.vanished_files = 1;
+                return outcome;
+            }
             Err(error) => (Err(error), None),
         };
         let mut outcome = task.conclude(from, step, result);

@@ -2,7 +2,7 @@
 //! The input and the outcome of processing one key. Steps are idempotent, because a file may be
 //! processed twice.
 
-use larder_core::Result;
+use larder_core::{Error, ErrorKind, Result};
 use larder_protocol::wire::job::{FileResult, JobCounters, JobError, ResultCode};
 
 use crate::{
@@ -93,6 +93,17 @@ impl Task {
         fault.into_iter().for_each(|fault| counters.fail(fault));
         let line = matches!(step.round, FIRST | COPY_DEFERRED).then_some(line);
         StepOutcome { counters, line, ledger_entry: None }
+    }
+
+    /// Returns whether `error` is due to a listed file that another program has removed since. A
+    /// file that the user has named is missing instead, and so are those of a source that is gone
+    /// as a whole, such as an unmounted disk.
+    pub(crate) async fn has_vanished(&self, file: &Entry, error: &Error) -> bool {
+        matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Stale)
+            && self.file_list.is_none()
+            && self.from.stat(&file.key).await.is_ok_and(|now| now.is_none())
+            && !self.from.may_hide(&file.key).await
+            && self.from.has_content("").await.is_ok_and(|has_files| has_files)
     }
 
     /// Returns the outcome for a source file that the filters exclude.

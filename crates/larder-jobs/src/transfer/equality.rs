@@ -3,7 +3,7 @@
 //! wins, cheapest first: listings and the ledger, then the metadata of both files, then their
 //! content.
 
-use larder_core::{FileStatus, Result, UnixMillis};
+use larder_core::{ErrorKind, FileStatus, Result, UnixMillis};
 use larder_protocol::wire::job::SkipCriterion;
 
 use crate::{
@@ -112,8 +112,20 @@ impl Copier {
                     _ if !comparison.differences().is_empty() => MatchResult::Differs,
                     Some(result) => result,
                     None => {
-                        let statuses = (one.status, other.status);
-                        self.examine(from, (location, to), statuses, (known, must_read)).await?
+                        let (one, other) = (&one.status, &other.status);
+                        match self
+                            .examine(from, (location, to), (one, other), (known, must_read))
+                            .await
+                        {
+                            // An archived object can be replaced, but not read.
+                            Err(error) if error.kind() == ErrorKind::Denied => {
+                                match !must_read && self.match_policy.by_dates(one, other, known) {
+                                    true => MatchResult::Presumed,
+                                    false => MatchResult::Differs,
+                                }
+                            }
+                            examined => examined?,
+                        }
                     }
                 }
             }
@@ -130,26 +142,26 @@ impl Copier {
         &self,
         from: &Entry,
         (location, to): (&Location, &Entry),
-        (one, other): (FileStatus, FileStatus),
+        (one, other): (&FileStatus, &FileStatus),
         (known, must_read): (Option<VersionDigest>, bool),
     ) -> Result<MatchResult> {
-        let by_checksum = match (ChecksumVerifier::of(&one), ChecksumVerifier::of(&other)) {
+        let by_checksum = match (ChecksumVerifier::of(one), ChecksumVerifier::of(other)) {
             (_, Some(sum)) if self.task.from.is_directory() => Some((&self.task.from, from, sum)),
             (Some(sum), _) if location.is_directory() => Some((location, to, sum)),
             _ => None,
         };
         let are_local = self.task.from.is_directory() && location.is_directory();
-        let is_same = if self.kinds_differ(&one, location, &other) {
+        let is_same = if self.kinds_differ(one, location, other) {
             false
-        } else if let Some(agree) = checksums::agree(&one, &other) {
+        } else if let Some(agree) = checksums::agree(one, other) {
             agree
-        } else if one.length == 0 || checksums::have_same_etag(&one, &other) {
+        } else if one.length == 0 || checksums::have_same_etag(one, other) {
             true
         } else if let Some((local, file, sum)) = by_checksum {
             has_checksum(&self.task, local, file, sum).await?
         } else if must_read || are_local || one.length <= COMPARED_MAX {
             same_bytes(&self.task, from, location, to).await?
-        } else if self.match_policy.by_dates(&one, &other, known)
+        } else if self.match_policy.by_dates(one, other, known)
             && same_ends(&self.task, from, location, to).await?
         {
             return Ok(MatchResult::Presumed);

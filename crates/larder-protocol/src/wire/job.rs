@@ -306,6 +306,8 @@ pub struct JobCounters {
     /// Files spared from removal because an exclude pattern matches them under other tools' pattern
     /// rules, though not under Larder's.
     pub spared_files: u64,
+    /// Source files that another program removed between their listing and their turn.
+    pub vanished_files: u64,
     /// Files whose copy was deferred until a conflicting destination entry had been handled.
     pub deferred_files: u64,
     /// The attributes that copies did not keep, each with the number of files that had it.
@@ -420,6 +422,7 @@ impl JobCounters {
         self.evicted_pages += other.evicted_pages;
         self.excluded_files += other.excluded_files;
         self.spared_files += other.spared_files;
+        self.vanished_files += other.vanished_files;
         self.deferred_files += other.deferred_files;
         for (name, files) in &other.dropped_attributes {
             *self.dropped_attributes.entry(name.clone()).or_default() += files;
@@ -435,7 +438,8 @@ impl JobCounters {
     /// Returns how many of the files found have been processed.
     #[must_use]
     pub fn files_done(&self) -> u64 {
-        (self.files + self.same_files + self.failed_files).saturating_sub(self.removed_files)
+        (self.files + self.same_files + self.failed_files + self.vanished_files)
+            .saturating_sub(self.removed_files)
     }
 
     /// Returns how many of the bytes found have been processed.

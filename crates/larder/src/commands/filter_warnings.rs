@@ -17,6 +17,10 @@ pub(super) fn for_job(report: &JobReport, is_internal: bool) -> Vec<String> {
     if !dropped.is_empty() {
         warnings.push(format!("not kept at the destination: {}", dropped.join(", ")));
     }
+    if report.counters.vanished_files > 0 {
+        let files = super::display::count(report.counters.vanished_files, "file");
+        warnings.push(format!("skipped {files} that vanished from the source during the job"));
+    }
     warnings
 }
 
