@@ -117,6 +117,7 @@ impl PendingRequests {
     }
 
     /// Journals the version that the rename `id` may remove, before the file takes its new name.
+    /// A request that was answered because its program was killed needs no record.
     pub(crate) fn record_moved(&self, id: RequestId, version: Option<Version>) {
         if let Some(request) = self.lock().get_mut(&id.number()) {
             request.moved = version;

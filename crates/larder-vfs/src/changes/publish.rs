@@ -22,11 +22,7 @@ use larder_core::Result;
 use larder_staging::{Draft, OpenMode};
 
 use super::names::EntryLocation;
-use crate::{
-    process::ProcessTask,
-    request::{current_grant, current_request},
-    vfs::Vfs,
-};
+use crate::{process::ProcessTask, request::current_grant, vfs::Vfs};
 
 impl Vfs {
     /// Renames `draft` by uploading it, if `renamer` publishes it, and returns whether it did. The
@@ -60,14 +56,14 @@ impl Vfs {
             }
         }
         let grant = current_grant();
-        self.requests.record_moved(current_request(), draft.own_version().await?);
+        let moved = self.record_moved(draft).await?;
         let upload = draft.upload_as(&grant, to.file.clone(), only_if);
         let Some(uploaded) = self.replacing(to, upload).await? else { return Ok(false) };
         from.drafts.remove(draft);
         draft.finish_rename(&grant, to.file.clone(), uploaded);
         to.drafts.insert(draft);
         self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
-        self.remove_moved(&from.file).await.map(|()| true)
+        self.remove_moved(&from.file, moved, None).await.map(|()| true)
     }
 
     /// Returns whether `process` has opened `draft` for writing, or was the last to write to it.

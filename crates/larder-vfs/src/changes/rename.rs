@@ -189,13 +189,14 @@ impl Vfs {
         let own = status.attributes.as_deref().cloned();
         let request = CopyRequest { only_if, ..self.copy_request(from, to, (&status, own)).await };
         let Receipt { source, copy, .. } = self.replacing(to, self.namespace.copy(request)).await?;
-        self.requests.record_moved(current_request(), Some(source.version));
+        let (moved, copied) = (Some(source.version), copy.version.clone());
+        self.requests.record_moved(current_request(), moved.clone());
         self.record_copy(number, &status.version, &copy.version);
         // If the copy's length differs, so does its content. Keep the old version in this inode, so
         // that the kernel looks up a new inode for the copy.
         let copy = if copy.length == status.length { copy } else { status };
         self.inodes.rebind(number, Inode::File(to.file.clone(), copy));
-        self.remove_moved(&from.file).await
+        self.remove_moved(&from.file, moved, Some(&copied)).await
     }
 
     /// Renames a file natively if its store is backed by a directory, and returns whether it was
@@ -263,7 +264,7 @@ impl Vfs {
             request = Some(CopyRequest { only_if: only_if.clone(), ..copy });
         }
         let attributes = request.as_ref().and_then(|it| it.attributes.clone());
-        self.requests.record_moved(current_request(), draft.own_version().await?);
+        let moved = self.record_moved(draft).await?;
         let copy = async {
             if let Some(request) = request {
                 match self.namespace.copy(request).await {
@@ -291,7 +292,8 @@ impl Vfs {
         }
         to.drafts.insert(draft);
         draft.reopen(&current_grant());
-        self.remove_moved(&from.file).await
+        let copied = draft.saved_version().map(|it| it.version);
+        self.remove_moved(&from.file, moved, copied.as_ref()).await
     }
 
     /// Builds the request that copies a file to its new name. A file without a content type, such

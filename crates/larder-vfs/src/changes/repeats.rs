@@ -8,9 +8,9 @@ use std::sync::{Arc, PoisonError};
 
 use larder_client::write::{Precondition, Removal};
 use larder_core::{
-    ErrorKind, FileStatus, Path, PosixMetadata, RemovalCondition, Result, Validator,
+    ErrorKind, FileStatus, Path, PosixMetadata, RemovalCondition, Result, Validator, Version,
 };
-use larder_staging::{DirectoryRename, Recovery};
+use larder_staging::{DirectoryRename, Draft, Recovery};
 
 use super::names::EntryLocation;
 use crate::{
@@ -60,15 +60,39 @@ impl Vfs {
         self.remove_if(path, RemovalCondition::None).await
     }
 
-    /// Ends the rename of a file: removes the version that was journaled for it from its old name.
-    /// Any other version was written after the rename, and stays.
-    pub(super) async fn remove_moved(&self, path: &Path) -> Result<()> {
-        let Some(version) = self.requests.moved(current_request()) else { return Ok(()) };
-        match self.remove_if(path, RemovalCondition::Unchanged(Validator::new(version, None))).await
-        {
-            Err(error) if error.kind() == ErrorKind::Stale => Ok(()),
+    /// Ends the rename of a file: removes the version `moved` from its old name. Any other version
+    /// was written after the rename, and stays.
+    ///
+    /// # Errors
+    /// `Stale` if that version is the one that the store has copied, as `copy`, in spite of the
+    /// request's condition. The kernel then repeats the rename.
+    pub(super) async fn remove_moved(
+        &self,
+        path: &Path,
+        moved: Option<Version>,
+        copy: Option<&Version>,
+    ) -> Result<()> {
+        let Some(moved) = moved else { return Ok(()) };
+        let may_be_other = copy.is_some_and(|copy| *copy != moved);
+        match self.remove_if(path, RemovalCondition::Unchanged(Validator::new(moved, None))).await {
+            Err(error) if error.kind() == ErrorKind::Stale => {
+                let is_copied = may_be_other
+                    && self
+                        .namespace
+                        .revalidated_status(path)
+                        .await
+                        .is_ok_and(|now| Some(&now.version) == copy);
+                if is_copied { Err(error) } else { Ok(()) }
+            }
             removed => removed,
         }
+    }
+
+    /// Returns the version that the rename of `draft` may remove, and journals it for a repeat.
+    pub(super) async fn record_moved(&self, draft: &Draft) -> Result<Option<Version>> {
+        let moved = draft.own_version().await?;
+        self.requests.record_moved(current_request(), moved.clone());
+        Ok(moved)
     }
 
     async fn remove_if(&self, path: &Path, only_if: RemovalCondition) -> Result<()> {
@@ -129,7 +153,8 @@ impl Vfs {
         };
         if is_rebound {
             // Only the removal of the original follows the rebinding.
-            return self.remove_moved(&from).await.map(|()| true);
+            let moved = self.requests.moved(current_request());
+            return self.remove_moved(&from, moved, None).await.map(|()| true);
         }
         if self.namespace.is_object_store(&from) || !self.is_gone(old).await? {
             return Ok(false);
