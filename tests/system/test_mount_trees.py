@@ -97,8 +97,9 @@ def test_s3fs_and_larder_read_the_links_of_each_other(origin, bucket, mounted, l
 def test_the_usual_jobs_cost_few_requests(origin, bucket, lake, proxy, tmp_path):
     count = 100
     sh(f"mkdir tree; for n in $(seq {count}); do seq $n 300 >tree/$n; done; chmod 640 tree/*; touch -d @1000000000 tree/*", tmp_path)
-    costs = {"rsync -a tree/ mnt/lake/a": 3, "tar -c tree | tar -xC mnt/lake": 2, "cp -a tree mnt/lake/c": 2,
-             "mv mnt/lake/a mnt/lake/b": 3, "rm -r mnt/lake/c": 1}
+    # Ceph ignores the precondition of a removal, so each rename checks its source with a HEAD.
+    costs = {"rsync -a tree/ mnt/lake/a": 4, "tar -c tree | tar -xC mnt/lake": 2, "cp -a tree mnt/lake/c": 2,
+             "mv mnt/lake/a mnt/lake/b": 4, "rm -r mnt/lake/c": 1}
     for script, most in costs.items():
         proxy.reset()
         started = time.monotonic()

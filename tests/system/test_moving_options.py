@@ -39,6 +39,8 @@ def test_metadata_travels_also_through_a_directory(one, old, new, tmp_path):
 
 def test_one_store_copies_between_its_buckets(make_nodes, old, origin, bucket, stored):
     old.put("d/a b", bytes(500_000), ContentType="text/csv")
+    # Ceph enforces If-None-Match only on uploads, so it copies only files that replace others.
+    origin.s3.put_object(Bucket=bucket, Key="d/a b", Body=b"older")
     larder = make_nodes(1, new=old.mount().replace(old.bucket, bucket))[0]
     larder.cli("sync", "/old/d", "/new/d")
     assert stored() == old.all() and old.proxy.bytes() < 20_000

@@ -43,6 +43,8 @@ pub struct Priority(Arc<PriorityState>);
 struct PriorityState {
     foreground: AtomicBool,
     raised: Notify,
+    /// Whether a response body keeps the permit of its request.
+    holds_permit: bool,
 }
 
 impl Priority {
@@ -50,7 +52,20 @@ impl Priority {
     #[must_use]
     pub fn new(urgency: Urgency) -> Self {
         let foreground = AtomicBool::new(urgency == Urgency::Foreground);
-        Self(Arc::new(PriorityState { foreground, raised: Notify::new() }))
+        Self(Arc::new(PriorityState { foreground, raised: Notify::new(), holds_permit: true }))
+    }
+
+    /// Creates the bulk priority of a read that feeds an upload to the same mount. Its body holds
+    /// no permit: such reads could take them all, and each would wait for its upload.
+    #[must_use]
+    pub fn feeding_upload() -> Self {
+        let (foreground, raised) = (AtomicBool::new(false), Notify::new());
+        Self(Arc::new(PriorityState { foreground, raised, holds_permit: false }))
+    }
+
+    /// Returns whether a response body keeps the permit of its request.
+    pub(crate) fn holds_permit(&self) -> bool {
+        self.0.holds_permit
     }
 
     /// Returns the current priority class.

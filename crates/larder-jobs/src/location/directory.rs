@@ -222,22 +222,34 @@ impl Location {
 
     /// Reads the listed version of a file. Fails with `Stale` if it has changed.
     pub(crate) async fn read(&self, entry: &Entry) -> Result<FetchReply> {
+        self.read_for(None, entry).await
+    }
+
+    /// Like [`Location::read`], for an upload to `to`.
+    pub(crate) async fn read_for(&self, to: Option<&Self>, entry: &Entry) -> Result<FetchReply> {
         if entry.status.is_link() && self.is_directory() {
             return Box::pin(self.read_link(entry)).await;
         }
-        self.read_span(entry, RangeSpec::All).await
+        self.read_span(entry, RangeSpec::All, to).await
     }
 
     /// Reads a byte range of the listed version of a file.
     pub(crate) async fn read_part(&self, entry: &Entry, range: ByteRange) -> Result<FetchReply> {
-        self.read_span(entry, RangeSpec::Range(range)).await
+        self.read_span(entry, RangeSpec::Range(range), None).await
     }
 
-    async fn read_span(&self, entry: &Entry, span: RangeSpec) -> Result<FetchReply> {
+    async fn read_span(
+        &self,
+        entry: &Entry,
+        span: RangeSpec,
+        to: Option<&Self>,
+    ) -> Result<FetchReply> {
         let version = Some(entry.status.version.clone()).filter(|version| version.is_known());
         match self {
             Self::Mount { filesystem, caller, .. } => {
-                let request = FetchRequest { path: self.path(&entry.key)?, version, span };
+                let feeds_upload = to.is_some_and(|to| to.mount() == self.mount());
+                let request =
+                    FetchRequest { path: self.path(&entry.key)?, version, span, feeds_upload };
                 filesystem.fetch(caller, request).await
             }
             Self::Local { store, .. } => {

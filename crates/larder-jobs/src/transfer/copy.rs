@@ -126,7 +126,8 @@ impl Copier {
             return self.send_multipart(to, from, uploads).await;
         }
         let found = self.carrier.look_up(from).await?;
-        let mut file = counted(self.task.throttled(self.task.from.read(from).await?), 0);
+        let file = self.task.from.read_for(Some(to.location), from).await?;
+        let mut file = counted(self.task.throttled(file), 0);
         file.status.modified = from.status.modified;
         if self.task.options.links && file.status.is_link() && to.location.is_directory() {
             return to.location.make_link(to.key, file).await;

@@ -167,6 +167,9 @@ pub struct FetchRequest {
     pub version: Option<Version>,
     /// The range to read.
     pub span: RangeSpec,
+    /// Whether the bytes are uploaded to the same mount, whose limit of concurrent requests then
+    /// counts only the upload.
+    pub feeds_upload: bool,
 }
 
 /// The reply to a [`FetchRequest`].

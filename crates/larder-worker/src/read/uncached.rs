@@ -25,6 +25,7 @@ const RESUMES_MAX: u32 = 5;
 /// The unread remainder of a file or range, resumed after interruptions.
 struct ResumableBody {
     mount: Arc<Mount>,
+    priority: Priority,
     path: Path,
     condition: Condition,
     body: ByteStream,
@@ -57,13 +58,17 @@ impl UncachedReader {
     }
 
     pub(crate) async fn handle_fetch(&self, request: FetchRequest) -> Result<FetchReply> {
-        let FetchRequest { path, version, span } = request;
+        let FetchRequest { path, version, span, feeds_upload } = request;
+        let priority =
+            if feeds_upload { Priority::feeding_upload() } else { Priority::new(Urgency::Bulk) };
         let mount = self.mounts.get(&path.mount)?;
         let condition = version.map_or(Condition::None, Condition::Match);
-        let Content { status, body, range } = open(&mount, &path, span, &condition).await?;
+        let Content { status, body, range } =
+            open((&mount, &priority), &path, span, &condition).await?;
         let condition = Condition::Match(status.version.clone());
         let (position, end) = (range.start, range.end);
-        let rest = ResumableBody { mount, path, condition, body, position, end, resumes: 0 };
+        let rest =
+            ResumableBody { mount, priority, path, condition, body, position, end, resumes: 0 };
         let body = try_unfold(rest, |mut rest| async move {
             Ok(rest.next_chunk().await?.map(|bytes| (bytes, rest)))
         });
@@ -72,12 +77,12 @@ impl UncachedReader {
 }
 
 async fn open(
-    mount: &Mount,
+    (mount, priority): (&Mount, &Priority),
     path: &Path,
     span: RangeSpec,
     condition: &Condition,
 ) -> Result<Content> {
-    let store = mount.storage.with_priority(&Priority::new(Urgency::Bulk));
+    let store = mount.storage.with_priority(priority);
     match mount.record_result(store.read(&path.key, span, condition).await)? {
         ReadOutcome::Content(content) => Ok(content),
         ReadOutcome::Unchanged { .. } | ReadOutcome::OutOfRange(_) => {
@@ -105,7 +110,8 @@ impl ResumableBody {
                 return Err(error);
             }
             let span = RangeSpec::Range(ByteRange::new(self.position, self.end));
-            self.body = open(&self.mount, &self.path, span, &self.condition).await?.body;
+            self.body =
+                open((&self.mount, &self.priority), &self.path, span, &self.condition).await?.body;
         }
     }
 }

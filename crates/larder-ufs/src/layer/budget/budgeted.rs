@@ -99,9 +99,9 @@ impl<S: UnderStorage> Budgeted<S> {
     /// Wraps a body so that it holds its request permit and obeys the byte rate limit.
     fn body(&self, body: ByteStream, permits: BodyPermits) -> ByteStream {
         let BodyPermits { permit, bytes } = permits;
+        let mut permit = self.priority.holds_permit().then_some(permit);
         if bytes.is_none() {
             // The closure owns the permit, which is released when the stream ends or is dropped.
-            let mut permit = Some(permit);
             let end = stream::poll_fn(move |_| {
                 permit.take();
                 Poll::Ready(None)
