@@ -121,7 +121,7 @@ def test_a_file_that_changes_is_copied_as_one_version_or_reported(node, old, new
     old.put("d/00000", b"the next version")
     old.s3.delete_object(Bucket=old.bucket, Key="d/00001")
     told = end()
-    assert told.returncode == 1 and "/old/d/00001" in told.stderr
+    assert told.returncode == 0 and "skipped 1 file that vanished" in told.stderr
     assert new.all() == {"d/00000": b"the next version"}
 
 

@@ -10,6 +10,13 @@ const NAMED_MAX: usize = 5;
 /// Returns the warnings about a finished job. `is_internal` says that a command made its patterns.
 pub(super) fn for_job(report: &JobReport, is_internal: bool) -> Vec<String> {
     let mut warnings = if is_internal { Vec::new() } else { about_filters(report) };
+    warnings.extend(about_losses(report));
+    warnings
+}
+
+/// Returns the warnings about the attributes and the files that a copy could not take along.
+pub(super) fn about_losses(report: &JobReport) -> Vec<String> {
+    let mut warnings = Vec::new();
     let dropped = report.counters.dropped_attributes.iter();
     let dropped: Vec<_> = dropped
         .map(|(name, files)| format!("{name} ({})", super::display::count(*files, "file")))

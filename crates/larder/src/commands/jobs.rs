@@ -11,7 +11,7 @@ use larder_control::{
 };
 
 use super::{
-    display,
+    display, filter_warnings,
     follow::{JobSubmission, report_outcome, watch},
     layout, server,
 };
@@ -35,6 +35,7 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
         if format == Format::Json {
             output::json(&last)?;
         }
+        filter_warnings::about_losses(&last).iter().for_each(output::warning);
         return report_outcome(&last, "the job found no files", format);
     }
     let mut found = jobs.iter().filter(|job| job.job.id.starts_with(id.as_str()));
