@@ -7,6 +7,7 @@ import datetime
 import os
 import stat
 import struct
+import uuid
 
 import clouds
 from conftest import WORKER
@@ -34,7 +35,7 @@ class Bucket:
 
     def __init__(self, server, directory):
         self.s3, self.environment = server.s3, server.environment()
-        self.buckets = {name: f"attributes-{WORKER}-{name}" for name in ("own", "twin")}
+        self.buckets = {name: f"attributes-{WORKER}-{uuid.uuid4().hex[:8]}-{name}" for name in ("own", "twin")}
         for bucket in self.buckets.values():
             self.s3.create_bucket(Bucket=bucket, **self.bucket_options)
         own, twin = ((f"s3://{it}", {"endpoint": server.url}) for it in self.buckets.values())
