@@ -3,6 +3,7 @@
 
 import errno
 import os
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 from io import FileIO
@@ -125,18 +126,26 @@ def test_opposite_moves_of_one_file_leave_it_under_one_name(lake, relay, nodes, 
     assert (outcomes, lake.stored()) == ([None, None], {"a": b"precious"})
 
 
+def test_mv_onto_another_name_of_its_source_removes_nothing(lake, nodes):
+    lake.put("d/f", b"precious")
+    for source, target in ("lake/d/f", "twin/d/f"), ("lake/d", "twin/d/inner"):
+        assert subprocess.run(["mv", source, target], cwd=nodes[0].fuse, timeout=WAIT_S).returncode == 1
+        assert lake.stored() == {"d/f": b"precious"}
+    subprocess.run(["mv", "lake/d/f", "twin/d/f2"], cwd=nodes[0].fuse, timeout=WAIT_S, check=True)
+    assert lake.stored() == {"d/f2": b"precious"}
+
+
 def test_opposite_jobs_are_refused_under_two_names(lake, relay, nodes, pool):
     for key in "a/f", "b/f":
         lake.put(key, b"precious")
-    gate, refusals = Gate(relay, removal_of("a/f")), []
-    back = lambda: refusals.append(nodes[0].cli("mv", "-r", "/twin/b", "/twin/a", check=False))
+    gate = Gate(relay, removal_of("a/f"))
     moving = pool.submit(nodes[0].cli, "mv", "-r", "/lake/a", "/lake/b")
     assert gate.is_reached.wait(WAIT_S)
-    back()
+    back = nodes[0].cli("mv", "-r", "/twin/b", "/twin/a", check=False)
     gate.is_open.set()
     moving.result(WAIT_S)
-    assert (refusals[0].returncode, lake.stored()) == (2, {"b/f": b"precious"})
-    assert "moves files back" in refusals[0].stderr
+    assert (back.returncode, lake.stored()) == (2, {"b/f": b"precious"})
+    assert "moves files back" in back.stderr
 
 
 def test_of_two_racing_appends_one_fails_and_is_kept(lake, nodes):

@@ -54,7 +54,7 @@ impl Vfs {
     ) -> Result<()> {
         let (from, to) = (self.locate(old)?, self.locate(new)?);
         if from.file.mount != to.file.mount {
-            return Err(cross_device());
+            return Err(self.between_mounts(&from.file, &to.file)?);
         }
         // Renaming a path to itself is a no-op. The kernel can still request it, because it may
         // have two inodes for a file that was just uploaded.
@@ -114,6 +114,19 @@ impl Vfs {
         }
         self.on_renamed(number, &from, &to);
         Ok(())
+    }
+
+    /// Returns the error for a rename between two mounts. After `EXDEV` a program copies and then
+    /// removes the source, which would remove the copy too if both mounts show one location.
+    fn between_mounts(&self, from: &Path, to: &Path) -> Result<Error> {
+        let filesystem = self.namespace.filesystem();
+        let (one, other) = (filesystem.mount(&from.mount)?, filesystem.mount(&to.mount)?);
+        let [source, target] =
+            [one.store_uri(&from.key), other.store_uri(&to.key)].map(|it| it + "/");
+        Ok(match one.endpoint == other.endpoint && target.starts_with(&source) {
+            true => Error::invalid(format!("{to} is {from} or below it, under another name")),
+            false => cross_device(),
+        })
     }
 
     /// Keeps out the moves that would remove a file's copy. A directory takes its lock later.
