@@ -89,6 +89,9 @@ def test_in_a_store_without_copies_and_from_a_mount_with_a_short_name(minio, rel
     lake, relay.intercept = Lake(minio, larder_on), lambda it: error(501, "NotImplemented") if it.is_copy else None
     larder = lake.start(fuse=tmp_path / "mnt", environment={"AWS_ENDPOINT_URL": relay.url}, name="m")
     check_routes(larder, ROUTES | ON_THE_MOUNT, ("m", lake), ("m", lake))
+    larder.cli("snapshot", "create", "m", "kept", "mv-to", "--keep")
+    lake.put("mv-to/f", b"newer")
+    assert larder.cli("cat", "/m@kept/mv-to/f").stdout == "mv"
     os.chmod(larder.fuse / "m/cp-to/f", 0o600)
     assert stat.S_IMODE(int(lake.head("cp-to/f")["Metadata"]["mode"], 8)) == 0o600
     assert minio.s3.get_object_tagging(Bucket=lake.bucket, Key="cp-to/f")["TagSet"] == TAGS

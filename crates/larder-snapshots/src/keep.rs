@@ -11,7 +11,7 @@
 
 use std::cmp::Reverse;
 
-use larder_core::{Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version};
+use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, PosixMetadata, Result, Version};
 use larder_ufs::{WritePrecondition, metadata::mtime, mount::CopyOrigin, priority::Urgency};
 use tokio::sync::OnceCell;
 
@@ -99,7 +99,12 @@ impl<'a> CopyKeeper<'a> {
                 .apply_to(&mut private);
             store.copy(key, to, Some(&private), WritePrecondition::None).await?
         } else {
-            mounted.copy_from(from, to, WritePrecondition::None).await?
+            match mounted.copy_from(from, to, WritePrecondition::None).await {
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    Box::pin(mounted.stream_from(from, to)).await?
+                }
+                copied => copied?,
+            }
         };
         // Some stores ignore the requested version and copy the current one, so discard the copy if
         // the file has changed.

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Server-side copies, and the choice of a request that honours the copy's precondition.
 
-use larder_core::{Attribute, Attributes, Error, FileStatus, Key, Result};
+use larder_core::{Attribute, Attributes, Error, FileStatus, Key, RangeSpec, Result};
 
 use super::store::MountedStore;
 use crate::{
-    WritePrecondition,
+    Condition, NewFile, ReadOutcome, WritePrecondition,
     priority::{Priority, Urgency},
     s3::{CopySource, PreconditionKind, needs_multipart},
 };
@@ -87,5 +87,21 @@ impl MountedStore {
         let from = CopySource { store, key, status, is_exact: true, is_in_parts };
         let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
         share.with_permit(&priority, to.name(), copy).await
+    }
+
+    /// Like [`MountedStore::copy_from`] within this mount, for a store that makes no copies and a
+    /// destination that no cache knows of.
+    ///
+    /// # Errors
+    /// `Stale` if the source has changed; otherwise see [`crate::UnderStorage::write`].
+    pub async fn stream_from(&self, from: CopyOrigin<'_>, to: &Key) -> Result<FileStatus> {
+        let CopyOrigin { key, status, attributes, urgency, .. } = from;
+        let same = Condition::Match(status.version.clone());
+        let source = self.with_priority(&Priority::feeding_upload());
+        let ReadOutcome::Content(content) = source.read(key, RangeSpec::All, &same).await? else {
+            return Err(Error::stale("the source has changed"));
+        };
+        let file = NewFile::new(status.length, content.body, attributes);
+        self.with_priority(&Priority::new(urgency)).write(to, file).await
     }
 }
