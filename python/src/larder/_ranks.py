@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 # The variables in which launchers that set no `RANK` give the number of processes.
 _TASK_COUNTS = ("SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
-_FRAMEWORKS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.")
+FRAMEWORKS = ("accelerate.", "lightning.", "lightning_fabric.", "pytorch_lightning.")
 
 
 class Placement(NamedTuple):
@@ -42,9 +42,9 @@ def group_placement() -> Placement | None:
     return Placement(distributed.get_rank(), distributed.get_world_size())
 
 
-def placement(rank: int | None, world_size: int | None) -> Placement:
-    """Completes the arguments from the process group, or else from the environment."""
-    found = group_placement() or (os.environ.get("RANK"), os.environ.get("WORLD_SIZE"))
+def placement(rank: int | None, world_size: int | None, default: Placement | None) -> Placement:
+    """Completes the arguments from `default`, or else from the environment."""
+    found = default or (os.environ.get("RANK"), os.environ.get("WORLD_SIZE"))
     world_size = int(found[1] or 1) if world_size is None else operator.index(world_size)
     if rank is None and world_size > 1 and found[0] is None:
         raise ValueError(f"the rank is unknown, with a world_size of {world_size}; pass rank")
@@ -93,7 +93,7 @@ def _framework_calls() -> Iterator[tuple[Any, str]]:
     """Yields the object and the name of each method of a framework on the call stack."""
     frame = inspect.currentframe()
     while frame is not None:
-        if str(frame.f_globals.get("__name__")).startswith(_FRAMEWORKS):
+        if str(frame.f_globals.get("__name__")).startswith(FRAMEWORKS):
             yield frame.f_locals.get("self"), frame.f_code.co_name
         frame = frame.f_back
 
@@ -106,7 +106,8 @@ def _shard_of(wrapper: Any) -> OuterShard | None:
         return OuterShard(name, ranks, lambda position: position // run % ranks == own)
     # One rank reads for all, or the whole order is drawn at once.
     if name == "DataLoaderDispatcher":
-        return OuterShard(name, wrapper.state.num_processes, lambda _: True)
+        shares_model = getattr(wrapper, "submesh_tp", None) is not None
+        return OuterShard(name, 1 if shares_model else wrapper.state.num_processes, lambda _: True)
     if name == "_DatasetSamplerWrapper":
         return OuterShard(name, 1, lambda _: False)
     return None

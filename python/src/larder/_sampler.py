@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass
 from typing import Any
 
-from . import _ranks
+from . import _ranks, _replicas
 from ._announcer import Announcer
 from ._batch import WireEntry
 from ._dataset import Dataset
@@ -56,9 +56,10 @@ class Sampler:
     Args:
         dataset: A `Dataset` or a `Subset` of one. Anything else with a length is not prefetched.
         seed: The same number on all ranks.
-        rank: This process's rank. The default is that of `torch.distributed` when the sampler is
-            used, or `RANK`, or 0.
-        world_size: The number of ranks, with defaults like those of `rank`.
+        rank: This process's data-parallel rank. The default is that of `torch.distributed` when
+            the sampler is used, or `RANK`, or 0. Ranks that share a model along a dimension of a
+            `DeviceMesh`, such as `tp`, count as one.
+        world_size: The number of such ranks, with defaults like those of `rank`.
         shuffle: Whether to permute the samples.
         drop_last: Whether to give the ranks equal counts by leaving out the last samples of the
             permutation, instead of repeating the first.
@@ -80,8 +81,11 @@ class Sampler:
             raise ValueError(f"prefetch must be 0 or more samples, not {prefetch}")
         # Without arguments, the process group may be made later, as Lightning's is.
         self._is_placed = not (rank is None and world_size is None)
-        is_known = self._is_placed or "RANK" in os.environ or _ranks.group_placement()
-        self._initial_placement = _ranks.placement(rank, world_size) if is_known else None
+        default = _ranks.group_placement()
+        if default and world_size != 1 and (rank is None) != (world_size is None):
+            default = _replicas.replica_placement(default)
+        is_known = self._is_placed or "RANK" in os.environ or default
+        self._initial_placement = _ranks.placement(rank, world_size, default) if is_known else None
         if world_size != 1:
             self.__class__ = _ranks.distributed_class(type(self))
         self._dataset, self._size = dataset, len(dataset)
@@ -102,7 +106,7 @@ class Sampler:
 
     @property
     def rank(self) -> int:
-        """This process's rank."""
+        """This process's data-parallel rank."""
         return self._placement(None).rank
 
     @property
@@ -115,6 +119,7 @@ class Sampler:
         return self._turns(self._placement(_ranks.outer_shard()).world_size, 0)
 
     def __iter__(self) -> Iterator[int]:
+        _replicas.forget()
         shard = _ranks.outer_shard()
         rank, world_size = self._placement(shard)
         if not self._is_placed and (variable := _ranks.unranked_tasks()):
@@ -153,7 +158,9 @@ class Sampler:
         number of samples that the loop has `consumed` since it began to iterate, or use
         torchdata's `StatefulDataLoader`, which keeps track itself.
         """
-        cursor = self._cursor or self._next.for_ranks(self.num_replicas, self._size)
+        # Between passes, any number of ranks describes the position.
+        processes = (None if self._is_placed else _ranks.group_placement()) or self._placement(None)
+        cursor = self._cursor or self._next.for_ranks(processes.world_size, self._size)
         position = cursor.position
         if consumed is not None:
             if operator.index(consumed) < 0:
@@ -199,7 +206,9 @@ class Sampler:
         if initial is None or not self._is_placed:
             if shard:
                 return Placement(0, 1)
-            return _ranks.group_placement() or initial or _ranks.placement(None, None)
+            if process := _ranks.group_placement():
+                return _replicas.replica_placement(process)
+            return initial or _ranks.placement(None, None, None)
         if shard and initial.world_size > 1:
             raise ValueError(
                 f"{shard.name} divides the samples among the ranks again, so most would be left "
