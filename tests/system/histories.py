@@ -5,6 +5,9 @@ Each write has a value of its own, so an answer names the writes that can explai
 a missing file any removal. The answer is right if one of them had begun, and was not yet known to
 be overwritten. That is weaker than linearizability, as the rules are: while a write is in
 progress, one node may show it and another not yet.
+
+A file that is saved while its directory is renamed may end up under either name, so it is judged
+only by what the store has in the end.
 """
 
 import bisect
@@ -33,9 +36,11 @@ class Event:
     # Whether the store has judged what was seen.
     is_precondition: bool = False
     error: str | None = None
+    # The values that the store has in the end, under this name and the one that it was renamed to.
+    kept: list[int] | None = None
 
     def __str__(self):
-        fields = {"wrote": self.wrote, "saw": self.saw, "error": self.error}
+        fields = {"wrote": self.wrote, "saw": self.saw, "kept": self.kept, "error": self.error}
         outcome = ", ".join(f"{name} {it}" for name, it in fields.items() if it is not None)
         return f"{self.begin:.4f}..{self.end:.4f} n{self.node} {self.name} {self.key}: {outcome}"
 
@@ -63,6 +68,10 @@ class History:
             yield from ((it.error, it) for it in events if it.error and not self.is_excused(it, writes))
             for node, reads in grouped((it for it in events if it.saw is not None), lambda it: it.node):
                 yield from self.check_reads(node, reads, writes)
+            for audit in (it for it in events if it.kept is not None):
+                floor = Floor((it.end, it.begin) for it in writes).at(audit.begin)
+                if floor > -math.inf and not any(it.wrote in audit.kept and it.end >= floor for it in writes):
+                    yield "lost, an acknowledged write is under neither name", audit
 
     def check_reads(self, node, reads, writes):
         by_value = dict(grouped(writes, lambda it: it.wrote))
@@ -109,7 +118,7 @@ class History:
 
     def describe(self, reason, event):
         """The violation, with the faults and the other events of its file around it."""
-        is_near = lambda it, seconds: it.begin < event.begin + 0.1 and it.end > event.begin - seconds
+        is_near = lambda it, seconds: event.kept is not None or (it.begin < event.begin + 0.1 and it.end > event.begin - seconds)
         related = (it for it in self.events if it.key == event.key and (it.wrote or it.node == event.node))
         lines = sorted((it for it in related if is_near(it, 1)), key=lambda it: it.begin)[-25:]
         faults = [it for it in self.faults if is_near(it, 2 * CATCH_UP_S)]

@@ -4,12 +4,17 @@
 A file's value is its length, which a `stat` and a listing show too. Its bytes follow from that.
 """
 
+import concurrent.futures
 import contextlib
+import dataclasses
 import errno
+import functools
 import itertools
+import operator
 import os
 import random
 import time
+from multiprocessing.synchronize import Event as Flag
 
 from botocore.exceptions import ClientError, ConnectionError, HTTPClientError, IncompleteReadError
 from histories import ABSENT, Event
@@ -17,6 +22,8 @@ from histories import ABSENT, Event
 FILES = ["lake/a", "lake/b", "quick/a"]
 # Only this file is also written in place, and only that one directly at the store.
 REWRITTEN, OUTSIDE = "lake/rewritten", "quick/outside"
+# The files of a renamed directory that other nodes save meanwhile.
+RACING_FILES = 15
 
 
 def content(value):
@@ -35,12 +42,14 @@ class Clients:
         self.values = itertools.count(1024)
         # Programs on one mount share a file that is being written, and see it unfinished.
         self.last_rewrite = {}
+        # The old and the new names of directories, and how long a rename takes.
+        self.moves, self.move_seconds = [], 0.5
         for key in [*FILES, REWRITTEN, OUTSIDE]:
             nodes[0].s3.put_object(**self.named(key) | {"Key": f"{name}/keep"}, Body=b"")
             history.events.append(Event(None, "start", key, 0, 0, wrote=ABSENT))
 
     def named(self, key):
-        mount, file = key.split("/")
+        mount, file = key.split("/", 1)
         return {"Bucket": mount, "Key": f"{self.name}/{file}"}
 
     def path(self, node, key):
@@ -63,15 +72,16 @@ class Clients:
             event.end = time.monotonic()
         self.history.events.append(event)
 
-    def run(self, node, operations, seed, stop):
+    def run(self, node, operations, pauses, seed, stop):
         choices = random.Random(seed)
         while not stop.is_set():
-            time.sleep(choices.choice([0, 0, 0.002, 0.02]))
+            time.sleep(choices.choice(pauses))
             choices.choice(operations)(node, choices.choice([*FILES, REWRITTEN, OUTSIDE]))
 
-    def put(self, node, key):
-        with self.record(node, "PUT", key, next(self.values)) as event:
+    def put(self, node, key, name="PUT"):
+        with self.record(node, name, key, next(self.values)) as event:
             self.nodes[node].s3.put_object(**self.named(key), Body=content(event.wrote))
+        return event
 
     def delete(self, node, key):
         with self.record(node, "DELETE", key, ABSENT):
@@ -130,6 +140,63 @@ class Clients:
     def unlink(self, node, key):
         with self.record(node, "unlink", key, ABSENT):
             self.path(node, key).unlink()
+
+    def move_directory(self, choices: random.Random) -> None:
+        """Fills a new directory and renames it on one node's mount, while the others save its files."""
+        old, new = f"lake/run-{len(self.moves)}", f"lake/done-{len(self.moves)}"
+        self.moves.append((old, new))
+        mover, *others = choices.sample(range(len(self.nodes)), len(self.nodes))
+        files = [f"{old}/{it}" for it in range(RACING_FILES)]
+        # Nobody saves this file, so the usual rules apply to both of its names.
+        names = f"{old}/still", f"{new}/still"
+        self.history.events += [Event(None, "start", it, 0, 0, wrote=ABSENT) for it in names]
+        reads = [self.stat, self.read, self.head, self.get]
+        looks = [functools.partial(choices.choice(reads), node, it) for node in range(len(self.nodes)) for it in names]
+        with concurrent.futures.ThreadPoolExecutor(RACING_FILES) as pool:
+            list(pool.map(self.put, itertools.cycle(others), files))
+            if (still := self.put(mover, names[0])).error:
+                return
+            list(pool.map(operator.call, looks))
+            # Each file is saved once, so that no later save hides a loss.
+            saves = [pool.submit(self.save, choices.choice(others), it, choices.uniform(0, self.move_seconds), choices.random() < 0.5)
+                     for it in files]
+            with self.record(mover, "rename directory", names[1], still.wrote) as event:
+                self.path(mover, old).rename(self.path(mover, new))
+            self.history.events.append(dataclasses.replace(event, key=names[0], wrote=ABSENT, error=None))
+            # One rename that meets a fault must not spread the next saves too thinly.
+            self.move_seconds = min(time.monotonic() - event.begin, 2 * self.move_seconds)
+            for save in saves:
+                save.result()
+            list(pool.map(operator.call, looks))
+
+    def keep_moving(self, choices: random.Random, stop: Flag) -> None:
+        while not stop.is_set():
+            self.move_directory(choices)
+
+    def save(self, node: int, key: str, delay: float, is_on_mount: bool) -> None:
+        time.sleep(delay)
+        if not is_on_mount:
+            self.put(node, key, "PUT during a rename")
+            return
+        with self.record(node, "save during a rename", key, next(self.values)) as event:
+            try:
+                file = self.path(node, key).open("wb")
+            except FileNotFoundError:  # The directory has moved.
+                event.wrote = None
+                return
+            with file:
+                file.write(content(event.wrote))
+
+    def audit(self, old: str, new: str) -> None:
+        """Records what the store has kept of the files of a renamed directory."""
+        kept: dict[str, list[int]] = {str(it): [] for it in range(RACING_FILES)}
+        # In the order in which files move, because a recovery may still be at work.
+        for directory in old, new:
+            bucket, prefix = self.named(f"{directory}/").values()
+            for it in self.store.list_objects_v2(Bucket=bucket, Prefix=prefix).get("Contents", []):
+                kept.get(it["Key"].removeprefix(prefix), []).append(it["Size"])
+        now = time.monotonic()
+        self.history.events += [Event(None, "audit", f"{old}/{name}", now, now, kept=it) for name, it in kept.items()]
 
     def stat(self, node, key):
         with self.observe(node, "stat", key) as event:

@@ -2,10 +2,13 @@
 """Several Larders that are one cluster, and what they say of each other."""
 
 import contextlib
+import itertools
 import json
 import time
 
 from conftest import WAIT_S, free_port
+
+NUMBERS = itertools.count()
 
 
 class Cluster:
@@ -63,6 +66,23 @@ def report(node):
 def others(node):
     """The other nodes that this one has met, by their state."""
     return [other["state"] for other in report(node)[1:]]
+
+
+def notified_by(action, nodes):
+    """The numbers of the nodes that are told of a change while `action` runs."""
+
+    def counts():
+        return [it.metric("larder_request_duration_seconds_count", face="peer", **{"class": "write"}) for it in nodes]
+
+    before = counts()
+    action()
+    return [number for number, count in enumerate(counts()) if count > before[number]]
+
+
+def wait_for_registration(nodes):
+    """Waits until a write to the mount `lake` is told to no node that has not read there."""
+    write = lambda: [it.s3.put_object(Bucket="lake", Key=f"unread/{next(NUMBERS)}", Body=b"x") for it in nodes]
+    until(lambda: notified_by(write, nodes) == [])
 
 
 def until(condition, seconds=WAIT_S):

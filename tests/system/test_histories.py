@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Three nodes on MinIO, used over S3 and on the mount while they are killed, frozen and cut off.
+"""Nodes on MinIO, used over S3 and on the mount while they are killed, frozen and cut off.
 
-`LARDER_TEST_HISTORIES=100` records that many histories of half a minute each. With
-`LARDER_TEST_HISTORY_NODES=5`, the nodes register their interests instead of telling all.
+Three nodes tell each other of every change. Six register their interests instead, and also rename
+directories in which others are saving files. `LARDER_TEST_HISTORIES=100` records that many
+histories of each kind, of under a minute each.
 """
 
 import collections
 import concurrent.futures
 import functools
+import math
 import multiprocessing
 import os
 import random
@@ -15,31 +17,36 @@ import signal
 import time
 
 import pytest
+from conftest import FULL
 from histories import ABSENT, Event, Fault, History
 from history_clients import Clients
 from machines import Machines
-from nodes import others, until
+from nodes import others, until, wait_for_registration
 from servers import Minio
 from stores import mount
 
 FRESHNESS_S = {"lake": 60, "quick": 2}
 CALM_S, FAULTY_S = 8, 22
 HISTORIES = int(os.environ.get("LARDER_TEST_HISTORIES", "1"))
-NODES = int(os.environ.get("LARDER_TEST_HISTORY_NODES", "3"))
+SMALL, LARGE = 3, 6
+# The directories that are renamed before the other clients start, however slow the machine is.
+CALM_MOVES = 6
 
 
-@pytest.fixture(scope="module")
-def site(tmp_path_factory):
+@pytest.fixture(scope="module", params=[pytest.param(SMALL, id="three_nodes"), pytest.param(LARGE, id="six_nodes", marks=FULL)])
+def site(request, tmp_path_factory):
     """The machines, the store and the nodes."""
     mounts = mount("s3://lake", shared=True, writable=True)
     mounts += mount("s3://quick", "quick", shared=True, writable=True, freshness=f"{FRESHNESS_S['quick']}s")
-    with Machines(NODES) as machines:
+    with Machines(request.param) as machines:
         store = Minio(tmp_path_factory.mktemp("minio"), machines.bridge_address)
         try:
             for bucket in FRESHNESS_S:
                 store.s3.create_bucket(Bucket=bucket)
             environment = {"AWS_ENDPOINT_URL": store.url, **store.environment()}
             with machines.cluster(tmp_path_factory.mktemp("nodes"), mounts, environment, has_fuse=True) as nodes:
+                if len(nodes) == LARGE:
+                    wait_for_registration(nodes)
                 yield machines, store, nodes
         finally:
             store.stop()
@@ -81,9 +88,20 @@ def run_clients(clients, choices, stop, pipe):
         [it.stat, it.read, it.hold],
     ]
     work = [(node, role) for node in range(len(it.nodes)) for role in roles] + [(None, [it.write_outside])]
-    with concurrent.futures.ThreadPoolExecutor(len(work)) as pool:
-        for client in [pool.submit(it.run, *client, choices.random(), stop) for client in work]:
+    is_large = len(it.nodes) == LARGE
+    # Nodes that are starved of CPU stop registering.
+    pauses = [0, 0.02, 0.2, 1] if is_large else [0, 0, 0.002, 0.02]
+    for _ in range(CALM_MOVES if is_large else 0):
+        it.move_directory(choices)
+    pipe.send("ready for faults")
+    with concurrent.futures.ThreadPoolExecutor(len(work) + 1) as pool:
+        running = [pool.submit(it.run, *client, pauses, choices.random(), stop) for client in work]
+        if is_large:
+            running.append(pool.submit(it.keep_moving, choices, stop))
+        for client in running:
             client.result()
+    for old, new in it.moves:
+        it.audit(old, new)
     pipe.send(it.history.events)
 
 
@@ -98,6 +116,7 @@ def record_history(site, seed):
         process = processes.Process(target=run_clients, args=(clients, random.Random(choices.random()), stop, pipe))
         process.start()
     try:
+        events.recv()
         disturb(history, machines, nodes, choices)
         stop.set()
         history.events = events.recv()
@@ -108,16 +127,17 @@ def record_history(site, seed):
 
 @pytest.mark.parametrize("seed", range(HISTORIES))
 def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
-    until(lambda: all(others(node) == ["ok"] * (NODES - 1) for node in site[2]))
+    nodes = site[2]
+    until(lambda: all(others(node) == ["ok"] * (len(nodes) - 1) for node in nodes))
     history = record_history(site, seed)
     found = collections.defaultdict(list)
     for reason, event in history.violations():
         found[reason, event.name].append(event)
     reports = [f"{len(events)} times {history.describe(reason, events[0])}" for (reason, _), events in found.items()]
-    assert not reports, "\n".join(reports)
     done = collections.Counter(event.name for event in history.events if event.error is None)
     print(sum(done.values()), "requests,", len(history.faults), "faults")
-    assert len(done) == 13, done
+    assert not reports, "\n".join(reports)
+    assert len(done) == (17 if len(nodes) == LARGE else 13), done
 
 
 @pytest.mark.parametrize(("rule", "events"), [
@@ -129,6 +149,11 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     ("rule 1, 2", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 7, 8, {"saw": 1})]),
     ("rule 6", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 5, 6, {"saw": 1, "is_precondition": True})]),
     ("412", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"error": "412"})]),
+    (None, [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1, 2]})]),
+    ("lost", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1]})]),
+    (None, [(0, 1, 2, {"wrote": 1}), (1, 3, math.inf, {"wrote": 2}), (None, 5, 5, {"kept": [1]})]),
+    ("lost", [(0, 1, 2, {"wrote": 1}), (1, 3, math.inf, {"wrote": 2}), (None, 5, 5, {"kept": []})]),
+    (None, [(0, 1, math.inf, {"wrote": 1}), (None, 5, 5, {"kept": []})]),
 ])
 def test_the_checker_tells_right_histories_from_wrong_ones(rule, events):
     history = History(FRESHNESS_S)

@@ -1,14 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """In a cluster of more than four nodes, a change goes only to the nodes that have something to forget."""
 
-import itertools
 import signal
 
 import pytest
 from conftest import FULL, ROOT
-from nodes import until
-
-NUMBERS = itertools.count()
+from nodes import notified_by, until, wait_for_registration
 
 
 @pytest.fixture
@@ -20,21 +17,6 @@ def cluster(make_cluster):
 
 def put(node, key, body=b"x"):
     node.s3.put_object(Bucket="lake", Key=key, Body=body)
-
-
-def notified_by(action, nodes):
-    """The numbers of the nodes that are told of a change while `action` runs."""
-
-    def counts():
-        return [it.metric("larder_request_duration_seconds_count", face="peer", **{"class": "write"}) for it in nodes]
-
-    before = counts()
-    action()
-    return [number for number, count in enumerate(counts()) if count > before[number]]
-
-
-def wait_for_registration(nodes):
-    until(lambda: notified_by(lambda: [put(it, f"unread/{next(NUMBERS)}") for it in nodes], nodes) == [])
 
 
 def names(node, prefix):
