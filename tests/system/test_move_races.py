@@ -24,7 +24,8 @@ def rename_without_replacing(source, target):
 
 
 def rename_after_close(run):
-    (run.top / "from/f").write_bytes(MINE)
+    for content in b"another version", MINE:
+        (run.top / "from/f").write_bytes(content)
     yield
     os.rename(run.top / "from/f", run.top / "f")
 
@@ -145,7 +146,8 @@ class Races:
     def intercept(self, request):
         with self.lock:
             run, key = self.current, request.key or request.query.get("prefix", "")
-            if run and key.startswith(run.name):
+            # The listings of lookups come and go with the cache, and would shift the turns.
+            if run and key.startswith(run.name) and "delimiter" not in request.query:
                 is_due = len(run.requests) == run.turn
                 if is_due and (run.contested == "from/f" or run.contested not in self.lake.keys(f"{run.name}/")):
                     self.lake.put(f"{run.name}/{run.contested}", THEIRS)
@@ -186,8 +188,10 @@ def test_no_route_loses_what_another_writer_has_written(races, name):
     assert (alone.error, alone.stored) == (None, {target: MINE, "keep": b""} | ({} if moves else {"from/f": MINE}))
     for contested in ["from/f"] * moves + [target] * is_exclusive:
         raced = 0
-        for turn in range(len(alone.requests)):
+        for turn in itertools.count():
             run = races.run(route, contested, turn)
+            if len(run.requests) <= turn:
+                break
             if not run.has_raced or is_beyond_the_store(run, races.ignored):
                 continue
             raced += 1
