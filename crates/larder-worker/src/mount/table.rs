@@ -5,11 +5,11 @@ use std::{
     collections::{BTreeMap, HashMap},
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicI64, AtomicU32, Ordering},
     },
 };
 
-use larder_core::{Error, FileContent, Metrics, MountName, Path, Result, SnapshotName};
+use larder_core::{Error, FileContent, Metrics, MountName, Path, Result, SnapshotName, Timestamp};
 use larder_protocol::wire::peer::PieceRequest;
 
 use super::{
@@ -25,12 +25,16 @@ pub(crate) struct WorkerMounts {
     streams: Mutex<HashMap<String, Arc<ParallelismEstimator>>>,
     /// Number of mount histories begun so far, including removed ones.
     count: AtomicU32,
+    /// When a peer last reported a change to a mount that this node did not share, as a
+    /// [`Timestamp`]. The node may still have metadata of it, and may get the mount later.
+    foreign_change: AtomicI64,
 }
 
 impl WorkerMounts {
     pub(crate) fn new(stores: Vec<OpenedMount>, metrics: &Metrics) -> Self {
         let (by_name, streams) = (RwLock::default(), Mutex::default());
-        let mounts = Self { by_name, streams, count: AtomicU32::new(0) };
+        let mounts =
+            Self { by_name, streams, count: AtomicU32::new(0), foreign_change: AtomicI64::new(0) };
         stores.into_iter().for_each(|store| mounts.add(store, usize::MAX, metrics));
         mounts
     }
@@ -71,6 +75,14 @@ impl WorkerMounts {
         let mounts = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
         let mount = mounts.get(name).cloned();
         mount.ok_or_else(|| Error::not_found(format!("mount '{name}' does not exist")))
+    }
+
+    pub(crate) fn record_foreign_change(&self, now: Timestamp) {
+        self.foreign_change.fetch_max(now.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn last_foreign_change(&self) -> Timestamp {
+        Timestamp(self.foreign_change.load(Ordering::SeqCst))
     }
 
     /// Returns a snapshot of all mounts.

@@ -157,9 +157,13 @@ impl Worker {
             let before = self.mounts.get(&name).ok().filter(|it| self.router.peers(it).is_some());
             self.mounts.add(store, self.advisor.accounts(), &self.metrics);
             if let Ok(mount) = self.mounts.get(&name) {
-                // Nobody had to report the changes to what had expired.
-                if before.is_some_and(|before| outlasts(&mount, &before)) {
-                    mount.distrust(self.clock.timestamp());
+                match before {
+                    // Nobody had to report the changes to what had expired.
+                    Some(before) if outlasts(&mount, &before) => {
+                        mount.distrust(self.clock.timestamp());
+                    }
+                    Some(before) if !before.is_retired() => {}
+                    _ => mount.distrust(self.mounts.last_foreign_change()),
                 }
                 self.distrust_earlier_runs(&mount);
             }
@@ -211,8 +215,8 @@ impl Worker {
 
     /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
     /// their metadata expires, since this node missed change notifications while it was down.
-    /// Immutable mounts are exempt from that, to avoid a request per file. Metadata that stays
-    /// usable needs an interest in the whole mount.
+    /// Read-only immutable mounts are exempt from that, to avoid a request per file. Metadata that
+    /// stays usable needs an interest in the whole mount.
     fn distrust_earlier_runs(&self, mount: &Mount) {
         mount.history.watermark.raise(Duration::ZERO, &self.clock);
         let record = &mount.record;
@@ -221,8 +225,10 @@ impl Worker {
         {
             self.interests.assume(Need::mount(mount));
         }
-        if self.router.peers(mount).is_some() && record.freshness != Freshness::Immutable {
-            self.meta.distrust_earlier_runs(&mount.record.name);
+        if self.router.peers(mount).is_some() {
+            if record.freshness != Freshness::Immutable || record.is_writable {
+                self.meta.distrust_earlier_runs(&mount.record.name);
+            }
             if self.meta.was_interrupted(&mount.record.name) {
                 // This process may end too before the peers have heard of it.
                 _ = self.meta.record_mount_change(&mount.record.name);

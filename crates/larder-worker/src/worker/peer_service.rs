@@ -20,7 +20,7 @@ impl PeerService for Worker {
         if let Some(response) = self.handle_for_all_mounts(&envelope.operation) {
             return response;
         }
-        let mount = self.shared_mount(&envelope)?;
+        let Some(mount) = self.mount_of(&envelope)? else { return Ok(PeerResponse::Ack) };
         match envelope.operation {
             PeerOperation::Open { key, span, attributes, share } => {
                 self.rules.charge_to(&Path::new(envelope.mount, key.clone()), share.as_deref());
@@ -109,6 +109,19 @@ impl PeerService for Worker {
 }
 
 impl Worker {
+    /// Returns `None` for a change to a mount that this node does not share. That is acknowledged,
+    /// because the writer would repeat it.
+    fn mount_of(&self, request: &PeerRequest) -> Result<Option<Arc<Mount>>> {
+        match (self.shared_mount(request), &request.operation) {
+            (Err(_), PeerOperation::Changed(_) | PeerOperation::Expire(_)) => {
+                self.mounts.record_foreign_change(self.clock.timestamp());
+                // A mount that was added just now has not seen that record.
+                Ok(self.shared_mount(request).ok())
+            }
+            (mount, _) => mount.map(Some),
+        }
+    }
+
     fn shared_mount(&self, request: &PeerRequest) -> Result<Arc<Mount>> {
         let (mount, name) = (self.mounts.get(&request.mount)?, &request.mount);
         if !mount.record.is_shared || mount.record.location_id() != request.location_id {

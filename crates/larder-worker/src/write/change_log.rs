@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The recent changes made through this node, and since when each peer has missed them.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use larder_core::{Key, MountName, Path, Timestamp};
 use larder_protocol::member::WorkerId;
@@ -18,6 +18,13 @@ pub(super) struct ChangeLog {
     changed_mounts: BTreeSet<MountName>,
     /// For each peer that has been seen, the time of the first change that it has missed, if any.
     missed: HashMap<WorkerId, Option<Timestamp>>,
+}
+
+/// The changes that are being delivered to one peer.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// For each mount, a time at or before its first change, and its files. They are not empty.
+    mounts: BTreeMap<MountName, (Timestamp, BTreeSet<Key>)>,
 }
 
 impl ChangeLog {
@@ -56,13 +63,46 @@ impl ChangeLog {
         *missed = Some(missed.map_or(time, |earlier| earlier.min(time)));
     }
 
-    /// Returns since when a peer has missed changes, and forgets that.
-    pub(super) fn take_missed(&mut self, peer: WorkerId) -> Option<Timestamp> {
-        self.missed.get_mut(&peer)?.take()
+    /// Moves what a peer has missed into its backlog. A mount with too many files becomes its root.
+    pub(super) fn take_missed(&mut self, peer: WorkerId, backlog: &mut Backlog) {
+        let Some(time) = self.missed.get_mut(&peer).and_then(Option::take) else { return };
+        for Path { mount, key } in self.since(time, usize::MAX) {
+            let everything = root(&mount).key;
+            let (since, keys) = backlog.mounts.entry(mount).or_insert((time, BTreeSet::new()));
+            *since = time.min(*since);
+            keys.insert(key);
+            if keys.len() > CHANGES_MAX || keys.contains(&everything) {
+                *keys = BTreeSet::from([everything]);
+            }
+        }
     }
 
     pub(super) fn has_missed(&self, peer: WorkerId) -> bool {
         self.missed.get(&peer).map_or(!self.changed_mounts.is_empty(), Option::is_some)
+    }
+}
+
+impl Backlog {
+    pub(super) fn mounts(&self) -> Vec<MountName> {
+        self.mounts.keys().cloned().collect()
+    }
+
+    /// Returns up to `max` files of a mount, unless it has none.
+    pub(super) fn first(&self, mount: &MountName, max: usize) -> Option<Vec<Key>> {
+        self.mounts.get(mount).map(|(_, keys)| keys.iter().take(max).cloned().collect())
+    }
+
+    pub(super) fn remove(&mut self, mount: &MountName, delivered: &[Key]) {
+        let Some((_, keys)) = self.mounts.get_mut(mount) else { return };
+        delivered.iter().for_each(|key| _ = keys.remove(key));
+        if keys.is_empty() {
+            self.mounts.remove(mount);
+        }
+    }
+
+    /// Returns a time at or before the first change that is left, if any is.
+    pub(super) fn since(&self) -> Option<Timestamp> {
+        self.mounts.values().map(|(since, _)| *since).min()
     }
 }
 
@@ -87,5 +127,22 @@ mod tests {
         assert_eq!(log.since(Timestamp(3), 1), everything);
         assert_eq!(log.since(Timestamp(2), usize::MAX), everything);
         assert!(log.since(Timestamp(4), 0).is_empty());
+    }
+
+    #[test]
+    fn a_backlog_that_keeps_growing_becomes_its_mount() {
+        let (mut log, mount) = (ChangeLog::default(), MountName::new("lake").expect("legal"));
+        let (mut backlog, peer) = (Backlog::default(), WorkerId(1));
+        for (time, numbers, expected) in [(1, 0..10, 10), (2, 5..CHANGES_MAX + 1, 1), (3, 0..2, 1)]
+        {
+            let keys = numbers.map(|n| Key::new(&n.to_string()).expect("legal"));
+            log.append(&mount, &keys.collect::<Vec<_>>(), Timestamp(time));
+            log.requeue(peer, Timestamp(time));
+            log.take_missed(peer, &mut backlog);
+            assert_eq!(backlog.first(&mount, 100).map(|keys| keys.len()), Some(expected));
+        }
+        assert_eq!(backlog.since(), Some(Timestamp(1)));
+        backlog.remove(&mount, &[root(&mount).key]);
+        assert_eq!(backlog.since(), None);
     }
 }

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the peers which files have changed: at once, and again if they have missed it.
+//! Tells the peers which files have changed: at once, and again until they acknowledge it.
 //!
 //! Locking: one mutex guards the log, and is held only while it is read or updated.
 
 use std::{
-    collections::{HashSet, VecDeque},
+    collections::HashSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use larder_protocol::{
     wire::peer::{PeerOperation, Peers},
 };
 
-use super::change_log::{ChangeLog, root};
+use super::change_log::{Backlog, ChangeLog, root};
 use crate::{
     interest::{Audience, Interests},
     mount::{Mount, WorkerMounts},
@@ -30,8 +30,6 @@ const BATCH_SIZE: usize = 1_000;
 const NOTICED_FREEZE: Duration = Duration::from_millis(333);
 /// The pause after an attempt to deliver missed changes has failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// If delivery to a reachable peer fails this often, it is assumed not to share the mount.
-const ATTEMPTS_MAX: u32 = 60;
 
 /// Sends change notifications to the peers.
 #[derive(Debug)]
@@ -111,10 +109,10 @@ impl Notifier {
         lock(&self.log).since(since, BATCH_SIZE).into_iter().collect()
     }
 
-    /// Returns whether a peer still has to be told of a change.
+    /// Returns whether a member still has to be told of a change, however long it has been away.
     pub(crate) fn has_backlog(&self) -> bool {
-        let peers = self.router.cluster().map(|peers| peers.others()).unwrap_or_default();
-        peers.into_iter().any(|peer| self.is_behind(peer))
+        let Some(peers) = self.router.cluster() else { return false };
+        peers.others().into_iter().chain(peers.absent()).any(|peer| self.is_behind(peer))
     }
 
     fn is_behind(&self, peer: WorkerId) -> bool {
@@ -128,35 +126,36 @@ impl Notifier {
         let mut log = lock(&self.log);
         log.add_peers(&reachable);
         for node in reachable {
-            let mut redelivering = lock(&self.redelivering);
-            if !redelivering.contains(&node)
-                && let Some(since) = log.take_missed(node)
-            {
-                redelivering.insert(node);
+            if log.has_missed(node) && lock(&self.redelivering).insert(node) {
                 let (this, peers) = (Arc::clone(self), Arc::clone(peers));
-                tokio::spawn(async move { this.redeliver(&peers, node, since).await });
+                tokio::spawn(async move { this.redeliver(&peers, node).await });
             }
         }
     }
 
-    async fn redeliver(&self, peers: &Arc<dyn Peers>, node: WorkerId, since: Timestamp) {
-        let files = Vec::from_iter(lock(&self.log).since(since, usize::MAX));
-        let by_mount = files.chunk_by(|one, other| one.mount == other.mount);
-        let mut batches: VecDeque<_> = by_mount.flat_map(|it| it.chunks(BATCH_SIZE)).collect();
-        let mut failures = 0;
-        while let Some(batch) = batches.pop_front().filter(|_| failures < ATTEMPTS_MAX) {
-            let Ok(mount) = self.mounts.get(&batch[0].mount) else { continue };
-            let changed = PeerOperation::Changed(batch.iter().map(|it| it.key.clone()).collect());
-            if self.send(node, &mount, changed).await {
-                continue;
+    /// Sends a peer what it has missed until it has acknowledged all of it, or is unreachable. What
+    /// is left then goes back to the log.
+    async fn redeliver(&self, peers: &Arc<dyn Peers>, node: WorkerId) {
+        let mut backlog = Backlog::default();
+        loop {
+            lock(&self.log).take_missed(node, &mut backlog);
+            // A mount that the peer refuses must not hold up the others.
+            for name in backlog.mounts() {
+                while let Some(keys) = backlog.first(&name, BATCH_SIZE) {
+                    if let Ok(mount) = self.mounts.get(&name)
+                        && !self.send(node, &mount, PeerOperation::Changed(keys.clone())).await
+                    {
+                        break;
+                    }
+                    backlog.remove(&name, &keys);
+                }
             }
+            let Some(since) = backlog.since() else { break };
             self.clock.sleep(RETRY_INTERVAL).await;
             if !peers.reachable().contains(&node) {
                 lock(&self.log).requeue(node, since);
                 break;
             }
-            failures += 1;
-            batches.push_back(batch);
         }
         lock(&self.redelivering).remove(&node);
     }

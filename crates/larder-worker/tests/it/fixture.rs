@@ -155,7 +155,28 @@ fn open_with(
     directory: &std::path::Path,
     (budget, metrics): (MemoryBudget, Arc<Metrics>),
 ) -> Arc<Worker> {
-    let record = MountRecord {
+    let cache =
+        DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(options.capacity) };
+    let pages = larder_pages::PageStoreOptions {
+        directories: vec![cache],
+        fill_queue_bytes_max: ByteSize(options.fill_queue),
+        ..Default::default()
+    };
+    Worker::open(WorkerParts {
+        id: WorkerId(1),
+        metadata: directory.join("meta"),
+        pages,
+        stores: vec![OpenedMount { record: record(options), storage }],
+        rules: options.rules.clone(),
+        budget,
+        clock: options.clock.clone(),
+        metrics,
+    })
+    .unwrap()
+}
+
+pub(crate) fn record(options: &FixtureOptions) -> MountRecord {
+    MountRecord {
         bucket: None,
         name: MountName::new("lake").unwrap(),
         uri: "memory://kitchen".into(),
@@ -168,25 +189,7 @@ fn open_with(
         is_writable: options.is_writable,
         stale_if_error: options.stale_if_error,
         prices: options.prices,
-    };
-    let cache =
-        DirectoryOptions { path: directory.join("cache"), capacity: ByteSize(options.capacity) };
-    let pages = larder_pages::PageStoreOptions {
-        directories: vec![cache],
-        fill_queue_bytes_max: ByteSize(options.fill_queue),
-        ..Default::default()
-    };
-    Worker::open(WorkerParts {
-        id: WorkerId(1),
-        metadata: directory.join("meta"),
-        pages,
-        stores: vec![OpenedMount { record, storage }],
-        rules: options.rules.clone(),
-        budget,
-        clock: options.clock.clone(),
-        metrics,
-    })
-    .unwrap()
+    }
 }
 
 pub(crate) fn path(key: &str) -> Path {

@@ -12,6 +12,7 @@ mod faults;
 mod fixture;
 mod freshness;
 mod listings;
+mod missed_changes;
 mod misses;
 mod multipart;
 mod peers;

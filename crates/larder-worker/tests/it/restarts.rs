@@ -21,11 +21,11 @@ use crate::{
     peers::HungPeer,
 };
 
-const HOUR: Freshness = Freshness::MaxAge(Duration::from_secs(3_600));
+pub(crate) const HOUR: Freshness = Freshness::MaxAge(Duration::from_secs(3_600));
 
 /// How the worker exits before a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ExitKind {
+pub(crate) enum ExitKind {
     Stop,
     Crash,
 }
@@ -47,7 +47,7 @@ async fn change(fixture: &WorkerFixture) {
 }
 
 /// Restarts the worker with the same directories and store.
-fn restart(
+pub(crate) fn restart(
     fixture: WorkerFixture,
     options: impl Fn() -> FixtureOptions,
     end: ExitKind,
