@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_core::{
-    Clock, Error, ErrorKind, Freshness, Key, Path, Result, Timestamp,
+    Clock, Error, ErrorKind, Key, Path, Result, Timestamp,
     table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
 };
 use larder_protocol::wire::message::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
@@ -339,11 +339,10 @@ impl Lister {
 
     /// Returns whether a cached page may be served while the store is unavailable.
     fn may_serve_stale_listing(&self, mount: &Mount, listed: &CachedListing) -> bool {
-        // On an immutable mount, a page of any age may be served, because the files it lists still
-        // exist.
-        let lasts = mount.record.freshness == Freshness::Immutable;
-        let age = self.age(listed);
-        lasts || self.is_fresh(mount, listed) || mount.allows_stale(age)
+        // It lasts as long as its files do: on an immutable mount, until a change is reported.
+        let checked = Some(listed.sent.millis()).filter(|_| listed.is_current);
+        mount.verdict(Subject::File, checked, self.clock.steady()).is_fresh()
+            || mount.allows_stale(self.age(listed))
     }
 
     pub(super) fn is_fresh(&self, mount: &Mount, listed: &CachedListing) -> bool {

@@ -27,7 +27,11 @@ use super::{
     opener::Opener,
     span::{extend_to_include, first_part, widen},
 };
-use crate::{listing_cache::is_same_content, mount::Mount, replaced::VERIFY_BYTES_MAX};
+use crate::{
+    listing_cache::is_same_content,
+    mount::{Mount, Subject},
+    replaced::VERIFY_BYTES_MAX,
+};
 
 /// How long a reader waits for the store if stale metadata may be served instead.
 pub(crate) const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,8 +86,7 @@ impl Opener {
         let requested_at = self.clock.timestamp();
         let request = self.send_open_request(&file, before.as_ref(), &priority);
         let present = known.as_ref().filter(|_| before.is_some());
-        let allows_stale =
-            present.is_some_and(|known| self.bridges_outage(mount, path, known.checked_at));
+        let allows_stale = present.is_some_and(|known| self.bridges_outage(mount, path, known));
         let result = tokio::select! {
             biased;
             result = request => result,
@@ -350,12 +353,13 @@ impl Opener {
         stretches.iter().all(|stretch| matches!(stretch, RangePart::Resident { .. }))
     }
 
-    /// Returns whether metadata from the time `checked` is served while the store is unavailable.
+    /// Returns whether the entry `known` is served while the store is unavailable.
     /// For a table's commit files, the mount's freshness still allows that.
-    fn bridges_outage(&self, mount: &Mount, path: &Path, checked: UnixMillis) -> bool {
-        let age = self.clock.steady().since(checked);
-        let is_commit = checked != UnixMillis(0) && self.rules.commit_file(mount, path).is_some();
-        mount.allows_stale(age) || (is_commit && mount.record.freshness.allows(age))
+    fn bridges_outage(&self, mount: &Mount, path: &Path, known: &MetadataEntry) -> bool {
+        let now = self.clock.steady();
+        mount.allows_stale(now.since(known.checked_at))
+            || (self.rules.commit_file(mount, path).is_some()
+                && mount.verdict(Subject::File, known.trusted_at(), now).is_fresh())
     }
 
     /// Handles a failed open: caches "not found", and serves stale metadata during an outage if
@@ -373,10 +377,8 @@ impl Opener {
                 Err(error)
             }
             ErrorKind::Unavailable | ErrorKind::Exhausted => match (before, known) {
-                (Some(status), Some(MetadataEntry { checked_at: checked, .. }))
-                    if self.bridges_outage(mount, path, checked) =>
-                {
-                    Ok(ResolvedFile::new(status, checked, CacheOutcome::StaleIfError))
+                (Some(status), Some(known)) if self.bridges_outage(mount, path, &known) => {
+                    Ok(ResolvedFile::new(status, known.checked_at, CacheOutcome::StaleIfError))
                 }
                 _ => Err(error),
             },

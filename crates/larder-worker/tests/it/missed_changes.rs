@@ -15,7 +15,7 @@ use larder_protocol::{
     member::WorkerId,
     ring::Slot,
     wire::{
-        message::{CacheOutcome, StatRequest},
+        message::{CacheOutcome, ListRequest, ListStart, StatRequest},
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, PeerService, Peers, PieceReply,
             PieceRequest,
@@ -220,5 +220,25 @@ async fn after_a_long_freeze_the_answers_of_the_peers_do_not_suffice() {
         pass(&fixture, 1).await;
         fixture.clock.advance(Duration::from_secs(seconds));
         assert_eq!(stat(&fixture, "a").await, Ok(outcome));
+    }
+}
+
+#[tokio::test]
+async fn an_outage_is_not_bridged_with_what_may_have_changed() {
+    const COMMIT: &str = "t/_delta_log/_last_checkpoint";
+    for changed in ["", COMMIT] {
+        let fixture = WorkerFixture::new(options(Freshness::Immutable));
+        let request = ListRequest::for_directory(&path("t/_delta_log/"), ListStart::Beginning);
+        let succeeds = async || {
+            let listed = fixture.worker.list(request.clone(), None).await;
+            (listed.is_ok(), stat(&fixture, COMMIT).await.is_ok())
+        };
+        fixture.put(COMMIT, b"x");
+        assert_eq!(succeeds().await, (true, true));
+        fixture.clock.advance(Duration::from_secs(600));
+        fixture.store.down.store(true, SeqCst);
+        assert_eq!(succeeds().await, (true, true));
+        tell_of_change(&fixture, changed).await;
+        assert_eq!(succeeds().await, (false, false), "after a change of '{changed}'");
     }
 }
