@@ -4,18 +4,22 @@
 //! The store's states of a file are numbered. Each rule gives the oldest one that an answer may
 //! show. An answer is explained by the oldest allowed state that has its value.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use larder_core::{ErrorKind, Freshness, page::SMALL_FILE_MAX};
+use larder_core::{ErrorKind, Freshness};
 
 use crate::{
     history::{Answer, FileState, History, Moment, NodeIndex, Request, Value},
+    layout::Role,
     run::Settings,
-    workload::{COMMIT, FIRST_DATA, KEYS},
+    workload::Operation,
 };
 
-/// How long after a disruption a node may still be catching up.
-const CATCH_UP_MS: u64 = 4_000;
+/// The ages that the manual allows: by default, for an entry of a Delta log, and for a file that is
+/// never written twice.
+const DEFAULT_AGE_MAX: Duration = Duration::from_secs(60);
+const LOG_ENTRY_AGE_MAX: Duration = Duration::from_secs(5);
+const WRITE_ONCE_AGE_MAX: Duration = Duration::from_secs(86_400);
 /// How much of the history before a violation is printed.
 const EXCERPT_MS: u64 = 3_000;
 
@@ -77,15 +81,15 @@ impl Checker<'_> {
         let Some((end, result)) = &request.end else {
             return if request.is_lost { Ok(()) } else { fault("no response") };
         };
+        let history = self.history;
         let during = |key| {
-            let states = &self.history.states[key];
-            &states[newest(states, request.begin)..=newest(states, *end)]
+            &history.states[key][history.newest(key, request.begin)..=history.newest(key, *end)]
         };
         match result {
             Ok(Answer::Cached(values) | Answer::Current(values)) => {
                 // If the store fails, a listing falls back to a page that is still fresh.
-                let may_fall_back =
-                    self.settings.store_errors > 0 && request.name.starts_with("List");
+                let may_fall_back = matches!(request.operation, Operation::List(..))
+                    && history.met_store_error(request, *end);
                 let is_current = matches!(result, Ok(Answer::Current(_))) && !may_fall_back;
                 values.iter().try_for_each(|it| self.check_value(request, *end, *it, is_current))
             }
@@ -103,8 +107,15 @@ impl Checker<'_> {
                 }
                 Ok(())
             }
-            Err(ErrorKind::Unavailable) if self.settings.store_errors > 0 => Ok(()),
-            Err(ErrorKind::Stale) if self.may_be_stale(request, *end) => Ok(()),
+            Err(ErrorKind::Unavailable) if history.met_store_error(request, *end) => Ok(()),
+            Err(ErrorKind::Stale) => {
+                let bounds = self.bounds(request, (request.key, Some(0)), *end);
+                let (oldest, _) = bounds.into_iter().max().unwrap_or_default();
+                match history.may_be_stale(request, *end, oldest) {
+                    true => Ok(()),
+                    false => Err((request.key, history.states[request.key][oldest].since, "stale")),
+                }
+            }
             Err(_) => fault("an error without a cause"),
         }
     }
@@ -116,34 +127,32 @@ impl Checker<'_> {
         (key, value): (&'static str, Value),
         is_current: bool,
     ) -> Result<(), (&'static str, Moment, &'static str)> {
-        let states = &self.history.states[key];
-        let mut bounds = self.bounds(request, key);
+        let (history, states) = (self.history, &self.history.states[key]);
+        let mut bounds = self.bounds(request, (key, value), end);
         if is_current {
-            bounds.push((newest(states, request.begin), "rule 6, the answer was cached"));
+            bounds.push((history.newest(key, request.begin), "rule 6, the answer was cached"));
         }
         let (oldest, rule) = bounds.into_iter().max().unwrap_or_default();
-        let state = (oldest..=newest(states, end)).find(|it| states[*it].value == value);
+        let state = (oldest..=history.newest(key, end)).find(|it| states[*it].value == value);
         let state = state.ok_or((key, states[oldest].since, rule))?;
         self.shown.entry((request.node, request.run, key)).or_default().push((end, state));
         Ok(())
     }
 
-    fn bounds(&self, request: &Request, key: &'static str) -> Vec<Bound> {
-        let (history, states) = (self.history, &self.history.states[key]);
-        let reaches = |from, at| self.reaches((from, at), request.node, request.begin);
-        let age_ms = match self.settings.freshness.unwrap_or_default() {
-            Freshness::MaxAge(limit) => limit.as_millis() as u64 + 1,
-            Freshness::Always => 0,
-            Freshness::Immutable => u64::MAX,
-        };
-        let expired = match age_ms {
+    fn bounds(&self, request: &Request, answer: (&'static str, Value), end: Moment) -> Vec<Bound> {
+        let (history, key, commit) = (self.history, answer.0, self.settings.layout.commit());
+        let reaches = |from, at| history.reaches((from, at), request.node, request.begin);
+        let expired = match self.age_max(request, answer, end).as_millis() {
             0 => request.begin,
-            _ => Moment { ms: request.begin.ms.saturating_sub(age_ms), sequence: 0 },
+            ms => Moment {
+                ms: u128::from(request.begin.ms).saturating_sub(ms + 1) as u64,
+                sequence: 0,
+            },
         };
-        let mut bounds = vec![(newest(states, expired), "rule 2, older than the freshness")];
+        let mut bounds = vec![(history.newest(key, expired), "rule 2, older than the freshness")];
         for other in &history.requests {
             let Some((at, Ok(answer))) = &other.end else { continue };
-            if *at > request.begin || (other.key != key && !KEYS[FIRST_DATA..].contains(&key)) {
+            if *at > request.begin {
                 continue;
             }
             if let Some((_, state)) = self.changed_state(other, answer).filter(|it| it.0 == key)
@@ -151,11 +160,17 @@ impl Checker<'_> {
             {
                 bounds.push((state, "rule 1 or 5, an acknowledged change is missing"));
             }
-            if let Answer::Cached(values) | Answer::Current(values) = answer
-                && let Some((_, Some(commit))) = values.iter().find(|it| it.0 == COMMIT)
-                && history.commits[commit] == key
-                && !request.name.starts_with("List")
-                && self.finds_named_files(other, request)
+            // Rule 1 covers the files of a table that is written through Larder.
+            if let Some((_, value @ Some(length))) = other.shown().iter().find(|it| it.0 == commit)
+                && history.commits[length] == key
+                && !matches!(request.operation, Operation::List(..))
+                && let Some(written) = history.states[commit].iter().find(|it| it.value == *value)
+                && written.writer.is_none()
+                && !history.may_miss_commit(
+                    request.node,
+                    (other.node, commit),
+                    (written.since, *at),
+                )
             {
                 bounds.push((1, "rule 4, a file that a commit names is missing"));
             }
@@ -165,7 +180,7 @@ impl Checker<'_> {
             let end =
                 if *node == request.node { *end } else { Moment { ms: end.ms + 100, ..*end } };
             if reaches(*node, end) {
-                bounds.push((newest(states, *begin), "rule 2, a notification had no effect"));
+                bounds.push((history.newest(key, *begin), "rule 2, a notification had no effect"));
             }
         }
         let shown = self.shown.get(&(request.node, request.run, key)).into_iter().flatten();
@@ -186,40 +201,30 @@ impl Checker<'_> {
         Some((key, state.expect("an acknowledged change has reached the store")))
     }
 
-    /// Returns whether what `from` knew at `since` must be known at `to` by `until`: their link was
-    /// undisturbed at some moment in between.
-    fn reaches(&self, (from, since): (NodeIndex, Moment), to: NodeIndex, until: Moment) -> bool {
-        let mut calm_ms = since.ms;
-        for it in &self.history.disruptions {
-            if from != to && (it.from, it.to) == (from, to) && it.start_ms <= calm_ms {
-                calm_ms = calm_ms.max(it.end_ms + CATCH_UP_MS);
+    /// Returns how old an answer with this value may be by rule 2 (`docs/tables.md`).
+    fn age_max(&self, request: &Request, (key, value): (&str, Value), end: Moment) -> Duration {
+        let of_files = match self.settings.freshness.unwrap_or_default() {
+            Freshness::MaxAge(limit) => limit,
+            Freshness::Always => Duration::ZERO,
+            Freshness::Immutable => Duration::MAX,
+        };
+        let of_names = if of_files == Duration::MAX { DEFAULT_AGE_MAX } else { of_files };
+        let role = self.settings.layout.role(key);
+        let age = match (request.operation, role, value) {
+            (Operation::List(..), ..) if request.key.contains("/_delta_log/") => Duration::ZERO,
+            // A lookup also ends at a directory that is missing.
+            (Operation::List(..), ..) | (Operation::Lookup, _, None) => of_names,
+            (_, Role::Plain | Role::WriteOnce, None) => of_names,
+            (_, Role::Pointer, _) | (_, Role::LogEntry | Role::CatalogTarget, None) => {
+                Duration::ZERO
             }
-        }
-        since < until && calm_ms <= until.ms
+            (_, Role::LogEntry, _) => of_files.min(LOG_ENTRY_AGE_MAX),
+            (_, Role::WriteOnce | Role::CatalogTarget, _) if self.settings.freshness.is_none() => {
+                WRITE_ONCE_AGE_MAX
+            }
+            (_, Role::Plain | Role::WriteOnce | Role::CatalogTarget, _) => of_files,
+        };
+        // While the store fails, only the mount's freshness counts.
+        if self.history.met_store_error(request, end) { age.max(of_files) } else { age }
     }
-
-    /// Returns whether the `reader` of a commit guarantees its files to a later request. Between
-    /// nodes that holds while nothing disrupts the cluster.
-    fn finds_named_files(&self, reader: &Request, later: &Request) -> bool {
-        let is_calm = self.history.disruptions.iter().all(|it| it.start_ms > later.begin.ms);
-        is_calm || (self.settings.has_outside_writers && reader.node == later.node)
-    }
-
-    /// Returns whether a read may fail because its version is gone or was listed wrongly.
-    fn may_be_stale(&self, request: &Request, end: Moment) -> bool {
-        let states = &self.history.states[request.key];
-        let changes = newest(states, end) - newest(states, request.begin);
-        let (oldest, _) = self.bounds(request, request.key).into_iter().max().unwrap_or_default();
-        let replaced = &states[oldest..newest(states, end)];
-        // A handle and a large file are read in several steps, between which the version may go.
-        replaced.iter().any(|it| request.name == "Open" || it.value > Some(SMALL_FILE_MAX))
-            || changes > 2
-            || self.history.disruptions.iter().any(|it| it.start_ms <= end.ms)
-            || states[1..].iter().any(|it| it.writer.is_none() && it.since < end)
-    }
-}
-
-/// Returns the number of the state that a file had at a moment.
-fn newest(states: &[FileState], at: Moment) -> usize {
-    states.partition_point(|it| it.since <= at).saturating_sub(1)
 }

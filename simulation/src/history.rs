@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use larder_core::ErrorKind;
 
+use crate::workload::Operation;
+
 /// The index of a node.
 pub(crate) type NodeIndex = usize;
 /// The content of a file, identified by its length; `None` if there is no file.
@@ -49,7 +51,7 @@ pub(crate) struct Request {
     pub(crate) node: NodeIndex,
     /// The node's incarnation, which each restart increments.
     pub(crate) run: u32,
-    pub(crate) name: String,
+    pub(crate) operation: Operation,
     pub(crate) key: &'static str,
     pub(crate) begin: Moment,
     pub(crate) end: Option<(Moment, Result<Answer, ErrorKind>)>,
@@ -66,13 +68,27 @@ pub(crate) struct Disruption {
     pub(crate) end_ms: u64,
 }
 
+/// A node's request to the store.
+#[derive(Debug, Clone)]
+pub(crate) struct StoreRequest {
+    pub(crate) node: NodeIndex,
+    /// The key, or the prefix of a listing.
+    pub(crate) name: String,
+    pub(crate) at: Moment,
+}
+
 /// The record of one run.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The states of each file in order, beginning with its absence.
     pub(crate) states: BTreeMap<&'static str, Vec<FileState>>,
     pub(crate) requests: Vec<Request>,
+    /// In the order of their starts.
     pub(crate) disruptions: Vec<Disruption>,
+    /// The requests that the store has applied, and when.
+    pub(crate) applied: Vec<StoreRequest>,
+    /// The requests that have timed out, and when their senders learned of that.
+    pub(crate) failed: Vec<StoreRequest>,
     /// Each file that the store's notification has expired, on which node, from and until when.
     pub(crate) notifications: Vec<(&'static str, NodeIndex, Moment, Moment)>,
     /// The file that each value of the commit file names.
@@ -82,6 +98,11 @@ pub(crate) struct History {
 }
 
 impl History {
+    /// Returns the number of the state that a file had at a moment.
+    pub(crate) fn newest(&self, key: &str, at: Moment) -> usize {
+        self.states[key].partition_point(|it| it.since <= at).saturating_sub(1)
+    }
+
     /// Returns one line for each event whose moment and key are wanted.
     pub(crate) fn describe(&self, is_wanted: impl Fn(Moment, &str) -> bool) -> String {
         let mut lines = self.notes.clone();
@@ -91,10 +112,10 @@ impl History {
                 (*since, (*key).to_owned(), format!("STORE {key} = {value:?} by {writer}"))
             }));
         }
-        for (number, Request { node, name, key, begin, end, .. }) in
+        for (number, Request { node, operation, key, begin, end, .. }) in
             self.requests.iter().enumerate()
         {
-            let request = format!("n{node} #{number} {name} {key}");
+            let request = format!("n{node} #{number} {operation:?} {key}");
             lines.push((*begin, (*key).to_owned(), request.clone()));
             lines.extend(
                 end.iter().map(|(at, it)| (*at, (*key).to_owned(), format!("{request} -> {it:?}"))),
@@ -112,5 +133,13 @@ impl History {
 impl Request {
     pub(crate) fn is_pending(&self) -> bool {
         self.end.is_none() && !self.is_lost
+    }
+
+    /// Returns the files that the request has shown to its client.
+    pub(crate) fn shown(&self) -> &[(&'static str, Value)] {
+        match &self.end {
+            Some((_, Ok(Answer::Cached(values) | Answer::Current(values)))) => values,
+            _ => &[],
+        }
     }
 }

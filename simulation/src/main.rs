@@ -9,7 +9,8 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `run`, `faults`, `workload` | one history: its settings, faults and requests |
-//! | `check` | compares a history with the model |
+//! | `layout` | the names of its files |
+//! | `check`, `excuses` | compares a history with the model; what a fault allows a request |
 //! | `node` | a worker and its client, which run only when told to |
 //! | `store`, `network` | what a node sees of the store and of its peers |
 //! | `world`, `history` | time, events and links; what has happened |
@@ -17,8 +18,10 @@
 
 mod check;
 mod entropy;
+mod excuses;
 mod faults;
 mod history;
+mod layout;
 mod network;
 mod node;
 mod run;

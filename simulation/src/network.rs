@@ -33,6 +33,8 @@ const PROBE_DELAY_MS: u64 = 50;
 const DETECTION_MS: u64 = 350;
 /// A peer that was heard from within this time counts as present.
 const PRESENCE_MS: u64 = 10_000;
+/// A peer that was not heard from for this long, or since the process started, counts as absent.
+const GRACE_MS: u64 = 600_000;
 /// When a request fails whose connection is broken.
 const TIMEOUT_MS: u64 = 2_000;
 
@@ -49,6 +51,13 @@ pub(crate) struct Endpoint {
 pub(crate) struct PeerView {
     is_dead: bool,
     heard_ms: Option<u64>,
+}
+
+impl PeerView {
+    /// Returns whether the peer is alive, or was heard from within the last `ms`.
+    fn is_recent(self, now_ms: u64, ms: u64) -> bool {
+        !self.is_dead || self.heard_ms.is_some_and(|at| now_ms < at + ms)
+    }
 }
 
 /// One node's connection to its peers.
@@ -79,6 +88,7 @@ pub(crate) fn heartbeat(state: &mut WorldState, from: NodeIndex) {
 /// Sends the first heartbeats of a process. A peer that gets one forgets the probes that the
 /// previous process has missed.
 pub(crate) fn greet(state: &mut WorldState, from: NodeIndex) {
+    state.nodes[from].views.iter_mut().for_each(|view| view.heard_ms = None);
     heartbeat(state, from);
     for to in 0..NODES_MAX {
         let is_greeted = state.answers(from, to);
@@ -97,11 +107,11 @@ impl Network {
         let (respond, mut responses) = mpsc::unbounded_channel();
         let is_dead = world.lock().nodes[from].views[to].is_dead;
         watch(&world, (from, to), if is_dead { PROBE_DELAY_MS } else { DETECTION_MS }, &respond);
-        transmit(&self.world, (from, to), respond, move |respond| {
+        transmit(&self.world, (from, to), to, respond, move |respond| {
             let Some(endpoint) = world.lock().nodes[to].endpoint.clone() else {
                 return fail(&world, 1, from, respond);
             };
-            let mut connection = Connection { world, ends: (to, from), respond: Some(respond) };
+            let mut connection = Connection { world, ends: (from, to), respond: Some(respond) };
             endpoint.runtime.clone().spawn(async move { connection.reply(handle(endpoint).await) });
         });
         responses.recv().await.unwrap_or_else(|| Err(Error::unavailable("the run has ended")))
@@ -131,6 +141,7 @@ pub(crate) fn id(node: NodeIndex) -> WorkerId {
 /// The serving end of a request. If it is dropped by a crash, the requester gets an error.
 struct Connection<T: Send + 'static> {
     world: Arc<World>,
+    /// The requester, and the node that serves.
     ends: (NodeIndex, NodeIndex),
     respond: Option<Responder<T>>,
 }
@@ -138,7 +149,8 @@ struct Connection<T: Send + 'static> {
 impl<T: Send + 'static> Connection<T> {
     fn reply(&mut self, result: Result<T>) {
         if let Some(respond) = self.respond.take() {
-            transmit(&self.world, self.ends, respond, move |respond| _ = respond.send(result));
+            let deliver = move |respond: Responder<T>| _ = respond.send(result);
+            transmit(&self.world, self.ends, self.ends.0, respond, deliver);
         }
     }
 }
@@ -149,28 +161,33 @@ impl<T: Send + 'static> Drop for Connection<T> {
     }
 }
 
-/// Carries one message, and calls `deliver` unless it is lost.
+/// Carries one message on a connection that `from` has opened, and calls `deliver` unless it is lost.
 fn transmit<T: Send + 'static>(
     world: &Arc<World>,
     (from, to): (NodeIndex, NodeIndex),
+    receiver: NodeIndex,
     respond: Responder<T>,
     deliver: impl FnOnce(Responder<T>) + Send + 'static,
 ) {
     let mut state = world.lock();
-    let is_lost = state.is_cut(from, to) || world.chance(world.settings.message_faults);
+    if state.is_cut(from, to) {
+        drop(state);
+        return fail(world, TIMEOUT_MS, from, respond);
+    }
+    let is_lost = world.chance(world.settings.message_faults);
     let is_late = world.chance(world.settings.message_faults);
     let delay = if is_late { world.delay(3_000) } else { world.delay(DELAY_MAX_MS) };
     if is_lost || is_late {
         state.disrupt(from, to, delay);
         state.disrupt(to, from, delay);
-        state.note("", format!("a message from n{from} to n{to} is lost or late"));
+        state.note("", format!("a message of n{from}'s request to n{to} is lost or late"));
     }
     // A frozen node reads its sockets after it resumes, in any order with its clients' requests.
-    let frozen = state.nodes[to].frozen_until_ms.saturating_sub(state.now.ms);
+    let frozen = state.nodes[receiver].frozen_until_ms.saturating_sub(state.now.ms);
     drop(state);
     match is_lost {
         true => fail(world, TIMEOUT_MS, from, respond),
-        false => world.after(frozen + delay, Some(to), move || deliver(respond)),
+        false => world.after(frozen + delay, Some(receiver), move || deliver(respond)),
     }
 }
 
@@ -228,11 +245,15 @@ impl Peers for Network {
     }
 
     fn others(&self) -> Vec<WorkerId> {
-        self.members(|_, _| true)
+        self.members(|it, now| it.is_recent(now, GRACE_MS))
+    }
+
+    fn absent(&self) -> Vec<WorkerId> {
+        self.members(|it, now| !it.is_recent(now, GRACE_MS))
     }
 
     fn reachable(&self) -> Vec<WorkerId> {
-        self.members(|it, now| !it.is_dead || it.heard_ms.is_some_and(|at| now < at + PRESENCE_MS))
+        self.members(|it, now| it.is_recent(now, PRESENCE_MS))
     }
 
     fn is_silent(&self, node: WorkerId) -> bool {

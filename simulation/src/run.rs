@@ -7,8 +7,10 @@ use larder_core::{Freshness, Random};
 use tempfile::TempDir;
 
 use crate::{
+    excuses::CATCH_UP_MS,
     faults::FaultKind,
-    history::{History, NodeIndex},
+    history::{History, NodeIndex, Request},
+    layout::Layout,
     network::{greet, heartbeat},
     node::Node,
     store::ModelStore,
@@ -18,8 +20,13 @@ use crate::{
 
 /// The resolution of the nodes' timers.
 const TICK_MS: u64 = 50;
+/// The same while no client waits. A node takes a much longer time without a tick for a freeze.
+const IDLE_TICK_MS: u64 = 200;
+/// The pauses in a long history, in seconds. Most end near a minute: the default freshness, and the
+/// time after which an interest lease is renewed.
+const PAUSES: [u64; 8] = [5, 15, 40, 48, 52, 56, 60, 115];
 /// For how long clients send requests, and how long the last ones may take.
-const WORK_MS: u64 = 20_000;
+const WORK_MS: u64 = 16_000;
 const DRAIN_MS: u64 = 30_000;
 
 /// What distinguishes one history from another. Each leaves out some faults, so that the others
@@ -29,6 +36,9 @@ pub(crate) struct Settings {
     pub(crate) nodes: usize,
     /// `None` for the default.
     pub(crate) freshness: Option<Freshness>,
+    pub(crate) layout: Layout,
+    /// The pauses that interrupt the requests and faults, at equal distances.
+    pub(crate) pauses_ms: Vec<u64>,
     pub(crate) has_outside_writers: bool,
     pub(crate) has_notifications: bool,
     pub(crate) faults: Vec<FaultKind>,
@@ -48,6 +58,8 @@ pub(crate) struct Cluster {
     pub(crate) store: Arc<ModelStore>,
     pub(crate) machines: [Machine; NODES_MAX],
     directory: TempDir,
+    /// When the nodes' timers last fired.
+    ticked_ms: u64,
 }
 
 /// A node, and what outlasts its process.
@@ -62,10 +74,17 @@ pub(crate) struct Machine {
 impl Settings {
     fn draw(random: &Random) -> Self {
         let seconds = |seconds| Some(Freshness::MaxAge(Duration::from_secs(seconds)));
-        let freshness = [None, None, seconds(2), seconds(5), seconds(600), Some(Freshness::Always)];
+        let (always, immutable) = (Some(Freshness::Always), Some(Freshness::Immutable));
+        let pauses = pick(random, &[0, 0, 3]);
+        let freshness = match pauses {
+            0 => [None, None, seconds(2), seconds(5), seconds(600), always, immutable],
+            _ => [None, None, seconds(5), seconds(50), seconds(600), seconds(600), immutable],
+        };
         Self {
             nodes: pick(random, &[3, 3, 4, 5]),
             freshness: pick(random, &freshness),
+            layout: pick(random, &[Layout::Plain, Layout::Plain, Layout::Delta, Layout::Iceberg]),
+            pauses_ms: (0..pauses).map(|_| 1_000 * pick(random, &PAUSES)).collect(),
             has_outside_writers: random.below(2) == 0,
             has_notifications: random.below(3) == 0,
             faults: FaultKind::ALL.into_iter().filter(|_| random.below(3) == 0).collect(),
@@ -85,12 +104,17 @@ impl Cluster {
             store: ModelStore::new(world),
             machines: <_>::default(),
             directory: temporary_directory(),
+            ticked_ms: 0,
         }
     }
 
     /// Returns the node, unless it is down or frozen.
     pub(crate) fn running(&mut self, index: NodeIndex) -> Option<&mut Node> {
         self.machines[index].node.as_mut().filter(|_| !self.world.lock().is_frozen(index))
+    }
+
+    fn runs(&self) -> [u32; NODES_MAX] {
+        self.machines.each_ref().map(|it| it.runs)
     }
 
     fn start(&mut self, index: NodeIndex) {
@@ -125,22 +149,39 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes that are due, and lets the timers of all fire.
+    /// Lets time pass without new requests or faults.
+    fn pause(&mut self, ms: u64) {
+        let until_ms = self.ticked_ms + ms;
+        while self.ticked_ms < until_ms {
+            let step_ms = if self.is_busy() { TICK_MS } else { IDLE_TICK_MS };
+            self.tick((self.ticked_ms + 1).next_multiple_of(step_ms));
+        }
+    }
+
+    /// Returns whether one of the latest requests is pending on a node that runs.
+    fn is_busy(&self) -> bool {
+        let state = self.world.lock();
+        let mut latest = state.history.requests.iter().rev().take(8);
+        latest.any(|it| it.is_pending() && !state.is_frozen(it.node))
+    }
+
+    /// Handles the events up to `now_ms`, starts the nodes that are due, and lets all timers fire.
     fn tick(&mut self, now_ms: u64) {
+        self.run_until(now_ms);
+        let passed = std::mem::replace(&mut self.ticked_ms, now_ms) + 1..=now_ms;
         for index in 0..self.world.settings.nodes {
             let machine = &self.machines[index];
             if machine.node.is_none() && machine.starts_at_ms <= now_ms {
                 self.start(index);
             }
             let mut state = self.world.lock();
-            let has_resumed =
-                (0..TICK_MS).contains(&now_ms.wrapping_sub(state.nodes[index].frozen_until_ms));
+            let has_resumed = passed.contains(&state.nodes[index].frozen_until_ms);
             let is_due = has_resumed || (now_ms + 200 * index as u64).is_multiple_of(1_000);
             if is_due && state.answers(index, index) {
                 heartbeat(&mut state, index);
             }
-            let is_busy = state.history.requests.iter().rev().take(8).any(|it| it.is_pending());
             drop(state);
+            let is_busy = self.is_busy();
             match self.running(index) {
                 Some(node) if is_busy || is_due => node.run_disk(now_ms),
                 Some(node) => node.run(now_ms),
@@ -165,15 +206,27 @@ pub(crate) fn run(seed: u64) -> (Settings, History) {
     let world = World::new(Settings::draw(&random), random);
     let mut cluster = Cluster::new(&world);
     let mut workload = Workload::new(&world, &cluster.store);
-    for now_ms in (0..WORK_MS + DRAIN_MS).step_by(TICK_MS as usize) {
-        cluster.run_until(now_ms);
-        cluster.tick(now_ms);
-        if now_ms < WORK_MS {
+    let pauses_ms = &world.settings.pauses_ms;
+    for pause_ms in [0].iter().chain(pauses_ms) {
+        cluster.pause(*pause_ms);
+        for tick in 0..WORK_MS / TICK_MS / (pauses_ms.len() as u64 + 1) {
+            cluster.tick(cluster.ticked_ms + TICK_MS);
+            if tick == 0 {
+                workload.audit(cluster.runs());
+            }
             cluster.inject_fault();
-            workload.step(cluster.machines.each_ref().map(|it| it.runs));
-        } else if !world.lock().history.requests.iter().any(|it| it.is_pending()) {
-            break;
+            workload.step(cluster.runs());
         }
+    }
+    let healed_ms = world.lock().history.disruptions.iter().map(|it| it.end_ms + CATCH_UP_MS).max();
+    cluster.pause(healed_ms.unwrap_or(0).saturating_sub(cluster.ticked_ms));
+    workload.audit(cluster.runs());
+    cluster.pause(TICK_MS);
+    let end_ms = cluster.ticked_ms + DRAIN_MS;
+    while cluster.ticked_ms < end_ms
+        && world.lock().history.requests.iter().any(Request::is_pending)
+    {
+        cluster.pause(TICK_MS);
     }
     let history = std::mem::take(&mut world.lock().history);
     // The process ends now, which is faster than closing the stores.

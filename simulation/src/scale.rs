@@ -115,7 +115,9 @@ pub(crate) fn run(size: usize, directory: &Path) {
                 for (operation, name) in steps(number) {
                     let files = Arc::clone(&node.files);
                     let request =
-                        tokio::spawn(async move { perform(&files, name.leak(), operation).await });
+                        tokio::spawn(
+                            async move { perform(&files, &[], name.leak(), operation).await },
+                        );
                     while !request.is_finished() {
                         pass(Duration::from_millis(1)).await;
                         nodes.iter().for_each(|node| _ = node.worker.run_fills());

@@ -20,8 +20,8 @@ use larder_ufs::{
 use tokio::sync::oneshot;
 
 use crate::{
-    history::{FileState, NodeIndex, Value},
-    workload::{KEYS, key},
+    history::{FileState, NodeIndex, StoreRequest, Value},
+    workload::key,
     world::{START, World},
 };
 
@@ -52,7 +52,8 @@ pub(crate) struct StoreClient {
 impl ModelStore {
     pub(crate) fn new(world: &Arc<World>) -> Arc<Self> {
         let absent = FileState { value: None, since: world.lock().now, writer: None };
-        world.lock().history.states = KEYS.iter().map(|key| (*key, vec![absent])).collect();
+        let keys = world.settings.layout.keys().into_iter();
+        world.lock().history.states = keys.map(|key| (key, vec![absent])).collect();
         let clock = Clock::manual(UnixMillis(START.0 + world.settings.store_skew_ms));
         let objects = MemoryStore::new("lake", clock.clone());
         Arc::new(Self { world: Arc::clone(world), clock, objects })
@@ -112,18 +113,27 @@ impl StoreClient {
     ) -> Result<T> {
         let (store, node, key) = (Arc::clone(&self.store), self.node, key.to_owned());
         let (world, (respond, response)) = (&self.store.world, oneshot::channel());
-        let sent_ms = world.lock().now.ms;
+        let (sent_ms, name) = (world.lock().now.ms, key.trim_start_matches('/').to_owned());
+        let applied = name.clone();
         world.after(world.delay(world.settings.store_delay_ms), None, move || {
             let world = &store.world;
             let lose = || world.chance(world.settings.store_errors);
             let result = (!lose()).then(|| request(&store)).filter(|_| !lose());
-            let result = result.unwrap_or_else(|| Err(Error::unavailable("the store timed out")));
             let delay = world.delay(world.settings.store_delay_ms);
             let text = format!("  n{node} {method} {key}, sent at {sent_ms}, returns in {delay}");
-            world.lock().note(&key, text);
+            let mut state = world.lock();
+            state.note(&key, text);
+            let at = state.now;
+            state.history.applied.push(StoreRequest { node, name: applied, at });
+            drop(state);
             world.after(delay, Some(node), move || _ = respond.send(result));
         });
-        response.await.unwrap_or_else(|_| Err(Error::unavailable("the run has ended")))
+        response.await.ok().flatten().unwrap_or_else(|| {
+            let mut state = world.lock();
+            let at = state.moment();
+            state.history.failed.push(StoreRequest { node, name, at });
+            Err(Error::unavailable("the store timed out"))
+        })
     }
 }
 

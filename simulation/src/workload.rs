@@ -18,12 +18,6 @@ use crate::{
     world::{NODES_MAX, World},
 };
 
-/// All keys. The first four are changed at will; the commit file names one of those after it.
-pub(crate) const KEYS: [&str; 9] =
-    ["a", "d/b", "d/c", "d/e/f", COMMIT, "t/data-0", "t/data-1", "u/data-2", "u/data-3"];
-pub(crate) const COMMIT: &str = "t/commit";
-pub(crate) const FIRST_DATA: usize = 5;
-
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Operation {
     Write(u64),
@@ -90,8 +84,9 @@ impl Workload {
         if is_table {
             self.write_table(any_node(), runs);
         }
-        let keys = if is_table { &KEYS[FIRST_DATA - 1..] } else { &KEYS[..FIRST_DATA - 1] };
-        let focus = if is_table { COMMIT } else { world.pick(keys) };
+        let layout = world.settings.layout;
+        let keys = &if is_table { layout.table() } else { layout.mutable() };
+        let focus = if is_table { layout.commit() } else { world.pick(keys) };
         for _ in 0..2 + world.random.below(12) {
             let node = if world.chance(650) { home } else { any_node() };
             let key = if world.chance(if is_table { 300 } else { 800 }) {
@@ -112,6 +107,15 @@ impl Workload {
         }
     }
 
+    /// Has each node look at each file that is changed at will, so that a stale one is noticed.
+    pub(crate) fn audit(&self, runs: [u32; NODES_MAX]) {
+        for key in self.world.settings.layout.mutable() {
+            for node in runs.into_iter().enumerate().take(self.world.settings.nodes) {
+                self.send(0, node, key, Operation::Stat);
+            }
+        }
+    }
+
     fn draw_read(&self) -> Operation {
         let world = &self.world;
         let list =
@@ -126,7 +130,7 @@ impl Workload {
         let (value, world) = (self.draw_value(), &self.world);
         let states = world.lock().history.states[key].clone();
         let recent = world.pick(&states[states.len().saturating_sub(2)..]).value;
-        let source = world.pick(&KEYS[..FIRST_DATA - 1]);
+        let source = world.pick(&world.settings.layout.mutable());
         match (world.random.below(8), recent) {
             (0 | 1, _) => Operation::Remove,
             (2, _) => Operation::Create(value),
@@ -143,10 +147,11 @@ impl Workload {
     }
 
     fn write_table(&mut self, node: NodeIndex, runs: [u32; NODES_MAX]) {
-        let Some(data) = KEYS.get(FIRST_DATA + self.table_step / 2) else { return };
+        let table = self.world.settings.layout.table();
+        let Some(data) = table.get(1 + self.table_step / 2) else { return };
         let (key, value) = match self.table_step % 2 {
             0 => (*data, 1),
-            _ => (COMMIT, 1_000 + self.table_step as u64),
+            _ => (table[0], 1_000 + self.table_step as u64),
         };
         let mut state = self.world.lock();
         let is_done =
@@ -208,12 +213,13 @@ fn start(
 ) -> Option<usize> {
     let mut state = world.lock();
     let endpoint = state.nodes[node].endpoint.clone()?;
-    let (number, begin, name) =
-        (state.history.requests.len(), state.moment(), format!("{operation:?}"));
-    state.history.requests.push(Request { node, run, name, key, begin, end: None, is_lost: false });
+    let (number, begin) = (state.history.requests.len(), state.moment());
+    let request = Request { node, run, operation, key, begin, end: None, is_lost: false };
+    state.history.requests.push(request);
     let world = Arc::clone(world);
     endpoint.runtime.spawn(async move {
-        let answer = Box::pin(perform(&endpoint.files, key, operation)).await;
+        let keys = world.settings.layout.keys();
+        let answer = Box::pin(perform(&endpoint.files, &keys, key, operation)).await;
         let mut state = world.lock();
         if let Err(error) = &answer {
             state.note(key, format!("  #{number}: {error}"));
@@ -223,8 +229,10 @@ fn start(
     Some(number)
 }
 
+/// Makes a request for the file `name`. The answer of a listing is about `keys`.
 pub(crate) async fn perform(
     files: &Arc<Filesystem>,
+    keys: &[&'static str],
     name: &'static str,
     operation: Operation,
 ) -> Result<Answer> {
@@ -260,7 +268,7 @@ pub(crate) async fn perform(
             };
         }
         Operation::List(current, is_recursive, max) => {
-            return list(files, name, (current, is_recursive, max)).await;
+            return list(files, keys, name, (current, is_recursive, max)).await;
         }
         Operation::Stat | Operation::StatAtStore => {
             let now = matches!(operation, Operation::StatAtStore);
@@ -318,6 +326,7 @@ async fn lookup(files: &Filesystem, name: &str) -> Result<Option<FileStatus>> {
 /// Lists the directory of `name`, and returns the value of each key that the page covers.
 async fn list(
     files: &Filesystem,
+    keys: &[&'static str],
     name: &'static str,
     (current, is_recursive, max): (bool, bool, u32),
 ) -> Result<Answer> {
@@ -333,7 +342,7 @@ async fn list(
     };
     let value =
         |key| page.entries.iter().find(|it| it.key.as_str() == key).map(|it| it.status.length);
-    let values = KEYS.into_iter().filter(is_covered).map(|key| (key, value(key))).collect();
+    let values = keys.iter().copied().filter(is_covered).map(|key| (key, value(key))).collect();
     let is_cached = !current || files.mount(&mount_name())?.is_freshness_chosen;
     Ok(if is_cached { Answer::Cached(values) } else { Answer::Current(values) })
 }

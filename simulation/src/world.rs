@@ -31,7 +31,7 @@ pub(crate) struct NodeState {
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) is_member: bool,
     pub(crate) frozen_until_ms: u64,
-    /// Until when the link to each other node is cut.
+    /// Until when its requests to each other node, and their responses, are lost.
     pub(crate) cut_until_ms: [u64; NODES_MAX],
     pub(crate) views: [PeerView; NODES_MAX],
 }
