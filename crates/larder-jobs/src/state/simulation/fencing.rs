@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Simulates a destructive job on nodes that crash, freeze, are partitioned and are restored from
-//! backups, while an administrator pauses, resumes and stops it on any of them.
+//! backups, while an administrator pauses, resumes and stops it on any of them. Some freezes and
+//! slow replies fall between the start of a poll and its evaluation.
 //!
 //! The invariant: once any node has reported the job's end, which a confirmed stop waits for, no
 //! request of the job reaches the store unless it has been resumed since. Once the faults cease,
@@ -32,6 +33,10 @@ const SEEDS: u64 = 200;
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Freeze,
+    /// A freeze between a poll's replies and its evaluation.
+    FreezeInPoll,
+    /// The last reply of a poll is slow, while the process goes on.
+    SlowReply,
     Partition,
     Reconnect,
     Restart,
@@ -44,8 +49,10 @@ enum Event {
 }
 
 /// The events, each with its odds in a thousand.
-const EVENTS: [(Event, usize); 12] = [
+const EVENTS: [(Event, usize); 14] = [
     (Event::Freeze, 25),
+    (Event::FreezeInPoll, 30),
+    (Event::SlowReply, 30),
     (Event::Partition, 15),
     (Event::Reconnect, 16),
     (Event::Restart, 8),
@@ -67,6 +74,8 @@ struct Machine {
     side: u64,
     /// The process does nothing until this tick, because it is frozen or has not started.
     idle_until: u64,
+    /// Until this tick its peers take it for dead, and send it nothing.
+    shunned_until: u64,
 }
 
 struct World {
@@ -104,7 +113,7 @@ impl World {
         let machines = ids.iter().map(|id| {
             let clock = Clock::manual(UnixMillis(random.below(1_000_000) as i64));
             let node = Node::start(*id, count, clock, disk.clone(), sabotage);
-            Machine { node, backup: disk.clone(), side: 0, idle_until: 0 }
+            Machine { node, backup: disk.clone(), side: 0, idle_until: 0, shunned_until: 0 }
         });
         let events = EVENTS.into_iter().filter(|(_, odds)| *odds > 50 || random.below(2) == 0);
         Self {
@@ -210,6 +219,7 @@ impl World {
             for (to, machine) in self.machines.iter().enumerate() {
                 let is_addressed = to != from && receiver.is_none_or(|it| it.0 == to as u64);
                 let is_lost = machine.side != self.machines[from].side
+                    || self.tick < machine.shunned_until
                     || (self.has_faults() && self.random.below(12) == 0);
                 if is_addressed && !is_lost {
                     self.network.push((self.tick + self.delay(80), to, message.clone()));
@@ -232,6 +242,18 @@ impl World {
             Event::Freeze | Event::Partition | Event::Restart | Event::Outage | Event::Restore
                 if is_spared => {}
             Event::Freeze => machine.idle_until = machine.idle_until.max(until),
+            Event::FreezeInPoll | Event::SlowReply
+                if is_spared
+                    || self.tick < machine.idle_until
+                    || !machine.node.is_inside_poll() => {}
+            Event::FreezeInPoll => {
+                (machine.idle_until, machine.shunned_until) = (until, until + random.below(8));
+            }
+            Event::SlowReply => {
+                let delay = TICK * (until - self.tick) as u32;
+                machine.node.slow_until = machine.node.me.clock.since_boot() + delay;
+                machine.shunned_until = until + random.below(8);
+            }
             Event::Partition => machine.side = 1 + random.below(2),
             Event::Reconnect => machine.side = 0,
             Event::Restart => self.restart(at, self.tick),
@@ -249,7 +271,7 @@ impl World {
 
     fn heal(&mut self, at: usize) {
         let machine = &mut self.machines[at];
-        (machine.side, machine.idle_until) = (0, 0);
+        (machine.side, machine.idle_until, machine.shunned_until) = (0, 0, 0);
         if state_of(&machine.node) == Some(JobState::Paused) {
             order(&machine.node, JobState::Running);
         }
@@ -328,7 +350,7 @@ fn no_request_reaches_the_store_after_the_end() {
 
 #[test]
 fn a_missing_safeguard_is_noticed() {
-    for sabotage in [Sabotage::LeaseCheck, Sabotage::Tombstones] {
+    for sabotage in [Sabotage::LeaseCheck, Sabotage::Tombstones, Sabotage::LeaseStart] {
         let failure = first_failure(SEEDS, Some(sabotage)).unwrap_or_default();
         println!("{sabotage:?}: {failure}");
         assert!(failure.ends_with("after the end"), "{sabotage:?}: {failure}");

@@ -28,6 +28,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum Sabotage {
     LeaseCheck,
     Tombstones,
+    /// A lease is counted from the end of its poll.
+    LeaseStart,
 }
 
 #[derive(Clone)]
@@ -74,6 +76,8 @@ pub(super) struct Node {
     pub(super) work: Work,
     /// Messages to one node, or to all.
     pub(super) outbox: Vec<(Option<WorkerId>, Message)>,
+    /// Until when the poll in progress waits for its last reply, such as its own from a slow disk.
+    pub(super) slow_until: Duration,
     nodes: u64,
     sabotage: Option<Sabotage>,
     fence: Option<Fence>,
@@ -104,6 +108,7 @@ impl Node {
             nodes,
             sabotage,
             outbox: Vec::new(),
+            slow_until: Duration::ZERO,
             fence: None,
             prepared: None,
             is_awaiting_store: false,
@@ -140,6 +145,13 @@ impl Node {
         let updates = self.registry.take_unsent().into_iter().filter(|it| it.job.id == ID);
         self.outbox.extend(updates.map(|update| (None, Message::Update(Arc::new(update)))));
         sent
+    }
+
+    /// Returns whether a poll has a peer's reply, and has not been evaluated.
+    pub(super) fn is_inside_poll(&self) -> bool {
+        self.poll
+            .as_ref()
+            .is_some_and(|(poll, _)| poll.reports.iter().any(|it| it.from != self.me.id))
     }
 
     /// Handles the store's answer to a request of this process.
@@ -225,10 +237,16 @@ impl Node {
 
     fn finish_poll(&mut self) {
         let (me, count) = (&self.me, self.nodes as usize);
+        if me.clock.since_boot() < self.slow_until {
+            return;
+        }
         let is_complete = |(poll, _): &mut (Poll, bool)| {
             poll.reports.len() >= count || me.clock.since_boot() >= poll.began + POLL_TIMEOUT
         };
-        let Some((poll, is_application)) = self.poll.take_if(is_complete) else { return };
+        let Some((mut poll, is_application)) = self.poll.take_if(is_complete) else { return };
+        if self.sabotage == Some(Sabotage::LeaseStart) {
+            poll.began = me.clock.since_boot();
+        }
         self.registry.with_job_mut(ID, |tracked| match is_application {
             true => self.fence = self.fence.take().or(tracked.take_lease(me, &poll).ok()),
             false => drop(tracked.try_end(&poll, me.clock.now())),
