@@ -55,6 +55,6 @@ pub use local::Fingerprint;
 pub use s3::{SqsMessage, SqsQueue, journaled_uploads};
 pub use under_storage::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, PartInfo,
-    ReadOutcome, UnderStorage, WritePrecondition,
+    ReadOutcome, UnderStorage, WritePrecondition, missing_as_outage,
 };
 pub use visible::list_visible;

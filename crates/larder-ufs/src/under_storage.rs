@@ -16,7 +16,10 @@ use std::{fmt::Debug, sync::Arc};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, ByteRange, FileStatus, Key, RangeSpec, Result, UnixMillis, Version};
+use larder_core::{
+    Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, UnixMillis,
+    Version,
+};
 
 /// A streaming body. A truncated stream yields an error instead of ending silently, and a stream
 /// never yields more than its declared length. Dropping it cancels the transfer immediately.
@@ -152,12 +155,19 @@ pub enum WritePrecondition<'a> {
     IfVersion(&'a Version),
 }
 
+/// Converts the error of a request for a whole store, such as a listing. If that is not found, the
+/// store is unavailable: its files must not be taken for deleted.
+#[must_use]
+pub fn missing_as_outage(error: Error) -> Error {
+    if error.kind() == ErrorKind::NotFound { Error::unavailable(error.message()) } else { error }
+}
+
 /// A backing store: the source of truth for a mount's data.
 #[async_trait]
 pub trait UnderStorage: Send + Sync + Debug {
     /// Returns the metadata and attributes of the file with exactly this key, using one
     /// unconditional request. Fails with `NotFound` if there is none (a local directory is not a
-    /// file).
+    /// file), and with `Unavailable` if the bucket or root directory is missing.
     async fn stat(&self, key: &Key) -> Result<FileStatus>;
 
     /// Reads bytes and metadata in a single response. The store resolves `span` against its current

@@ -209,7 +209,7 @@ impl OpenDirectory {
                 let mut extra = BTreeMap::new();
                 if let Some(directory) = &self.directory {
                     let grant = vfs.authorize_listing(directory).await?;
-                    extra.extend(with_grant(grant, vfs.namespace.links_in(directory)).await);
+                    extra.extend(with_grant(grant, vfs.namespace.links_in(directory)).await?);
                     vfs.displace_replaced_in(directory).await;
                     extra.extend(vfs.extra_entries(directory));
                     extra.retain(|name, it| {

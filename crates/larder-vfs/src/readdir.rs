@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use larder_client::{DirectoryEntry, Node, directory};
-use larder_core::{Path, Result};
+use larder_core::{Error, ErrorKind, Path, Result};
 
 use crate::{
     directories::{SUBDIRECTORIES_MAX, TimeSource},
@@ -40,7 +40,10 @@ impl Vfs {
             let listing = self.current_listing(inode, handle).await?;
             Ok((listing.window(self, position.max(DOTS)).await?, listing))
         });
-        let (window, listing) = self.serve(request, read).await?;
+        // The C library takes `ENOENT` for the end of a directory.
+        let (window, listing) = self.serve(request, read).await.map_err(|error| {
+            if error.kind() == ErrorKind::NotFound { Error::stale(error.message()) } else { error }
+        })?;
         let age = window.age(self.namespace.filesystem().clock());
         let directory = listing.directory().cloned();
         let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use larder_core::{
     Clock, Error, ErrorKind, Freshness, Key, Path, Result, prefetch::StatPredictor, request,
 };
@@ -290,7 +290,7 @@ impl DirectoryTree {
         mut reply: ListReply,
     ) -> Result<ListReply> {
         if reply.page.entries.iter().any(|entry| !entry.status.version.is_known()) {
-            reply.page = Arc::new(self.with_versions(directory, &reply.page).await);
+            reply.page = Arc::new(self.with_versions(directory, &reply.page).await?);
         }
         self.lookup_history.record_listing(directory);
         // Skip prefetch if every open revalidates: prefetched files would be requested again.
@@ -301,28 +301,30 @@ impl DirectoryTree {
     }
 
     /// Fetches metadata for the files listed without a version, since each file in the tree
-    /// represents one version. Files whose metadata cannot be fetched are omitted.
-    async fn with_versions(&self, directory: &Path, page: &ListPage) -> ListPage {
+    /// represents one version. A file is omitted only if it is gone, or has no version at all.
+    async fn with_versions(&self, directory: &Path, page: &ListPage) -> Result<ListPage> {
         let entries = stream::iter(page.entries.clone()).map(|mut entry| async move {
             if entry.status.version.is_known() {
-                return Some(entry);
+                return Ok(Some(entry));
             }
             let path = Path::new(directory.mount.clone(), entry.key.clone());
             match self.worker.fetch_status(StatRequest::new(path.clone())).await {
                 Ok(reply) => entry.status = reply.status,
-                Err(error) => {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
                     tracing::warn!(
                         %path,
                         %error,
                         "cannot fetch metadata; omitting file from directory listing"
                     );
-                    return None;
+                    return Ok(None);
                 }
+                Err(error) => return Err(error),
             }
-            Some(entry)
+            Ok(Some(entry))
         });
-        let entries = entries.buffered(CONCURRENT_STATS).filter_map(std::future::ready).collect();
-        ListPage { entries: entries.await, ..page.clone() }
+        let entries: Vec<_> = entries.buffered(CONCURRENT_STATS).try_collect().await?;
+        Ok(ListPage { entries: entries.into_iter().flatten().collect(), ..page.clone() })
     }
 
     /// Records that a file was opened, which guides sibling prefetch and later lookups.

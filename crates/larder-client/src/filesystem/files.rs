@@ -103,7 +103,7 @@ impl Filesystem {
     /// Returns one page of a listing.
     ///
     /// # Errors
-    /// `NotFound` for an unknown mount or a missing bucket; otherwise any error from the store.
+    /// `NotFound` for an unknown mount; otherwise any error from the store.
     pub fn list(
         &self,
         caller: &Caller,

@@ -18,6 +18,7 @@ use crate::{
         split_version,
     },
     http::{OutgoingBody, RangeRead, headers},
+    missing_as_outage,
 };
 
 /// The first API version that supports `startFrom` in listings.
@@ -70,6 +71,9 @@ impl Azure {
 
     /// Fails if the response has an Azure error code that is more specific than its status.
     fn check_error_code(&self, reply: Reply, name: &str) -> Result<Reply> {
+        if !name.is_empty() && error::code(&reply) == Some("ContainerNotFound") {
+            return Err(Error::unavailable(format!("{} does not exist", self.container)));
+        }
         error::error(&reply, &self.display_url(name)).map_or(Ok(reply), Err)
     }
 
@@ -99,7 +103,9 @@ impl Azure {
             "turns `\\` into `/`"
         } else if name.split('/').any(|part| part.ends_with('.')) {
             "strips a trailing dot from a path segment"
-        } else if (name.starts_with('/') || name.contains("//")) && self.is_hierarchical().await? {
+        } else if (name.starts_with('/') || name.contains("//"))
+            && self.is_hierarchical().await.map_err(missing_as_outage)?
+        {
             "removes empty path segments"
         } else {
             return Ok(());
@@ -111,7 +117,7 @@ impl Azure {
     /// hierarchical namespace.
     pub(super) async fn directory<'a>(&self, name: &'a str) -> Result<Option<&'a str>> {
         let Some(bare) = name.strip_suffix('/') else { return Ok(None) };
-        Ok(self.is_hierarchical().await?.then_some(bare))
+        Ok(self.is_hierarchical().await.map_err(missing_as_outage)?.then_some(bare))
     }
 
     /// Returns the metadata of the folder blob that represents `marker` in a flat account, if there

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, StatusCode, request::Parts};
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, Error, FileStatus, Random, Result, Version, attribute::field};
+use larder_core::{
+    Attributes, Error, ErrorKind, FileStatus, Random, Result, Version, attribute::field,
+};
 use reqsign_core::{Context, ProvideCredential, Signer};
 use reqsign_google::{
     Credential, FileCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
@@ -32,7 +34,8 @@ use crate::{
         split_version, with_class,
     },
     environment::Environment,
-    http::{OutgoingBody, RangeRead, UploadSource, headers},
+    http::{BucketPresence, OutgoingBody, RangeRead, UploadSource, headers},
+    missing_as_outage,
     settings::S3Config,
 };
 
@@ -53,6 +56,7 @@ pub(crate) struct Google {
     bucket: String,
     /// The project to bill for requests to a Requester Pays bucket.
     payer: Option<String>,
+    presence: BucketPresence,
 }
 
 #[derive(Default, Deserialize)]
@@ -160,7 +164,7 @@ impl Google {
         );
         let payer = environment.first(&[PAYER, "GOOGLE_CLOUD_PROJECT"]);
         let payer = payer.filter(|_| config.requester_pays).map(str::to_owned);
-        Self { rest, signer, endpoint, bucket, payer }
+        Self { rest, signer, endpoint, bucket, payer, presence: BucketPresence::default() }
     }
 
     async fn send(&self, mut head: Parts, body: OutgoingBody, name: &str) -> Result<Reply> {
@@ -169,9 +173,14 @@ impl Google {
         }
         let reply = self.signer.send(head, body).await?;
         if reply.status().is_success() || reply.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+            self.presence.confirm(self.rest.0.clock());
             return Ok(reply);
         }
-        Err(error::error(&self.rest.error_reply(reply).await, &self.display_uri(name)))
+        let reply = self.rest.error_reply(reply).await;
+        if reply.reason() == "NoSuchBucket" || (name.is_empty() && reply.status() == 404) {
+            self.presence.forget();
+        }
+        Err(error::error(&reply, &self.display_uri(name)))
     }
 
     fn display_uri(&self, name: &str) -> String {
@@ -195,7 +204,21 @@ impl Google {
     async fn fetch(&self, mut head: Parts, name: &str) -> Result<Reply> {
         rest::set_header(&mut head, "accept-encoding", "gzip")?;
         rest::set_header(&mut head, "cache-control", "no-cache")?;
-        self.send(head, OutgoingBody::empty(), name).await
+        let reply = self.send(head, OutgoingBody::empty(), name).await;
+        if reply.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+            && !self.presence.is_confirmed(self.rest.0.clock())
+        {
+            let probe =
+                ListRequest { prefix: name.replace('\0', ""), max: 1, ..Default::default() };
+            match self.list(&probe).await {
+                // Only a bucket that exists has permissions.
+                Err(error) if error.kind() != ErrorKind::Denied => {
+                    return Err(missing_as_outage(error));
+                }
+                _ => self.presence.confirm(self.rest.0.clock()),
+            }
+        }
+        reply
     }
 
     async fn headers(&self, name: &str) -> Result<HeaderMap> {

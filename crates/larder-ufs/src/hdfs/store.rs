@@ -18,6 +18,7 @@ use crate::{
     Content, ListRequest, NewFile, ReadOutcome, WritePrecondition,
     adapter::{Adapter, AdapterPage, DirectoryEntries, DirectorySource, Walker, copy_through},
     http::{RangeRead, UploadSource},
+    missing_as_outage,
 };
 
 /// The name prefix of a temporary file that is still being written.
@@ -66,10 +67,20 @@ impl Hdfs {
     /// Looks up a file or, if `name` is a marker, an empty directory.
     async fn inode(&self, name: &str) -> Result<HdfsInode> {
         let none = || Error::not_found(format!("/{name} is not a file in HDFS"));
-        let inode = self.metadata_client.status(path_of(name).ok_or_else(none)?).await?;
+        let found = self.metadata_client.status(path_of(name).ok_or_else(none)?).await;
+        let inode = self.confirm_absence(found).await?;
         let fits = inode.is_directory == name.ends_with('/')
             && (!inode.is_directory || self.read_directory(name).await?.is_empty());
         if fits { Ok(inode) } else { Err(none()) }
+    }
+
+    /// Returns `result`, unless it is `NotFound` because the root of the mount is missing.
+    async fn confirm_absence<T>(&self, result: Result<T>) -> Result<T> {
+        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            let root = self.metadata_client.status(self.root.trim_end_matches('/')).await;
+            root.map_err(missing_as_outage)?;
+        }
+        result
     }
 
     /// Creates missing parent directories explicitly, because the NameNode would give them their
@@ -111,8 +122,10 @@ impl DirectorySource for Hdfs {
     async fn read_directory(&self, directory: &str) -> Result<DirectoryEntries> {
         let Some(path) = path_of(directory) else { return Ok(DirectoryEntries::new()) };
         let entries = self.metadata_client.entries(path).await;
-        let entries =
-            if directory == self.root { entries? } else { optional(entries)?.unwrap_or_default() };
+        let entries = match directory == self.root {
+            true => entries?,
+            false => optional(self.confirm_absence(entries).await)?.unwrap_or_default(),
+        };
         if directory == self.root && entries.iter().any(|it| it.name.is_empty()) {
             return Err(Error::invalid(format!("/{path} is a file; mount its parent directory")));
         }

@@ -9,7 +9,8 @@
 //! - `addresses`: chooses among the addresses of a host
 //! - `outgoing`: request bodies; `source`: upload streams of known length; `expect`: `Expect:
 //!   100-continue` for large bodies
-//! - `headers`: parses response headers; `errors`: maps status codes to errors
+//! - `headers`: parses response headers; `errors`: maps status codes to errors; `presence`:
+//!   whether a 404 may concern the bucket
 //! - `range_read`: validates a response against the requested range; `receive`: streams its body;
 //!   `stall`: detects stalled bodies
 //!
@@ -24,6 +25,7 @@ pub(crate) mod errors;
 mod expect;
 pub(crate) mod headers;
 mod outgoing;
+mod presence;
 mod proxy;
 mod range_read;
 mod receive;
@@ -35,6 +37,7 @@ mod web;
 
 pub(crate) use client::{HttpClientSettings, SLOW_RESPONSE_TIMEOUT, StoreHttpClient};
 pub(crate) use outgoing::OutgoingBody;
+pub(crate) use presence::BucketPresence;
 pub(crate) use proxy::Proxies;
 pub(crate) use range_read::RangeRead;
 pub(crate) use source::UploadSource;

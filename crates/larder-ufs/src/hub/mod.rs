@@ -40,6 +40,7 @@ use crate::{
     },
     environment::Environment,
     http::RangeRead,
+    missing_as_outage,
     settings::StoreConfig,
 };
 
@@ -130,10 +131,13 @@ impl Hub {
             if name == records::DESCRIPTION_KEY {
                 // Resolve the revision for its side effect: it refreshes the cached repository
                 // description.
-                self.commit(None).await?;
+                self.commit(None).await.map_err(missing_as_outage)?;
             }
         }
-        let ResolvedCommit { commit, description } = self.commit(id).await?;
+        let ResolvedCommit { commit, description } = match id {
+            Some(_) => self.commit(id).await?,
+            None => self.commit(None).await.map_err(missing_as_outage)?,
+        };
         let date = rest::parse_timestamp(&commit.date);
         let attributes =
             Attributes { version_id: Some(commit.sha.clone()), ..Attributes::default() };
@@ -320,7 +324,13 @@ impl Adapter for Hub {
             ))),
             _ => Ok(status.clone()),
         };
-        self.api.rest.read_outcome(reply, request, check_length, async { Ok(status.clone()) }).await
+        let stat = async { Ok(status.clone()) };
+        // The commit has the file, so a 404 concerns the repository.
+        self.api
+            .rest
+            .read_outcome(reply, request, check_length, stat)
+            .await
+            .map_err(missing_as_outage)
     }
 
     async fn list(&self, request: &ListRequest) -> Result<AdapterPage> {

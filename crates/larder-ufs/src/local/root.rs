@@ -13,13 +13,13 @@ use std::{
     },
 };
 
-use larder_core::{Clock, Error, ErrorKind, FileStatus, Key, Random, Result};
+use larder_core::{Clock, Error, FileStatus, Key, Random, Result};
 use rustix::{
     fs::{Dir, DirEntry, FileType, Mode, OFlags, fstat, open},
     io::Errno,
 };
 
-use crate::skipped::SkippedNames;
+use crate::{missing_as_outage, skipped::SkippedNames};
 
 pub(super) use super::fingerprint::Fingerprint;
 use super::{
@@ -44,7 +44,7 @@ pub(super) struct LocalRoot {
     /// abandoned.
     pub(super) temporary_files: SeenTemporaryFiles,
     pub(super) directory_lock: DirectoryChangeLock,
-    /// The root's device when the first file was opened, or 0 before that.
+    /// The root's device when it was first seen to have entries, or 0 before that.
     device: AtomicU64,
 }
 
@@ -90,6 +90,9 @@ impl LocalRoot {
     /// deleted.
     pub(super) fn check_mounted(&self, root: &OpenRoot<'_>) -> Result<()> {
         let seen = self.device.load(Ordering::Relaxed);
+        if seen == 0 && !is_empty(root) {
+            self.record_device(root);
+        }
         let is_elsewhere = || fstat(&root.directory).is_ok_and(|stat| stat.st_dev != seen);
         if seen == 0 || !is_elsewhere() || !is_empty(root) {
             return Ok(());
@@ -101,15 +104,20 @@ impl LocalRoot {
         )))
     }
 
+    fn record_device(&self, root: &OpenRoot<'_>) {
+        if self.device.load(Ordering::Relaxed) == 0
+            && let Ok(stat) = fstat(&root.directory)
+        {
+            self.device.store(stat.st_dev, Ordering::Relaxed);
+        }
+    }
+
     /// Opens the regular file or directory marker for `key`.
     pub(super) fn open_file(&self, key: &Key) -> Result<OpenedFile> {
         let uri = self.uri(key.as_str());
         let missing = || Error::not_found(format!("{uri} does not exist"));
         // If the root is missing, the file is unavailable rather than deleted.
-        let root = self.open().map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Error::unavailable(error.message()),
-            _ => error,
-        })?;
+        let root = self.open().map_err(missing_as_outage)?;
         if !is_valid_key(key.as_str().trim_end_matches('/')) || key.as_str().ends_with("//") {
             return Err(missing());
         }
@@ -126,11 +134,7 @@ impl LocalRoot {
                 return Err(errno_to_error(errno, &uri));
             }
         };
-        if self.device.load(Ordering::Relaxed) == 0
-            && let Ok(stat) = fstat(&root.directory)
-        {
-            self.device.store(stat.st_dev, Ordering::Relaxed);
-        }
+        self.record_device(&root);
         let stat = fstat(&file).map_err(|errno| errno_to_error(errno, &uri))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(missing());
@@ -206,6 +210,8 @@ pub(super) fn check_fence() -> std::result::Result<(), Errno> {
 
 #[cfg(test)]
 mod tests {
+    use larder_core::ErrorKind;
+
     use super::*;
 
     #[test]
@@ -222,6 +228,19 @@ mod tests {
         assert_eq!(kind("a"), Some(ErrorKind::Unavailable));
         root.device.fetch_sub(1, Ordering::Relaxed);
         assert_eq!(kind("a"), Some(ErrorKind::NotFound), "the file was deleted");
+    }
+
+    #[test]
+    fn an_unmounted_file_system_is_not_empty_even_if_it_was_only_listed() {
+        let directory = tempfile::tempdir().expect("a scratch directory");
+        std::fs::write(directory.path().join("a"), "x").expect("a file");
+        let root = LocalRoot::new(directory.path().to_owned());
+        let check = || root.check_mounted(&root.open().expect("it exists")).map_err(|it| it.kind());
+        assert_eq!(check(), Ok(()));
+        // Simulate that the file was on another file system mounted here.
+        assert_ne!(root.device.fetch_add(1, Ordering::Relaxed), 0);
+        std::fs::remove_file(directory.path().join("a")).expect("the file exists");
+        assert_eq!(check(), Err(ErrorKind::Unavailable));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::{
     fmt,
-    sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering},
+    sync::atomic::{AtomicI64, AtomicU8, Ordering},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use crate::{
     capabilities::{MissingCapability, StoreCapabilities},
     environment::Environment,
     http::{
-        HttpClientSettings, OutgoingBody, Proxies, StoreHttpClient as HttpClient,
+        BucketPresence, HttpClientSettings, OutgoingBody, Proxies, StoreHttpClient as HttpClient,
         authenticate::{Attempt, send_authenticated},
     },
     layer::meter::Meter,
@@ -34,8 +34,6 @@ use super::{
     write_headers::WriteHeaders,
 };
 
-/// How long a successful response counts as proof that the bucket exists, in milliseconds.
-const BUCKET_SEEN_MAX: u64 = 10_000;
 /// The header that identifies the Larder cluster that sent a request, so that a cluster can detect
 /// and reject requests to itself.
 const VIA: &str = "larder-via";
@@ -127,8 +125,7 @@ pub(super) struct BucketClient {
     write_headers: WriteHeaders,
     /// The value of the `larder-via` header.
     via: Option<HeaderValue>,
-    /// Clock time of the last successful request in milliseconds, or 0 if there was none.
-    served_at: AtomicU64,
+    presence: BucketPresence,
     /// The `Date` header of the last successful response in [`UnixMillis`], or 0 if it had none.
     date: AtomicI64,
     /// The detected [`ServerKind`].
@@ -153,7 +150,7 @@ impl BucketClient {
         let credential_http = http.with_proxies(Proxies::for_credentials(environment));
         let signer = S3Signer::new(settings, environment, credential_http, clock);
         let via = settings.via.as_deref().and_then(|via| via.parse().ok());
-        let (requester_pays, served_at) = (settings.requester_pays, AtomicU64::new(0));
+        let (requester_pays, presence) = (settings.requester_pays, BucketPresence::default());
         let write_headers = WriteHeaders::new(&settings.write_headers)?;
         Ok(Self {
             endpoint,
@@ -164,7 +161,7 @@ impl BucketClient {
             requester_pays,
             write_headers,
             via,
-            served_at,
+            presence,
             date: AtomicI64::new(0),
             server: AtomicU8::new(ServerKind::Other as u8),
             key_verdicts: KeyVerdicts::default(),
@@ -231,7 +228,7 @@ impl BucketClient {
             self.set_server(server);
         }
         if reply.status().is_success() {
-            self.served_at.store(self.now(), Ordering::Relaxed);
+            self.presence.confirm(self.http.clock());
             let date = crate::http::headers::response_date(reply.headers());
             self.date.store(date.unwrap_or_default().0, Ordering::Relaxed);
         } else if is_versioning_request && reply.status() == StatusCode::NOT_IMPLEMENTED {
@@ -260,7 +257,7 @@ impl BucketClient {
             self.capabilities.mark_missing(MissingCapability::BucketInPath);
         }
         if response.is_bucket_missing() == Some(true) {
-            self.served_at.store(0, Ordering::Relaxed);
+            self.presence.forget();
         }
         response
     }
@@ -274,12 +271,7 @@ impl BucketClient {
 
     /// Returns whether a recent successful response has shown that the bucket exists.
     pub(super) fn is_bucket_seen(&self) -> bool {
-        let served_at = self.served_at.load(Ordering::Relaxed);
-        served_at > 0 && self.now() - served_at < BUCKET_SEEN_MAX
-    }
-
-    fn now(&self) -> u64 {
-        self.http.clock().elapsed().as_millis() as u64 + 1
+        self.presence.is_confirmed(self.http.clock())
     }
 }
 

@@ -56,9 +56,14 @@ impl S3ErrorResponse {
         };
         let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let region = header("x-amz-bucket-region").map(|region| sanitize(region, 64));
+        // MinIO names the code of a response to HEAD, which has no body, in a header.
+        let lost_bucket = || {
+            let code = header("x-minio-error-code").filter(|code| *code == NO_BUCKET);
+            code.unwrap_or_default().to_owned()
+        };
         Self {
             status,
-            code: text("Code", 64),
+            code: Some(text("Code", 64)).filter(|it| !it.is_empty()).unwrap_or_else(lost_bucket),
             message: text("Message", 200),
             header: text("Header", 64),
             region: region.or_else(|| Some(text("Region", 64))).filter(|region| !region.is_empty()),

@@ -163,8 +163,9 @@ pub(crate) fn parse_page(document: &[u8], context: &ListContext<'_>) -> Result<L
     if last_skip == Some(SkipReason::PrefixMismatch) && page == ListPage::default() {
         return Err(invalid_listing("all keys are outside of the requested prefix"));
     }
-    if root.text("IsTruncated").is_some_and(|text| text.trim() == "true") {
-        let token = root.text("NextContinuationToken").filter(|token| !token.is_empty());
+    let token = root.text("NextContinuationToken").filter(|token| !token.is_empty());
+    let is_truncated = |text: &str| text.trim().eq_ignore_ascii_case("true");
+    if root.text("IsTruncated").map_or(token.is_some(), is_truncated) {
         let token = token.ok_or_else(|| {
             invalid_listing("the listing is truncated but has no continuation token")
         })?;
@@ -283,6 +284,18 @@ mod tests {
         }
         let marker = ENTRY.replace("a%2Bb+%25+%C3%BC", "");
         assert_eq!(page(&marker).expect("a page"), ListPage::default());
+    }
+
+    #[test]
+    fn a_token_continues_a_listing_unless_that_is_said_to_be_complete() {
+        for (flag, next) in [
+            ("", Some("t")),
+            ("<IsTruncated>True</IsTruncated>", Some("t")),
+            ("<IsTruncated>false</IsTruncated>", None),
+        ] {
+            let page = page(&format!("{flag}<NextContinuationToken>t</NextContinuationToken>"));
+            assert_eq!(page.expect("a page").next.as_deref(), next, "{flag}");
+        }
     }
 
     /// Returns XML for an entry with this key (encoded or raw), followed by a valid entry.

@@ -112,7 +112,7 @@ impl Vfs {
         // Remove even if no marker was listed: an empty local directory acts as its own marker.
         let removed = self.remove_once(&directory).await;
         if removed.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotEmpty)
-            && self.namespace.links_in(&directory).await.is_empty()
+            && self.namespace.links_in(&directory).await.is_ok_and(|links| links.is_empty())
         {
             tracing::warn!(%directory, "{HIDDEN_ENTRY}; `larder status` lists it");
         }

@@ -54,16 +54,20 @@ impl Namespace {
         name: &str,
     ) -> Result<ResolvedEntry> {
         let path = child_path(directory, name)?;
-        let Some(link) = self.native_symlink(&path).await else {
+        let link = match self.is_object_store(&path) {
+            true => None,
+            false => unless_transient(self.entry_operation(&path, EntryOperation::ReadLink).await)?,
+        };
+        let Some(link) = link else {
             return self.resolve(&Inode::Directory(directory.clone()), name).await;
         };
         Ok(ResolvedEntry { inode: Inode::File(path, link.status), ttl: Duration::ZERO })
     }
 
     /// Returns the native symlinks in `directory`, with their names.
-    pub(crate) async fn links_in(&self, directory: &Path) -> Vec<(String, Inode)> {
+    pub(crate) async fn links_in(&self, directory: &Path) -> Result<Vec<(String, Inode)>> {
         if !self.shows_posix(directory) || self.is_object_store(directory) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         let links = self
             .filesystem
@@ -71,11 +75,11 @@ impl Namespace {
             .by_name(&current_grant(), directory.clone(), EntryOperation::ListLinks)
             .await;
         let named =
-            links.unwrap_or_default().into_iter().map(|SymlinkEntry { key, status, .. }| {
+            unless_transient(links)?.into_iter().map(|SymlinkEntry { key, status, .. }| {
                 let name = key.as_str()[directory.key.as_str().len()..].to_owned();
                 (name, Inode::File(Path::new(directory.mount.clone(), key), status))
             });
-        named.collect()
+        Ok(named.collect())
     }
 
     /// Returns `page` with the objects that represent symlinks marked as such.
@@ -136,4 +140,10 @@ impl Namespace {
         let call = EntryOperation::Rename { from: bare(from)?, replaces: only_if.is_none() };
         self.entry_operation(&Path::new(to.mount.clone(), bare(to)?), call).await
     }
+}
+
+/// Takes a lasting error for the absence of links. The store has none, or the request for the name
+/// or the listing that follows fails too.
+fn unless_transient<T: Default>(links: Result<T>) -> Result<T> {
+    links.or_else(|error| if error.is_transient() { Err(error) } else { Ok(T::default()) })
 }

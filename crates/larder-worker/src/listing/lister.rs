@@ -422,9 +422,9 @@ impl Lister {
             start,
             max: request.max.clamp(1, 1_000),
         };
-        let mut page = mount.record_result(
-            larder_ufs::list_visible(&*mount.storage.with_priority(priority), store_request).await,
-        )?;
+        let storage = mount.storage.with_priority(priority);
+        let listed = larder_ufs::list_visible(&*storage, store_request).await;
+        let mut page = mount.record_result(listed.map_err(ufs::missing_as_outage))?;
         // One unsupported file must not fail the whole listing.
         page.entries.retain(|entry| {
             let path = Path::new(mount.record.name.clone(), entry.key.clone());

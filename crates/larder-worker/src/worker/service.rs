@@ -204,7 +204,8 @@ impl StoreService for Worker {
 
     async fn list_tree(&self, mount: &MountName, request: TreeRequest) -> Result<TreePage> {
         let mount = self.mounts.get(mount)?;
-        mount.record_result(mount.storage.list_tree(request).await)
+        let listed = mount.storage.list_tree(request).await;
+        mount.record_result(listed.map_err(larder_ufs::missing_as_outage))
     }
 
     async fn look_up_attributes(
