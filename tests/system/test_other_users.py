@@ -3,6 +3,7 @@
 with one sentence and the code for *denied*; what a user may do works without root."""
 
 import contextlib
+import functools
 import os
 import pathlib
 import shutil
@@ -11,6 +12,7 @@ import tempfile
 
 import pytest
 from conftest import BINARIES, WAIT_S, is_mounted
+from named_keys import code
 
 USAGE, DENIED = 2, 5
 NOBODY = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "--no-new-privs"]
@@ -99,6 +101,23 @@ def test_files_that_can_not_be_read(room, make_nobodys):
     larder = make_nobodys()
     larder.mounts = {"data": f"file://{hidden}"}
     refused(larder, "mount data", "grant Larder's user access")
+
+
+def test_a_directory_that_can_not_be_read_is_not_empty(room, make_nobodys):
+    top = roots_own(room, "partly")
+    for name in ["closed/inner/file", "disk/lost+found/file", "disk/open"]:
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_text("x")
+    for name in ["closed", "disk/lost+found"]:
+        (top / name).chmod(0o700)
+    larder = make_nobodys()
+    larder.mounts = {"data": f"file://{top}"}
+    larder.start()
+    listing = functools.partial(larder.s3.list_objects_v2, Bucket="data")
+    assert [it["Prefix"] for it in listing(Delimiter="/")["CommonPrefixes"]] == ["closed/", "disk/"]
+    assert [it["Key"] for it in listing(Prefix="disk/")["Contents"]] == ["disk/lost+found/", "disk/open"]
+    for options in [{}, {"StartAfter": "closed/"}, *({"Prefix": it, "Delimiter": "/"} for it in ["closed/", "closed/i", "closed/inner/"])]:
+        assert code(listing, **options) == "AccessDenied", options
 
 
 def test_what_a_user_may_do_works(origin, bucket, make_nobodys):

@@ -40,7 +40,7 @@ pub enum SkipReason {
     OwnDirectory,
     /// Neither a file nor a directory.
     SpecialFile,
-    /// Larder has no permission to read the entry. An unreadable directory appears empty.
+    /// Larder has no permission to read the entry.
     NotReadable,
     /// The store returns no ETag for the object, so its versions cannot be distinguished.
     NoVersion,

@@ -13,6 +13,7 @@ use std::{
 };
 
 use larder_core::{Error, Key, Result};
+use rustix::io::Errno;
 
 use crate::{ListEntry, ListPage, ListRequest, ListStart};
 
@@ -70,8 +71,14 @@ impl Lister {
                 page.next = Some(self.suspend(&page, paused));
                 break;
             }
+            // A request for the first key alone asks whether a directory exists.
+            if let WalkItem::Unreadable { key, .. } = &item
+                && (max > 1 || request.start != ListStart::Beginning)
+            {
+                root.check_omission(Errno::ACCESS, key)?;
+            }
             match item {
-                WalkItem::File { key, fingerprint } => {
+                WalkItem::File { key, fingerprint } | WalkItem::Unreadable { key, fingerprint } => {
                     let (key, status) = (Key::new(&key)?, fingerprint.listing_status());
                     page.entries.push(ListEntry { key, status, storage_class: None });
                 }
@@ -149,7 +156,9 @@ impl DelimitedWalk {
         while let Some(item) = self.walk.next(root)? {
             // A directory that the walk did not descend into is already a common prefix, so return
             // it as is.
-            let WalkItem::File { key, .. } = &item else { return Ok(Some(item)) };
+            let (WalkItem::File { key, .. } | WalkItem::Unreadable { key, .. }) = &item else {
+                return Ok(Some(item));
+            };
             let Some(delimiter) = delimiter else { return Ok(Some(item)) };
             let suffix = &key[prefix.len()..];
             let Some(at) = suffix.find(delimiter) else { return Ok(Some(item)) };

@@ -11,7 +11,7 @@
 //!   treated as nonexistent. Only the `links` module operates on links themselves.
 //! - A directory without visible entries appears as a directory marker, like those that S3 consoles
 //!   create: a zero-length object `name/`. This applies to listings and lookups. An unreadable
-//!   directory appears the same way.
+//!   directory has a marker too, but a listing of its contents fails.
 //! - Keys that a file system cannot represent (`a//b`, `/a`, `.` or `..` segments) are `NotFound`
 //!   on read and rejected on write. Writing a marker with content is also rejected.
 //! - Listings skip and count ([`crate::skipped`]) names that are not UTF-8 or are too long, special

@@ -8,11 +8,12 @@ use larder_core::{
     FileStatus, Result,
     tree::{Omitted, Symlinks, TreePage, TreeRequest, TreeStart},
 };
+use rustix::io::Errno;
 
 use super::{
     list::Lister,
     resolve::{OpenRoot, TreeListing},
-    root::LocalRoot,
+    root::{LocalRoot, errno_to_error},
 };
 use crate::{ListRequest, ListStart, skipped::SkipReason};
 
@@ -44,6 +45,16 @@ impl OpenRoot<'_> {
     /// Returns whether the walk should not descend into `directory`, which ends with a slash.
     pub(super) fn skips(&self, directory: &str) -> bool {
         self.tree_listing.is_some_and(|listing| (listing.skip)(directory))
+    }
+
+    /// Fails with `errno` unless the unreadable `name` may be left out. A job reports what it
+    /// omits, whereas the client of any other listing would take the files for deleted. The
+    /// exception is `lost+found`, which only root may read.
+    pub(super) fn check_omission(&self, errno: Errno, name: &str) -> Result<()> {
+        match self.tree_listing.is_some() || name.rsplit('/').nth(1) == Some("lost+found") {
+            true => Ok(()),
+            false => Err(errno_to_error(errno, &self.root.uri(name))),
+        }
     }
 
     /// Records that `name` was omitted from a listing. The `status` callback runs only during a

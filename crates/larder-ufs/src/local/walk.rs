@@ -38,6 +38,8 @@ pub(super) enum WalkDepth {
 pub(super) enum WalkItem {
     /// A regular file, or the marker of a directory.
     File { key: String, fingerprint: Fingerprint },
+    /// The marker of a directory whose entries Larder may not read.
+    Unreadable { key: String, fingerprint: Fingerprint },
     /// A directory that is not entered; ends with a slash.
     Directory(String),
 }
@@ -49,6 +51,13 @@ pub(super) enum WalkStart {
     After(String),
     /// After all keys with this prefix.
     AfterPrefix(String),
+}
+
+impl WalkStart {
+    fn is_inside(&self, directory: &str) -> bool {
+        let (Self::After(name) | Self::AfterPrefix(name)) = self;
+        name.starts_with(directory)
+    }
 }
 
 /// The state of a walk over a directory tree.
@@ -88,6 +97,9 @@ impl DirectoryWalk {
         let is_valid = path.is_empty() || super::root::is_valid_key(path.trim_end_matches('/'));
         if is_valid && !path.ends_with("//") {
             let marker = walk.enter(root, path.to_owned(), 0)?;
+            if !partial.is_empty() && matches!(marker, Some(WalkItem::Unreadable { .. })) {
+                root.check_omission(Errno::ACCESS, path)?;
+            }
             walk.marker = marker.filter(|_| partial.is_empty());
         }
         if let Some(level) = walk.levels.last_mut() {
@@ -200,11 +212,16 @@ impl DirectoryWalk {
         let Some(open) = WalkedDirectory::new(root, &path)? else { return Ok(None) };
         let names = open.names(root, &path, links)?.sorted();
         let names = names.map_err(|errno| errno_to_error(errno, &describe_directory(&path)))?;
+        if !open.is_readable && self.from.as_ref().is_some_and(|it| it.is_inside(&path)) {
+            root.check_omission(Errno::ACCESS, &path)?;
+        }
         if names.is_empty() {
             let is_wanted = !path.is_empty() && self.wants_file(&path);
-            return Ok(
-                is_wanted.then_some(WalkItem::File { key: path, fingerprint: open.fingerprint })
-            );
+            let (key, fingerprint) = (path, open.fingerprint);
+            return Ok(is_wanted.then_some(match open.is_readable {
+                true => WalkItem::File { key, fingerprint },
+                false => WalkItem::Unreadable { key, fingerprint },
+            }));
         }
         self.levels.push(WalkFrame { path, open: Some(open.directory), links, names });
         Ok(None)
@@ -239,9 +256,9 @@ impl DirectoryWalk {
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV) => Ok(None),
             // Report the file as unreadable instead of silently omitting it, or a sync would assume
             // that it was deleted and remove its copy.
-            Err(_) => {
+            Err(errno) => {
                 root.omit(SkipReason::NotReadable, full, || None);
-                Ok(None)
+                root.check_omission(errno, full).map(|()| None)
             }
         }
     }
@@ -288,14 +305,14 @@ impl WalkedDirectory {
         };
         let (directory, is_readable) = match opened {
             Ok(opened) => opened,
-            Err(
-                Errno::NOENT
-                | Errno::NOTDIR
-                | Errno::LOOP
-                | Errno::XDEV
-                | Errno::NAMETOOLONG
-                | Errno::ACCESS,
-            ) if !path.is_empty() => return Ok(None),
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::NAMETOOLONG)
+                if !path.is_empty() =>
+            {
+                return Ok(None);
+            }
+            Err(Errno::ACCESS) if !path.is_empty() => {
+                return root.check_omission(Errno::ACCESS, path).map(|()| None);
+            }
             Err(errno) => return Err(errno_to_error(errno, &describe_directory(path))),
         };
         let stat =
