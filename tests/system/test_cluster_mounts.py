@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """A node that names no mount has those of its cluster, whoever is there when it starts."""
 
-from nodes import until
+from typing import Any
+
+from nodes import Cluster, until
+from stores import mount, serving
 
 
 def test_a_node_without_mounts_starts_by_itself_and_follows_a_change(origin, bucket, make_cluster):
@@ -32,3 +35,23 @@ def test_others_reach_a_node_by_the_name_it_advertises(make_cluster):
     first.start()
     until(lambda: f"localhost:{cluster.first}" in second.cli("status", "--json").stdout)
     cluster.agree()
+
+
+def test_a_private_mount_of_a_remote_endpoint_serves_each_node_its_own_store(minio, larder_on, tmp_path):
+    """Each node has a proxy that answers for the endpoint, so no name is resolved."""
+    def store_of(site: bytes) -> Any:
+        def answer(request: Any) -> Any:
+            is_listing = "list-type" in request.path
+            return 200, {"etag": '"1"'}, b"<ListBucketResult></ListBucketResult>" if is_listing else site
+        return serving(answer)
+
+    (key := tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
+    cluster = Cluster(lambda mounts, **options: larder_on(minio, mounts, **options), key, {})
+    cluster.more = mount("s3://data", endpoint="http://store.test", addressing="path", shared=False)
+    with store_of(b"east") as east, store_of(b"west") as west:
+        for proxy in (east, west):
+            cluster.options["environment"] = {"HTTP_PROXY": proxy, "NO_PROXY": "127.0.0.1"}
+            cluster.add()
+        cluster.agree()
+        for number in range(20):
+            assert [cluster.read(node, str(number)) for node in cluster.nodes] == [b"east", b"west"]

@@ -131,8 +131,8 @@ impl MountRegistry {
             nodes.wait_for_mount_reports(&name, record.map(|it| it.location_id())).await;
         }
         let mount = self.list().into_iter().find(|it| it.name == name);
-        let is_clustered = self.nodes.get().is_some();
-        if mount.as_ref().is_some_and(|it| is_clustered && !it.shared && it.problem.is_none()) {
+        let may_surprise = self.nodes.get().is_some() && !change.settings.contains_key("shared");
+        if mount.as_ref().is_some_and(|it| may_surprise && !it.shared && it.problem.is_none()) {
             warnings.push(format!(
                 "{name} is not shared, so each node reads and caches it separately; if all nodes \
                  see the same files there, run `larder mount set {name} --set shared=true`"

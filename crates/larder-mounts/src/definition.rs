@@ -16,7 +16,7 @@ use crate::{
     Mount, MountSelector, OwnLocations,
     probe::{ProbeResult, TEST_TIMEOUT, probe_buckets, probe_within},
     settings::SECTION,
-    stores::{is_globally_reachable, open_store, s3_config},
+    stores::{is_shared, open_store, s3_config},
 };
 
 /// Settings that name something on one machine, which other nodes do not adopt.
@@ -104,13 +104,9 @@ impl OpenedDefinition {
 
     /// Returns whether all nodes see the same files in the store.
     pub(crate) fn is_shared(&self) -> bool {
-        let mount = &self.definition.mount;
         match &self.store {
             Some(store) => store.record.is_shared,
-            None => {
-                let endpoint = self.definition.s3().endpoint;
-                mount.shared || is_globally_reachable(&mount.uri, endpoint.as_deref())
-            }
+            None => is_shared(&self.definition.mount, self.definition.s3().endpoint.as_deref()),
         }
     }
 

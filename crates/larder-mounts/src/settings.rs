@@ -29,9 +29,10 @@ settings! {
         /// only if this is set explicitly, to a duration or `immutable`.
         /// [Tables](tables.md#freshness) have rules of their own.
         freshness: Option<FreshnessSetting> = "60s",
-        /// Declares that all cluster nodes see the same files in a location that looks node-local,
-        /// such as a directory or a loopback endpoint. Other locations are always shared.
-        shared: bool = false,
+        /// Whether all cluster nodes see the same files at this location. If not, each node reads
+        /// and caches it separately. If unset, a directory or a loopback endpoint is private to its
+        /// node, and any other location is shared.
+        shared: Option<bool>,
         /// Allow files to be written, replaced and removed through S3, FUSE and `larder put`, `cp`,
         /// `mv` and `rm`.
         writable: bool = false,

@@ -82,8 +82,14 @@ impl OwnLocations {
     }
 }
 
+/// Returns whether all nodes see the same files in a mount: as declared, or else as its address
+/// suggests.
+pub(crate) fn is_shared(mount: &Mount, endpoint: Option<&str>) -> bool {
+    mount.shared.unwrap_or_else(|| is_globally_reachable(&mount.uri, endpoint))
+}
+
 /// Guesses whether the URI refers to the same files on every machine.
-pub(crate) fn is_globally_reachable(uri: &str, endpoint: Option<&str>) -> bool {
+fn is_globally_reachable(uri: &str, endpoint: Option<&str>) -> bool {
     let uri_of_endpoint = endpoint.map(|endpoint| endpoint.parse::<Uri>().ok());
     let host = uri_of_endpoint.flatten().and_then(|uri| uri.host().map(str::to_owned));
     let host = host.unwrap_or_default();
@@ -192,7 +198,7 @@ pub(crate) fn open_store(
         }),
         freshness: freshness.unwrap_or_default(),
         is_freshness_chosen: freshness.is_some(),
-        is_shared: mount.shared || is_globally_reachable(&mount.uri, endpoint.as_deref()),
+        is_shared: is_shared(mount, endpoint.as_deref()),
         is_writable: mount.writable,
         store_decides,
         stale_if_error: mount.stale_if_error.map(|limit| limit.0),

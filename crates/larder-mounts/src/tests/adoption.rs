@@ -4,7 +4,7 @@
 use larder_control::MountOrigin;
 
 use super::fixture::{Site, assert_refused};
-use crate::{NodeSettings, adopted_mounts};
+use crate::{Definition, NodeSettings, adopted_mounts, stores::is_shared};
 
 const SHARED: &str = "shared = true";
 
@@ -26,6 +26,18 @@ async fn a_joiner_adopts_the_shared_mounts_and_keeps_them_for_its_next_start() {
     assert_eq!(site.start("b", &[]).await.served(), ["lake=one"]);
     let standalone = NodeSettings { is_clustered: false, ..site.settings("b") };
     assert_eq!(site.start_with("b", standalone, &[]).await.record("lake"), None);
+}
+
+#[test]
+fn the_setting_decides_whether_a_mount_is_shared_before_its_address() {
+    for (endpoint, by_default) in [("http://store.test", true), ("http://localhost", false)] {
+        for shared in [None, Some(false), Some(true)] {
+            let mut values = toml::toml! { name = "lake" uri = "s3://data" };
+            values.extend(shared.map(|shared| ("shared".to_owned(), shared.into())));
+            let mount = Definition::parse(values, MountOrigin::Cluster).unwrap().mount;
+            assert_eq!(is_shared(&mount, Some(endpoint)), shared.unwrap_or(by_default));
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
