@@ -5,6 +5,9 @@ use std::{ffi::OsString, time::SystemTime};
 
 use crate::{Attributes, FileStatus, Key};
 
+/// Maximum length of a symbolic link's target in bytes, as in Linux.
+pub const TARGET_MAX: u64 = 4_095;
+
 /// An operation on a directory entry. If the entry is a symbolic link, the link is not followed.
 #[derive(Debug, Clone)]
 pub enum EntryOperation {

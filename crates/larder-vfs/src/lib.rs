@@ -30,7 +30,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
-//! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
+//! | around them | `authorization`, `link_discovery`, `mount_changes`, `adoption`, `pending_requests` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
@@ -41,6 +41,7 @@ mod directories;
 mod handles;
 mod inodes;
 mod kernel;
+mod link_discovery;
 mod listing;
 mod lookup;
 mod mount_changes;

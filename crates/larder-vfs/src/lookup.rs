@@ -8,6 +8,7 @@ use larder_core::{Error, FileStatus, Path, Result};
 
 use crate::{
     inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
+    link_discovery::is_a_link,
     refusal::{too_long, unmounted},
     rename_locks::Intent,
     request::{HIDDEN_USER, Request},
@@ -27,8 +28,12 @@ impl Vfs {
                 true => Box::pin(self.lookup_in_retry(request, name)).await?,
                 false => self.lookup_visible(name).await?,
             };
-            if let Inode::Directory(path) = &resolved.inode {
-                Box::pin(self.prefetcher.refresh_time(path)).await;
+            match &resolved.inode {
+                Inode::Directory(path) => Box::pin(self.prefetcher.refresh_time(path)).await,
+                Inode::File(path, status) if self.namespace.is_link_object(path, status) => {
+                    self.record_link(path);
+                }
+                _ => {}
             }
             Ok(resolved)
         });
@@ -66,6 +71,15 @@ impl Vfs {
             Inode::Directory(path) if link == Link::Named => {
                 Box::pin(self.prefetcher.refresh_time(path)).await
             }
+            // The name was looked up before its mount was known to have links. If the store fails,
+            // the caller may have the file open, and gets what is known.
+            Inode::File(path, status)
+                if !self.namespace.shows_posix(path)
+                    && self.namespace.needs_attributes(path, status)
+                    && Box::pin(self.turns_out_link(path, status)).await.unwrap_or(false) =>
+            {
+                return Err(is_a_link());
+            }
             _ => {}
         }
         Ok(self.stat_of(request, number, &inode))
@@ -90,7 +104,17 @@ impl Vfs {
                 let named = Box::pin(self.namespace.resolve_nofollow(directory, name)).await?;
                 Box::pin(self.prefetcher.fill_metadata(directory, name, named)).await
             }
-            _ => self.namespace.resolve(&parent, name).await,
+            _ => {
+                let named = self.namespace.resolve(&parent, name).await?;
+                match (&*parent, &named.inode) {
+                    (Inode::Directory(directory), Inode::File(path, status))
+                        if self.namespace.needs_attributes(path, status) =>
+                    {
+                        Box::pin(self.prefetcher.fill_metadata(directory, name, named)).await
+                    }
+                    _ => Ok(named),
+                }
+            }
         }
     }
 
@@ -118,7 +142,12 @@ impl Vfs {
     /// Returns the attributes of `inode` as the caller of `request` sees them.
     pub(crate) fn stat_of(&self, request: Request, number: u64, inode: &Inode) -> Stat {
         let posix = match inode {
-            Inode::File(path, _) if self.namespace.shows_posix(path) => UsePosixMetadata::Yes,
+            Inode::File(path, status)
+                if self.namespace.shows_posix(path)
+                    || self.namespace.is_link_object(path, status) =>
+            {
+                UsePosixMetadata::Yes
+            }
             _ => UsePosixMetadata::No,
         };
         let mut stat = self.defaults.attributes(number, inode, posix);

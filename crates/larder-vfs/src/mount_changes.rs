@@ -91,7 +91,7 @@ impl Vfs {
     }
 
     /// Expires the inodes of `mount`, and returns whether there are any.
-    fn invalidate(&self, mount: &MountName, is_relocated: bool) -> bool {
+    pub(crate) fn invalidate(&self, mount: &MountName, is_relocated: bool) -> bool {
         let key_length = |inode: &Inode| match inode {
             Inode::Directory(path) | Inode::File(path, _) => {
                 (path.mount == *mount).then(|| path.key.as_str().len())

@@ -18,6 +18,7 @@ use crate::{
         ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, DraftHold, PendingOpen, has_small_base,
     },
     inodes::{Entry, Inode},
+    link_discovery::is_a_link,
     open_retry::{Pin, is_outdated, is_read_only},
     rename_locks::Intent,
     request::{Request, current_grant, with_grant},
@@ -182,10 +183,17 @@ impl Vfs {
                 self.admit_reader(opening, inode, flags, start).await?
             }
         };
-        if filesystem.is_writable(&opening.stored.handle.path().mount)
-            || !self.inodes.has_pages(number)
-        {
+        let (path, status) = (opening.stored.handle.path(), opening.stored.handle.status());
+        let is_unread = !self.inodes.has_pages(number);
+        if is_unread || filesystem.is_writable(&path.mount) {
             self.files.hold_if_small(&opening).await?;
+        }
+        // The response to that read has brought the attributes.
+        if is_unread
+            && !self.namespace.shows_posix(path)
+            && self.turns_out_link(path, status).await?
+        {
+            return Err(is_a_link());
         }
         let handle = request.id.number();
         let backing = opening.confirm(handle);

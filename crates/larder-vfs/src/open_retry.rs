@@ -207,7 +207,8 @@ impl Vfs {
         name: &EntryName,
     ) -> Result<ResolvedEntry> {
         let attempt = || async move {
-            let resolved = self.lookup_visible(name).await?;
+            // A link may lead to another, on any mount, and there is no further retry to find that.
+            let resolved = self.identify(self.lookup_visible(name).await?).await?;
             match self.pin(request, &resolved.inode).await {
                 Ok(Some(inode)) => Ok(ResolvedEntry { inode, ttl: Duration::ZERO }),
                 Err(error) if is_outdated(&error) => Err(error),

@@ -181,8 +181,10 @@ impl ReaddirPage {
             Node::File(status) => Inode::File(path, status.clone()),
         };
         let ttl = match &inode {
-            // Listings carry no permissions or times, so force a lookup to get them.
-            Inode::File(path, _) if self.vfs.namespace.shows_posix(path) => Duration::ZERO,
+            // Listings carry no types, permissions or times, so force a lookup to get them.
+            Inode::File(path, status) if self.vfs.namespace.needs_attributes(path, status) => {
+                Duration::ZERO
+            }
             // A lookup gets the time, and tells a directory from an object that is being removed.
             Inode::Directory(path)
                 if self.vfs.directories.time_source(path) == TimeSource::Markers =>

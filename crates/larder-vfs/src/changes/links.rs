@@ -8,7 +8,10 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt, pin::pin, sync::Arc};
 
 use futures::TryStreamExt;
 use larder_client::{ReadOptions, write::Precondition};
-use larder_core::{Error, FileStatus, Path, PosixMetadata, Result, link::EntryOperation};
+use larder_core::{
+    Error, FileStatus, Path, PosixMetadata, Result,
+    link::{EntryOperation, TARGET_MAX},
+};
 use larder_staging::SaveTrigger;
 
 use super::copied_links::refused;
@@ -20,9 +23,6 @@ use crate::{
     store::put_small,
     vfs::{EntryName, Vfs},
 };
-
-/// Maximum length of a symlink target in bytes, as in Linux.
-const TARGET_MAX: u64 = 4_095;
 
 impl Vfs {
     /// Returns the target of a symlink.

@@ -2,13 +2,16 @@
 //! Symlinks and native renames. A store backed by a directory has both. An object store represents
 //! a symlink as an object, which its listing does not tell from a file.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use futures::{StreamExt, stream};
 use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Precondition};
 use larder_core::{
-    Key, Path, Result, StoreKind,
-    link::{EntryOperation, SymlinkEntry},
+    FileStatus, Key, Path, Result, StoreKind,
+    link::{EntryOperation, SymlinkEntry, TARGET_MAX},
     tree::{Symlinks, TreeRequest, TreeStart},
 };
 
@@ -27,6 +30,35 @@ const CONCURRENCY: usize = 64;
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Namespace {
+    /// Returns whether lookups in the mount of `path` find out which objects are symlinks.
+    pub(crate) fn shows_links(&self, path: &Path) -> bool {
+        self.shows_posix(path)
+            || self.with_links.read().unwrap_or_else(PoisonError::into_inner).contains(&path.mount)
+    }
+
+    /// Makes the mount of `path` show symlinks. Returns `false` if it does already.
+    pub(crate) fn start_showing_links(&self, path: &Path) -> bool {
+        let mounts = || self.with_links.write().unwrap_or_else(PoisonError::into_inner);
+        !self.shows_links(path) && mounts().insert(path.mount.clone())
+    }
+
+    /// Returns whether `status` is that of an object that is known to represent a symlink.
+    pub(crate) fn is_link_object(&self, path: &Path, status: &FileStatus) -> bool {
+        status.is_link() && self.is_object_store(path)
+    }
+
+    /// Returns whether `status` leaves open if an object represents a symlink.
+    pub(crate) fn may_be_link(&self, path: &Path, status: &FileStatus) -> bool {
+        status.attributes.is_none()
+            && (1..=TARGET_MAX).contains(&status.length)
+            && self.is_object_store(path)
+    }
+
+    /// Returns whether a lookup fetches the attributes that `status` may lack.
+    pub(crate) fn needs_attributes(&self, path: &Path, status: &FileStatus) -> bool {
+        self.shows_posix(path) || (self.may_be_link(path, status) && self.shows_links(path))
+    }
+
     /// Performs an operation on a native directory entry, and returns the symlink at `path`
     /// afterwards, if any.
     pub(crate) async fn entry_operation(
@@ -88,7 +120,7 @@ impl Namespace {
         directory: &Path,
         mut page: DirectoryPage,
     ) -> DirectoryPage {
-        if !self.shows_posix(directory) || !self.is_object_store(directory) {
+        if !self.shows_links(directory) || !self.is_object_store(directory) {
             return page;
         }
         let (filesystem, larder) = (&self.filesystem, &Caller::larder());

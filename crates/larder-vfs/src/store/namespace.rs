@@ -8,11 +8,11 @@
 //! one version and opening another.
 //!
 //! Locking: one mutex guards the set of disputed paths, and is held only for a single lookup or
-//! update.
+//! update. So is the lock on the mounts that have links.
 
 use std::{
     collections::HashSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, RwLock},
     time::Duration,
 };
 
@@ -43,6 +43,8 @@ pub(crate) struct Namespace {
     can_write: bool,
     /// Whether read-only mounts also show symlinks, permissions and times.
     always_show_posix: bool,
+    /// The other mounts on which a symlink has been found.
+    pub(super) with_links: RwLock<HashSet<MountName>>,
     disputed: Mutex<HashSet<Path>>,
 }
 
@@ -52,7 +54,8 @@ impl Namespace {
         can_write: bool,
         always_show_posix: bool,
     ) -> Self {
-        Self { filesystem, can_write, always_show_posix, disputed: Mutex::default() }
+        let (with_links, disputed) = Default::default();
+        Self { filesystem, can_write, always_show_posix, with_links, disputed }
     }
 
     pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {

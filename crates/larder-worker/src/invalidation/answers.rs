@@ -75,6 +75,25 @@ impl Invalidator {
         }
     }
 
+    /// Gives a file that has no entry an expired one, for the version that the store returned to a
+    /// request `sent` at that time. It needs no lease, and ties the version's pages to the path.
+    pub(crate) fn remember_version(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        status: FileStatus,
+        sent: Timestamp,
+    ) {
+        let _learning = mount.history.lock();
+        if !mount.forgets_answers_from(sent)
+            && mount.history.timeline.last_change(&path.key) <= sent
+            && self.metadata.cached_metadata(path).is_none()
+        {
+            let entry = MetadataEntry::new(PathState::Present(status), UnixMillis(0), false);
+            self.put_entry(path, entry);
+        }
+    }
+
     /// Caches a listing page and the metadata of its files. Returns `false` if this node may know
     /// something newer. The caller must have raised the watermark ([`Self::observe_page`]).
     pub(crate) fn cache_page(&self, mount: &Mount, key: ListKey, listed: &CachedListing) -> bool {

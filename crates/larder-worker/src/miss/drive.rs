@@ -24,10 +24,10 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Path, RangeSpec, Result, RetryPolicy,
-    Timestamp,
+    StoreKind, Timestamp,
     request::{self, Wait},
 };
-use larder_meta::{MetadataEntry, PathState};
+use larder_meta::PathState;
 use larder_pages::{NewPage, PutOutcome, PutRejection};
 use larder_protocol::wire::batch::BatchScope;
 use larder_ufs::under_storage::{Condition, ReadOutcome};
@@ -278,7 +278,7 @@ impl Fetcher {
                 )))
             }
             ReadOutcome::Content(content) => {
-                self.cache_attributes(file, content.status, requested_at);
+                self.cache_status(task, content.status, requested_at);
                 Ok(FetchBody { end, ..FetchBody::from_store(content.body, 0) })
             }
             ReadOutcome::Unchanged { .. } | ReadOutcome::OutOfRange(_) => Err(Error::stale(
@@ -287,28 +287,27 @@ impl Fetcher {
         }
     }
 
-    /// Caches the file attributes from a read response if the cached metadata lacks them (metadata
-    /// from a listing has none). This saves a later request. Empty attributes, such as those of
-    /// local files, are skipped because querying them is cheaper than caching them.
-    fn cache_attributes(&self, file: &FileVersion, reported: FileStatus, requested_at: Timestamp) {
-        let FileVersion { mount, path, .. } = file;
-        let lacks = |known: MetadataEntry| match known.state {
-            PathState::Present(status) => {
-                status.version == reported.version && status.attributes.is_none()
+    /// Caches the metadata from a read response if the file has none, as on a node that fetches for
+    /// a peer, or has no attributes, as after a listing. This saves a later request. Empty
+    /// attributes of local files are skipped, because querying them is cheaper than caching them.
+    fn cache_status(&self, task: &FetchTask, reported: FileStatus, requested_at: Timestamp) {
+        let FileVersion { mount, path, .. } = &task.file;
+        let Some(known) = self.metadata.cached_metadata(path) else {
+            if let Some(_admitted) = task.fence.admit() {
+                self.invalidator.remember_version(mount, path, reported, requested_at);
             }
-            PathState::Absent => false,
+            return;
         };
-        let has_some = reported
-            .attributes
-            .as_deref()
-            .is_some_and(|reported| *reported != Attributes::default());
-        if has_some && self.metadata.cached_metadata(path).is_some_and(lacks) {
-            self.invalidator.cache_metadata(
-                mount,
-                path,
-                PathState::Present(reported),
-                requested_at,
-            );
+        let lacks = known
+            .state
+            .status()
+            .is_some_and(|it| it.version == reported.version && it.attributes.is_none());
+        let has_some = reported.attributes.as_deref().is_some_and(|reported| {
+            mount.record.kind == StoreKind::Objects || *reported != Attributes::default()
+        });
+        if lacks && has_some {
+            let state = PathState::Present(reported);
+            self.invalidator.cache_metadata(mount, path, state, requested_at);
         }
     }
 

@@ -5,8 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, Error, ErrorKind, FileStatus, Key, PAGE_SIZE, Path, RangeSpec, Result,
-    table_layout::CommitFile,
+    ByteRange, Error, ErrorKind, FileStatus, Key, MissingAttributes, PAGE_SIZE, Path, RangeSpec,
+    Result, link::TARGET_MAX, table_layout::CommitFile,
 };
 use larder_meta::PathState;
 use larder_protocol::{
@@ -49,7 +49,7 @@ impl Opener {
         if let Some((status, age)) = self.write_once_status_at_owner(mount, path, *intent).await {
             return OpenStrategy::FromPeer(Some(status), age);
         }
-        if let Some((status, age)) = self.log_entry_status_at_owner(mount, path, *intent).await {
+        if let Some((status, age)) = self.attributes_at_owner(mount, path, *intent).await {
             return OpenStrategy::FromPeer(Some(status), age);
         }
         let Some(span) = intent.span else { return OpenStrategy::Status };
@@ -103,18 +103,25 @@ impl Opener {
         (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
-    /// Returns the owner's metadata of a Delta log entry, if this node's recent listing confirms
-    /// its version. A listing lacks attributes, and delegating the open would cost a request to the
-    /// store, because the owner has not seen the listing.
-    async fn log_entry_status_at_owner(
+    /// Returns the owner's metadata of a Delta log entry, or of an object that a read-only mount
+    /// checks for being a link, if this node's recent listing confirms its version. A listing lacks
+    /// attributes, and delegating the open would cost a request to the store, because the owner has
+    /// not seen the listing.
+    async fn attributes_at_owner(
         &self,
         mount: &Mount,
         path: &Path,
         intent: OpenIntent,
     ) -> Option<(FileStatus, Duration)> {
-        self.rules.commit_file(mount, path).filter(|it| *it == CommitFile::LogEntry)?;
+        let is_log_entry = self.rules.commit_file(mount, path) == Some(CommitFile::LogEntry);
+        let wants_type =
+            intent.attributes == Some(MissingAttributes::All) && !mount.record.is_writable;
+        if !is_log_entry && !wants_type {
+            return None;
+        }
         let listed =
-            self.open_from_cache(mount, path, OpenIntent { attributes: None, ..intent })?.ok()?;
+            self.open_from_cache(mount, path, OpenIntent { attributes: None, ..intent })?;
+        let listed = listed.ok().filter(|it| is_log_entry || it.status.length <= TARGET_MAX)?;
         let age = self.clock.steady().since(listed.checked);
         let (status, _) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
         let is_same_write =
@@ -156,8 +163,8 @@ impl Opener {
         }
     }
 
-    /// Returns the cached version of a file, if its first page is cached. Expired metadata has
-    /// the maximum age.
+    /// Returns the cached version of a file, if its first page is cached or on its way. Expired
+    /// metadata has the maximum age.
     pub(crate) fn cached_version(&self, mount: &Mount, path: &Path) -> Option<PeerResponse> {
         let known = self.metadata.cached_metadata(path)?;
         let is_fresh = self.rules.verdict(mount, path, &known).is_fresh();
@@ -166,7 +173,8 @@ impl Opener {
         let PathState::Present(status) = known.state else { return None };
         let content = mount.content(&path.key, &status);
         let first = ByteRange::new(0, status.length.min(PAGE_SIZE));
-        let is_cached = self.pages.cached_prefix(content, first).cached > 0;
+        let is_cached = self.fetcher.fetches.covers(content.id, 0)
+            || self.pages.cached_prefix(content, first).cached > 0;
         is_cached.then_some(PeerResponse::Status(Some(status), age))
     }
 }
