@@ -9,6 +9,7 @@ import shutil
 import pytest
 from conftest import Proxy, until
 from nodes import Cluster
+from table_site import Site
 
 BYTES, NAME = b"<record of a person>", "jane-doe"
 SMALL, LARGE = BYTES * 9, BYTES * 20_000
@@ -208,3 +209,29 @@ def test_every_node_is_clean_and_one_that_knows_no_peer_does_not_report_success(
     first.start()
     done = first.cli("purge", PURGED, check=False)
     assert done.returncode == 1 and "has never seen one" in done.stdout
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_renamed_file_is_purged_under_its_last_name(larder_on, minio, tmp_path, count):
+    site = Site(minio, larder_on, tmp_path)
+    # Enough files that each node of a cluster fetches some for the other.
+    for number in range(8):
+        site.put(f"incoming/{number}", LARGE)
+        site.put(f"other/{number}", bytes(400_000))
+    try:
+        nodes = site.cluster() if count == 2 else [site.node()]
+        lake = nodes[0].fuse / "lake"
+        for file in [*(lake / "incoming").iterdir(), *(lake / "other").iterdir()]:
+            file.read_bytes()
+        until(lambda: any(traces(node, [BYTES]) for node in nodes))
+        (lake / "incoming").rename(lake / "checked")
+        nodes[-1].cli("mv", "-r", "/lake/checked", PURGED)
+        nodes[0].cli("rm", "-r", PURGED)
+        nodes[0].cli("purge", PURGED)
+        assert [traces(node, [BYTES]) for node in nodes] == [set()] * count
+        site.proxy.reset()
+        for number in range(8):
+            assert read(nodes[-1], f"other/{number}") == bytes(400_000)
+        assert site.proxy.bytes() < 400_000, "what was not removed stays cached"
+    finally:
+        site.proxy.stop()

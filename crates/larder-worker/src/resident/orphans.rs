@@ -6,6 +6,9 @@
 //! Pages are orphaned if no entry refers to them. This happens to parts of uploads, to pages that
 //! were cached just before a crash or whose metadata was lost, and to pages of a renamed or removed
 //! mount. All of these can be fetched again.
+//!
+//! A trace entry does not count. Its version is no longer at that path, and may have been renamed
+//! to a purged one, by any number of steps and through any node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,7 +16,7 @@ use larder_core::{Clock, Error, Result};
 use larder_meta::{MetaStore, PathState, SweepCursor};
 use larder_pages::PageStore;
 
-use crate::{mount::WorkerMounts, resources::Resources};
+use crate::{metadata::is_trace_key, mount::WorkerMounts, resources::Resources};
 
 /// Number of metadata entries scanned per batch.
 const BATCH_SIZE: usize = 4_096;
@@ -74,7 +77,7 @@ impl OrphanRemover {
                     .get(&path.mount)
                     .ok()
                     .or_else(|| self.mounts.snapshot_source(&path.mount));
-                let Some(mount) = mount else { return false };
+                let Some(mount) = mount.filter(|_| !is_trace_key(&path.key)) else { return false };
                 if let PathState::Present(status) = &known.state
                     && let Ok(at) =
                         contents.binary_search(&mount.content_id(&path.key, &status.version))
