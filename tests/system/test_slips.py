@@ -11,6 +11,7 @@ import subprocess
 import pytest
 from conftest import BINARIES, clean_environment, s3_client, until
 from named_keys import code, get
+from python_nodes import node_over_directory
 from stores import mount
 
 SLIPS = """[[mount]]
@@ -125,3 +126,16 @@ def test_nobody_writes_below_a_mount_that_is_not_there(make_larder, bucket, disk
     assert os.listdir(point) == ["LARDER-IS-NOT-MOUNTED"]
     with pytest.raises(PermissionError):
         (point / "lake").mkdir()
+
+
+@pytest.mark.parametrize(("setting", "warns"), [("", False), ('max_delete = "100%"', False), ("max_delete = 100", True)])
+def test_a_scheduled_limit_of_removals_without_a_unit_gets_a_warning(tmp_path, setting, warns):
+    with node_over_directory(tmp_path) as node:
+        node.config = f'[[sync]]\nfrom = "/lake/a"\nto = "/lake/b"\nevery = "1h"\ndelete = true\n{setting}\n'
+        node.config += mount(f"file://{node.store}", writable=True)
+        node.mounts, node.writable = {}, []
+        node.start()
+        checked = node.cli("config", "check", tmp_path / "larder.toml")
+        node.stop()
+    for told in (checked.stdout + checked.stderr, node.log.read_text()):
+        assert ("use 100% or 100files" in told) == warns

@@ -34,13 +34,20 @@ impl MaxDelete {
         }
     }
 
-    /// Returns a warning if the value is a bare number, which may have been intended as a count.
-    pub(crate) fn warning(self) -> Option<String> {
+    /// Returns a warning if the value of the flag or setting `name` is a bare number, which may
+    /// have been intended as a count.
+    pub(crate) fn warning(self, name: &str) -> Option<String> {
         let Self::Bare(number @ 1..) = self else { return None };
         Some(format!(
-            "--max-delete {number} means {number}% of the destination, not {number} files as in \
-             rsync and rclone; use {number}% or {number}files"
+            "{name} {number} means {number}% of the destination, not {number} files as in rsync \
+             and rclone; use {number}% or {number}files"
         ))
+    }
+}
+
+impl Default for MaxDelete {
+    fn default() -> Self {
+        Self::Percent(50)
     }
 }
 

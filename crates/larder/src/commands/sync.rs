@@ -21,7 +21,7 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> Result
     let (kind, missing) = (LocationKind::detect(state, from).await?, &no_files_message(from));
     let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
     let removes_extra = delete.then_some(max_delete.percent());
-    if let Some(warning) = max_delete.warning() {
+    if let Some(warning) = max_delete.warning("--max-delete") {
         output::warning(warning);
     }
     let work = JobKind::Copy(CopySpec { from, to, moves: false, by_date: true, removes_extra });

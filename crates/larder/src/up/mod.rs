@@ -60,6 +60,7 @@ pub(crate) use cluster::check_peer_address;
 pub(crate) use mounts::{add_saved_mounts, open_stores};
 pub(crate) use precondition_probe::probe_preconditions;
 pub(crate) use preflight::run as preflight;
+pub(crate) use schedules::warnings as schedule_warnings;
 pub(crate) use validation::check;
 
 use crate::{

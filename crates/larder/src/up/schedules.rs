@@ -18,6 +18,7 @@ const EVERY_MIN: Duration = Duration::from_secs(1);
 pub(super) struct ScheduleConfig {
     schedules: Vec<Schedule>,
     mountpoint: Option<PathBuf>,
+    warnings: Vec<String>,
 }
 
 /// Builds all schedules from the configuration.
@@ -41,12 +42,19 @@ pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     });
     let schedules =
         config.sync.iter().map(one).chain(checks).chain(loads).collect::<Result<_>>()?;
-    Ok(ScheduleConfig { schedules, mountpoint: config.fuse.mountpoint.clone() })
+    let (mountpoint, warnings) = (config.fuse.mountpoint.clone(), warnings(config).collect());
+    Ok(ScheduleConfig { schedules, mountpoint, warnings })
+}
+
+/// Returns a warning for each scheduled sync whose limit of removals has no unit.
+pub(crate) fn warnings(config: &Config) -> impl Iterator<Item = String> {
+    config.sync.iter().filter_map(|sync| sync.max_delete?.warning("max_delete ="))
 }
 
 /// Runs existing jobs and starts scheduled ones, until the returned set is dropped.
 pub(super) fn start(jobs: &Jobs, config: ScheduleConfig) -> JoinSet<()> {
-    let ScheduleConfig { schedules, mountpoint } = config;
+    let ScheduleConfig { schedules, mountpoint, warnings } = config;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(mountpoint) = mountpoint {
         jobs.set_mountpoint(mountpoint);
     }
@@ -71,7 +79,8 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
     if !is_writable {
         return Err(Error::invalid(format!("{to} is read-only; set writable = true in its mount")));
     }
-    let removes_extra = sync.delete.then_some(sync.max_delete.percent());
+    let max_delete = sync.max_delete.unwrap_or_default();
+    let removes_extra = sync.delete.then_some(max_delete.percent());
     let backup =
         sync.backup_dir.as_deref().map(|text| resolve_directory(text, config)).transpose()?;
     let work = JobKind::Copy(CopySpec { from, to, moves: false, by_date: true, removes_extra });
@@ -82,7 +91,7 @@ fn schedule(sync: &ScheduledSync, config: &Config) -> Result<Schedule> {
         window: sync.window.clone(),
         links: sync.links,
         backup_dir: backup.map(|(directory, _)| directory),
-        max_delete_files: sync.max_delete.files().filter(|_| sync.delete),
+        max_delete_files: max_delete.files().filter(|_| sync.delete),
         ..JobOptions::default()
     };
     let spec = JobSpec { options, ..JobSpec::new(work) };
