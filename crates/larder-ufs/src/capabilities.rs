@@ -11,16 +11,24 @@
 //! rejected request or one probe. Confirmed capabilities are never persisted, because a different
 //! server may be at that address by the next start. They hold for one bucket, because radosgw
 //! ignores `If-None-Match` in a versioned one.
+//!
+//! A store may be upgraded, so a server detects missing capabilities again once a day, and probes
+//! write preconditions after each start.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use larder_atomic_file::{AtomicFile, Durability};
+use larder_core::{Clock, UnixMillis};
 use serde::{Deserialize, Serialize};
+
+/// How long a missing capability is remembered at most.
+const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
 /// An optional feature that a store does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -117,6 +125,12 @@ impl MissingCapability {
         }
     }
 
+    /// Returns whether the finding is kept for good. Its workaround suits any store, and without
+    /// it a request fails or a listing is unsorted.
+    fn is_permanent(self) -> bool {
+        matches!(self, Self::BucketInPath | Self::FlatOrder)
+    }
+
     /// Returns whether the missing capability is a write precondition, which Larder then has to
     /// check itself.
     #[must_use]
@@ -149,9 +163,27 @@ struct CapabilityState {
     /// Capabilities that each bucket of a store has been confirmed to support.
     confirmed: BTreeSet<(String, String, MissingCapability)>,
     file: Option<PathBuf>,
+    /// A clock, and when the current lifetime of `missing` began. If unset, nothing expires.
+    since: Option<(Clock, UnixMillis)>,
 }
 
 impl CapabilityState {
+    fn expire(&mut self) {
+        let Some((clock, since)) = &mut self.since else { return };
+        if clock.now().since(*since) >= LIFETIME {
+            *since = clock.now();
+            self.retain(MissingCapability::is_permanent);
+            self.save();
+        }
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(MissingCapability) -> bool) {
+        self.missing.retain(|_, missing| {
+            missing.retain(|capability| is_kept(*capability));
+            !missing.is_empty()
+        });
+    }
+
     fn save(&self) {
         let Some(file) = &self.file else { return };
         let written = serde_json::to_vec(&self.missing).map_err(std::io::Error::from);
@@ -164,10 +196,15 @@ impl CapabilityState {
 }
 
 impl CapabilityTable {
-    /// Loads the results that an earlier process saved in `file`, and saves new results there.
-    pub fn persist_to(&self, file: &Path) {
+    /// Loads the results that an earlier process saved in `file`, except for write preconditions,
+    /// and saves new results there. From now on, results expire by `clock`.
+    pub fn persist_to(&self, file: &Path, clock: &Clock) {
         self.load(file);
-        self.lock().file = Some(file.to_owned());
+        let saved = fs::metadata(file).and_then(|it| it.modified());
+        let since = saved.map_or(clock.now(), UnixMillis::from_system_time).min(clock.now());
+        let mut state = self.lock();
+        state.retain(|capability| !capability.is_precondition());
+        (state.file, state.since) = (Some(file.to_owned()), Some((clock.clone(), since)));
     }
 
     /// Loads the results that another process saved in `file`.
@@ -193,7 +230,9 @@ impl CapabilityTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, CapabilityState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.expire();
+        state
     }
 }
 
@@ -264,7 +303,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("stores.json");
         let capabilities = CapabilityTable::default();
-        capabilities.persist_to(&file);
+        capabilities.persist_to(&file, &Clock::system());
         capabilities.for_bucket("http://a", "lake").mark_missing(MissingCapability::Trailers);
         assert!(
             capabilities.for_bucket("http://a", "lake").is_missing(MissingCapability::Trailers)
@@ -278,11 +317,36 @@ mod tests {
                 .is_missing(MissingCapability::ResponseChecksums)
         );
         let next = CapabilityTable::default();
-        next.persist_to(&file);
+        next.persist_to(&file, &Clock::system());
         assert_eq!(next.all(), capabilities.all());
         fs::write(&file, "{").expect("written");
         let after = CapabilityTable::default();
-        after.persist_to(&file);
+        after.persist_to(&file, &Clock::system());
         assert!(after.all().is_empty(), "a corrupt file should be treated as empty");
+    }
+
+    #[test]
+    fn an_upgraded_store_is_examined_again() {
+        use MissingCapability::{BucketInPath, Copies, WriteConditions};
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("stores.json");
+        let clock = Clock::manual(Clock::system().now());
+        let start = || {
+            let table = CapabilityTable::default();
+            table.persist_to(&file, &clock);
+            table.for_bucket("http://a", "lake")
+        };
+        let all = [BucketInPath, Copies, WriteConditions];
+        let missing = |store: &StoreCapabilities| all.map(|it| store.is_missing(it));
+        let running = start();
+        all.into_iter().for_each(|it| running.mark_missing(it));
+        clock.advance(LIFETIME / 2);
+        assert_eq!(missing(&running), [true, true, true]);
+        assert_eq!(missing(&start()), [true, true, false]);
+        clock.advance(LIFETIME);
+        assert_eq!(missing(&start()), [true, false, false], "a restart does not renew a finding");
+        assert_eq!(missing(&running), [true, false, false]);
+        running.mark_missing(Copies);
+        assert_eq!(missing(&running), [true, true, false]);
     }
 }

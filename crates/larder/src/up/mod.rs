@@ -209,7 +209,7 @@ async fn serve(
     let telemetry =
         Telemetry::start(&metrics.requests, config.log.slow_request.0, &id.to_string(), &clock);
     let seams = StoreContext::new(clock, metrics, budget);
-    seams.capabilities.persist_to(&state.path(STORES));
+    seams.capabilities.persist_to(&state.path(STORES), &seams.clock);
     let initial = mounts::open(&effective, &seams)?;
     let mut probes = StartupProbes::spawn(&initial.configured_stores(), takeover.store_rejection());
     let components = open(config, &state, (&caches, descriptors), initial, seams).await?;
