@@ -98,8 +98,8 @@ def test_the_usual_jobs_cost_few_requests(origin, bucket, lake, proxy, tmp_path)
     count = 100
     sh(f"mkdir tree; for n in $(seq {count}); do seq $n 300 >tree/$n; done; chmod 640 tree/*; touch -d @1000000000 tree/*", tmp_path)
     # Ceph ignores the precondition of a removal, so each rename checks its source with a HEAD.
-    costs = {"rsync -a tree/ mnt/lake/a": 4, "tar -c tree | tar -xC mnt/lake": 2, "cp -a tree mnt/lake/c": 2,
-             "mv mnt/lake/a mnt/lake/b": 4, "rm -r mnt/lake/c": 1}
+    costs = {"rsync -a tree/ mnt/lake/a": 4, "mv mnt/lake/a mnt/lake/b": 4, "tar -c tree | tar -xC mnt/lake": 2,
+             "cp -a tree mnt/lake/c": 2, "rm -r mnt/lake/c": 1}
     for script, most in costs.items():
         proxy.reset()
         started = time.monotonic()
