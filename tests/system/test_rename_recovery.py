@@ -76,5 +76,5 @@ def test_packed_journals_with_and_without_receipts_still_open(lake, tmp_path):
         assert json.loads(journal.read_text())["is_copied"]
         journal.touch()
     recover(larder)
-    assert [key for key in lake.keys() if key.startswith(("old/", "early/"))] == ["early/changed", "old/changed", "old/unknown"]
+    assert [key for key in lake.keys("") if key.startswith(("old/", "early/"))] == ["early/changed", "old/changed", "old/unknown"]
     assert len(lake.keys("new/") + lake.keys("late/")) == 5

@@ -21,7 +21,7 @@ use std::{
 
 use futures::future::join_all;
 use larder_core::{
-    Clock, Error, ErrorKind, Key, Path, Random, Result,
+    Clock, Error, Key, Path, Random, Result,
     request::{Wait, waiting},
 };
 use larder_protocol::{
@@ -36,7 +36,7 @@ use tokio::sync::{Notify, oneshot};
 use super::lock_table::LockTable;
 use crate::{
     mount::{Mount, WorkerMounts},
-    peers::PeerRouter,
+    peers::{PeerRouter, TELL_WAIT_MAX},
     resources::Resources,
 };
 
@@ -202,11 +202,11 @@ impl MoveLocks {
         if is_silent() {
             return LockReply::Granted;
         }
+        let timeout = self.clock.elapsed() + TELL_WAIT_MAX;
         match self.router.tell_node(node, PeerOperation::LockMove(lock.clone())).await {
             Ok(PeerResponse::Lock(reply)) => reply,
-            Err(error) if error.kind() == ErrorKind::Unavailable && is_patient => {
-                LockReply::Draining
-            }
+            // A peer that is gone, or runs an earlier release, fails before the timeout.
+            Err(_) if is_patient && self.clock.elapsed() >= timeout => LockReply::Draining,
             _ => LockReply::Granted,
         }
     }
