@@ -215,3 +215,22 @@ def test_doctor_finds_a_store_that_lies_and_needs_a_writable_mount(minio, larder
             done = larder.cli("doctor", "--store", name, check=False)
             assert done.returncode == status and text in done.stdout + done.stderr, done
     assert "Contents" not in minio.s3.list_objects_v2(Bucket=bucket) and read_tree(tmp_path / "disk") == {"a": b""}
+
+
+@pytest.mark.parametrize("root", ["", "top/"])
+def test_pages_of_one_key_continue_after_markers_and_a_key_that_equals_the_prefix(minio, larder_on, root):
+    lake = Lake(minio, larder_on)
+    keys = ["d/", "d/a", "d/s/x", "e/", "f", "f1"]
+    for key in filter(None, [root, *(root + it for it in keys)]):
+        lake.put(key, b"")
+    paginator = lake.start(prefix=root).s3.get_paginator("list_objects_v2")
+
+    def names(prefix: str, delimiter: str) -> list[str]:
+        pages = paginator.paginate(Bucket="lake", Prefix=prefix, Delimiter=delimiter, MaxKeys=1)
+        return [it.get("Key") or it["Prefix"] for page in pages for it in page.get("Contents", []) + page.get("CommonPrefixes", [])]
+
+    for prefix in ["", "d/", "e/", "f"]:
+        assert names(prefix, "") == [it for it in keys if it.startswith(prefix)]
+    assert names("", "/") == ["d/", "e/", "f", "f1"]
+    assert names("d/", "/") == ["d/", "d/a", "d/s/"]
+    assert names("f", "/") == ["f", "f1"]

@@ -22,7 +22,7 @@ use crate::{
 
 use super::{
     client::{S3Call, ServerKind},
-    order::tree_order,
+    order::{MINIO_TAG, tree_order},
     store::S3Store,
     xml,
 };
@@ -85,11 +85,22 @@ impl S3Store {
         let http = &self.client.http;
         let document = http.collect(reply.into_body(), PAGE_MAX, http.read_timeout()).await?;
         let (mount_prefix, skipped) = (endpoint.prefix(), &self.skipped);
-        let page = parse_page(&document, &ListContext { mount_prefix, prefix: &prefix, skipped })
-            .map_err(|error| error.context(format!("listing {what}")))?;
+        let mut page =
+            parse_page(&document, &ListContext { mount_prefix, prefix: &prefix, skipped })
+                .map_err(|error| error.context(format!("listing {what}")))?;
         // A proxy may have replaced the `Server` header, and `order` has to recognise MinIO.
-        if page.next.as_deref().is_some_and(is_minio_token) {
+        if page.next.as_deref().and_then(minio_token_name).is_some() {
             self.client.set_server(ServerKind::Minio);
+        }
+        // Asked for the first key alone, MinIO looks up the prefix as a key. If that exists, it
+        // calls the listing complete, whatever follows.
+        if self.client.server() == ServerKind::Minio
+            && request.max <= 1
+            && page.next.is_none()
+            && !query.iter().any(|(name, _)| matches!(*name, "start-after" | "continuation-token"))
+            && has_key(&document, &page, &request.prefix)
+        {
+            page.next = Some(STANDARD.encode([&prefix, MINIO_TAG].concat()));
         }
         let keys = || page.entries.iter().map(|entry| entry.key.as_str());
         if !keys().is_sorted() && !keys().is_sorted_by(|one, next| tree_order(one, next).is_le()) {
@@ -104,8 +115,21 @@ impl S3Store {
     }
 }
 
-fn is_minio_token(token: &str) -> bool {
-    STANDARD.decode(token).is_ok_and(|it| String::from_utf8_lossy(&it).contains("[minio_cache:"))
+/// Returns whether the one entry of a page is `key`. The marker of the mount's root, whose key is
+/// empty, is only in the page's `document`.
+fn has_key(document: &[u8], page: &ListPage, key: &str) -> bool {
+    match page.entries.first() {
+        Some(entry) => entry.key.as_str() == key,
+        None => {
+            key.is_empty() && xml::parse(document).is_ok_and(|it| it.child("Contents").is_some())
+        }
+    }
+}
+
+/// Returns the full name after which `token` continues, if MinIO has issued it.
+pub(super) fn minio_token_name(token: &str) -> Option<String> {
+    let decoded = STANDARD.decode(token).ok()?;
+    Some(String::from_utf8_lossy(&decoded).rsplit_once("[minio_cache:")?.0.to_owned())
 }
 
 fn same_token(start: &ListStart, next: Option<&str>) -> bool {

@@ -25,14 +25,14 @@ use larder_core::{Error, Result};
 
 use crate::{ListEntry, ListPage, ListRequest, ListStart, capabilities::MissingCapability};
 
-use super::{client::ServerKind, store::S3Store};
+use super::{client::ServerKind, list::minio_token_name, store::S3Store};
 
 /// Suffix that marks the continuation tokens that Larder generates. The rest of the token is a key,
 /// as in the tokens of tree-ordered stores. If a node running an older release forwards such a
 /// token to the store, the listing therefore still resumes at about the same position.
 const TOKEN_SUFFIX: &str = "!larder-sorted";
 /// Suffix of MinIO's continuation tokens.
-const MINIO_TAG: &str = "[minio_cache:v2,return:]";
+pub(super) const MINIO_TAG: &str = "[minio_cache:v2,return:]";
 /// Maximum number of store pages read for one sorted page, unless the sorted page is still empty.
 const ROUNDS_MAX: usize = 8;
 /// Minimum page size for probing the store's listing order. Smaller requests are treated as lookups
@@ -80,7 +80,8 @@ impl S3Store {
         let requests = &MeteredPageSource { store: self, is_first: AtomicBool::new(true) };
         if !(was_known && can_sort) {
             let mut page = requests.page(request).await?;
-            if let Some(again) = self.minio_retry_request(request, &page) {
+            let skip = self.minio_skip_request(request, &page);
+            if let Some(again) = skip.or_else(|| self.minio_retry_request(request, &page)) {
                 let other = requests.page(&again).await?;
                 let count = |page: &ListPage| page.entries.len() + page.prefixes.len();
                 if other.next.is_some() || count(&other) > count(&page) {
@@ -121,6 +122,24 @@ impl S3Store {
             is_inside && page.next.is_none() && self.client.server() == ServerKind::Minio;
         is_suspect
             .then(|| ListRequest { start: after(&[key, MINIO_TAG].concat()), ..request.clone() })
+    }
+
+    /// Returns a request that starts behind a common prefix, if MinIO has ended a listing of single
+    /// keys there. It counts a directory with a marker twice against `max-keys`.
+    fn minio_skip_request(&self, request: &ListRequest, page: &ListPage) -> Option<ListRequest> {
+        let is_suspect = request.max <= 1
+            && request.delimiter.as_deref() == Some("/")
+            && *page == ListPage::default()
+            && self.client.server() == ServerKind::Minio;
+        let last = match &request.start {
+            ListStart::Token(token) if is_suspect => {
+                minio_token_name(token)?.strip_prefix(self.client.endpoint.prefix())?.to_owned()
+            }
+            ListStart::After(key) if is_suspect => key.clone(),
+            _ => return None,
+        };
+        let directory = last.strip_suffix('/').filter(|it| it.starts_with(&request.prefix))?;
+        Some(ListRequest { start: after(&(end_of(directory) + MINIO_TAG)), ..request.clone() })
     }
 
     /// Returns whether the store lists in tree order, judging by its `Server` header or by the
