@@ -71,10 +71,7 @@ impl MemoryStore {
         if let WritePrecondition::IfVersion(version) = precondition
             && objects.get(key.as_str()).is_none_or(|existing| existing.status.version != *version)
         {
-            return Err(Error::stale(format!(
-                "precondition failed: {} has changed",
-                self.uri(key)
-            )));
+            return Err(self.changed(key));
         }
         Ok(self.insert(&mut objects, key, bytes, attributes))
     }
@@ -102,6 +99,10 @@ impl MemoryStore {
 
     fn objects(&self) -> MutexGuard<'_, BTreeMap<String, MemoryObject>> {
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn changed(&self, key: &Key) -> Error {
+        Error::stale(format!("precondition failed: {} has changed", self.uri(key)))
     }
 
     fn find(&self, key: &Key) -> Result<MemoryObject> {
@@ -135,10 +136,7 @@ impl UnderStorage for MemoryStore {
         let MemoryObject { bytes, status } = self.find(key)?;
         match condition {
             Condition::Match(version) if *version != status.version => {
-                return Err(Error::stale(format!(
-                    "precondition failed: {} has changed",
-                    self.uri(key)
-                )));
+                return Err(self.changed(key));
             }
             Condition::NoneMatch(version) if *version == status.version => {
                 return Ok(ReadOutcome::Unchanged { modified: Some(status.modified) });
@@ -235,6 +233,15 @@ impl UnderStorage for MemoryStore {
 
     async fn delete(&self, key: &Key) -> Result<()> {
         self.objects().remove(key.as_str());
+        Ok(())
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        let mut objects = self.objects();
+        if objects.get(key.as_str()).is_some_and(|it| it.status.version != *version) {
+            return Err(self.changed(key));
+        }
+        objects.remove(key.as_str());
         Ok(())
     }
 

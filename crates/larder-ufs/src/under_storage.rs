@@ -191,6 +191,12 @@ pub trait UnderStorage: Send + Sync + Debug {
     /// Deletes the file. As in S3, a missing file is not an error.
     async fn delete(&self, key: &Key) -> Result<()>;
 
+    /// Like [`UnderStorage::delete`], with `version` as a precondition. A store that enforces it
+    /// fails with `Stale` if the file has another version; the others ignore it.
+    async fn delete_version(&self, key: &Key, _version: &Version) -> Result<()> {
+        self.delete(key).await
+    }
+
     /// Copies a file within the store and returns the copy's metadata. The copy gets `attributes`
     /// if given, or else those of the source, so copying a file onto itself replaces its
     /// attributes.
@@ -233,6 +239,10 @@ impl<S: UnderStorage + ?Sized> UnderStorage for Arc<S> {
 
     async fn delete(&self, key: &Key) -> Result<()> {
         (**self).delete(key).await
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        (**self).delete_version(key, version).await
     }
 
     async fn copy(

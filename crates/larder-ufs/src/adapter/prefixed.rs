@@ -174,7 +174,7 @@ impl PrefixedStore {
     }
 
     /// Deletes a file, conditional on `version` if one is given.
-    pub(crate) async fn delete_version(&self, key: &Key, version: Option<&Version>) -> Result<()> {
+    async fn delete_if(&self, key: &Key, version: Option<&Version>) -> Result<()> {
         let Ok(name) = self.full_name(key, ErrorKind::NotFound) else { return Ok(()) };
         let Err(error) = self.adapter.delete(&name, version).await else { return Ok(()) };
         let is_gone = match error.kind() {
@@ -268,7 +268,11 @@ impl UnderStorage for PrefixedStore {
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
-        self.delete_version(key, None).await
+        self.delete_if(key, None).await
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        self.delete_if(key, Some(version)).await
     }
 
     async fn copy(

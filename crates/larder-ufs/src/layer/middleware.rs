@@ -8,7 +8,7 @@
 use std::fmt::Debug;
 
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, FileStatus, Key, RangeSpec, Result};
+use larder_core::{Attributes, FileStatus, Key, RangeSpec, Result, Version};
 
 use crate::{
     Condition, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
@@ -28,7 +28,7 @@ pub enum Operation {
     List,
     /// [`UnderStorage::write`]
     Write,
-    /// [`UnderStorage::delete`]
+    /// [`UnderStorage::delete`] and [`UnderStorage::delete_version`]
     Delete,
     /// [`UnderStorage::copy`]
     Copy,
@@ -127,6 +127,11 @@ impl<L: Layer> UnderStorage for L {
 
     async fn delete(&self, key: &Key) -> Result<()> {
         self.repeatable(Operation::Delete, key.name(), || self.inner().delete(key)).await
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        let delete = || self.inner().delete_version(key, version);
+        self.repeatable(Operation::Delete, key.name(), delete).await
     }
 
     async fn copy(

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
-    Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result, fence,
+    Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result, Version, fence,
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
@@ -150,6 +150,10 @@ impl UnderStorage for LocalStore {
     async fn delete(&self, key: &Key) -> Result<()> {
         let key = key.clone();
         self.run_blocking(move |root| write::delete(root, &key)).await
+    }
+
+    async fn delete_version(&self, key: &Key, _version: &Version) -> Result<()> {
+        self.delete(key).await
     }
 
     async fn copy(

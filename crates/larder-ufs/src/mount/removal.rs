@@ -6,7 +6,7 @@
 
 use larder_core::{Error, ErrorKind, Key, RemovalCondition, Result, Validator};
 
-use super::store::{Layers, MountedStore};
+use super::store::MountedStore;
 use crate::{
     priority::{Priority, Urgency},
     s3::PreconditionKind,
@@ -23,8 +23,7 @@ impl MountedStore {
         only_if: &RemovalCondition,
         urgency: Urgency,
     ) -> Result<()> {
-        let priority = &Priority::new(urgency);
-        let store = self.with_priority(priority);
+        let store = self.with_priority(&Priority::new(urgency));
         let (version, _lock) = match only_if {
             RemovalCondition::None => return store.delete(key).await,
             RemovalCondition::JustSeen(version) => (version, None),
@@ -41,15 +40,9 @@ impl MountedStore {
                 }
             }
         };
-        match (&self.layers, &self.s3, &self.remote) {
-            (Layers::Budgeted { share, .. }, Some(s3), _) if version.is_known() => {
-                share.with_retries(priority, key.name(), || s3.remove_version(key, version)).await
-            }
-            (Layers::Budgeted { share, .. }, _, Some((remote, meter))) if version.is_known() => {
-                let removal = || meter.count("delete", remote.delete_version(key, Some(version)));
-                share.with_retries(priority, key.name(), removal).await
-            }
-            _ => store.delete(key).await,
+        match version.is_known() {
+            true => store.delete_version(key, version).await,
+            false => store.delete(key).await,
         }
     }
 

@@ -87,19 +87,19 @@ impl S3Store {
 
     /// Deletes an object if it has `version`. Fails with `Stale` if the store finds a different
     /// version.
-    pub(crate) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
+    pub(super) async fn remove_version(&self, key: &Key, version: &Version) -> Result<()> {
         if !self.capabilities.is_missing(MissingCapability::RemovalConditions)
             && !key.name().ends_with('/')
         {
             let condition = HeaderMap::from_iter([(IF_MATCH, value(&version.to_etag())?)]);
-            match self.meter.count("delete", self.remove(key, condition)).await {
+            match self.remove(key, condition).await {
                 Err(error) if rejects_header(&error, &IF_MATCH) => {
                     self.capabilities.mark_missing(MissingCapability::RemovalConditions);
                 }
                 removed => return removed,
             }
         }
-        self.meter.count("delete", self.remove(key, HeaderMap::new())).await
+        self.remove(key, HeaderMap::new()).await
     }
 
     /// Returns whether the object currently has this version.

@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock, atomic::AtomicBool};
 
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, Clock, FileStatus, Key, MemoryBudget, RangeSpec, Result};
+use larder_core::{Attributes, Clock, FileStatus, Key, MemoryBudget, RangeSpec, Result, Version};
 
 use crate::{
     Condition, Content, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
@@ -172,6 +172,10 @@ impl UnderStorage for S3Store {
     async fn delete(&self, key: &Key) -> Result<()> {
         Box::pin(self.remove_empty_directories(key)).await?;
         self.remove(key, http::HeaderMap::new()).await
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        self.remove_version(key, version).await
     }
 
     async fn copy(
