@@ -66,13 +66,18 @@ struct Additions {
     refusal: Option<WriteRefusal>,
     is_late: bool,
     is_displaced: bool,
+    /// Whether the draft was truncated, but not to zero, so that it is still an edit.
+    is_shortened: bool,
 }
 
 impl JournalField for Additions {
     fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
             (self.refusal, self.is_late).encode(out);
-            out.extend(self.is_displaced.then_some(1));
+            if self.is_displaced || self.is_shortened {
+                self.is_displaced.encode(out);
+            }
+            out.extend(self.is_shortened.then_some(1));
         }
     }
 
@@ -81,7 +86,8 @@ impl JournalField for Additions {
             return Some(Self::default());
         }
         let (refusal, is_late) = JournalField::decode(input)?;
-        Some(Self { refusal, is_late, is_displaced: bool::decode(input).unwrap_or(false) })
+        let mut flag = || bool::decode(input).unwrap_or(false);
+        Some(Self { refusal, is_late, is_displaced: flag(), is_shortened: flag() })
     }
 }
 
@@ -180,7 +186,8 @@ impl Drafts {
             PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced }.into();
         (state.refusal, state.is_late) = (it.additions.refusal, it.additions.is_late);
         // If in doubt, an upload is an edit: it then fails rather than replace another's version.
-        state.is_overwrite = state.stored.is_none() || state.is_truncated();
+        state.is_overwrite =
+            state.stored.is_none() || (state.is_truncated() && !it.additions.is_shortened);
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
@@ -259,7 +266,12 @@ impl Draft {
             is_reserved: false,
             is_stored_uncertain: state.is_stored_uncertain,
             is_being_created,
-            additions: Additions { refusal: state.refusal, is_late: state.is_late, is_displaced },
+            additions: Additions {
+                refusal: state.refusal,
+                is_late: state.is_late,
+                is_displaced,
+                is_shortened: state.is_truncated() && !state.is_overwrite,
+            },
         }
     }
 }

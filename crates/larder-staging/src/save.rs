@@ -194,6 +194,8 @@ impl Draft {
         let Uploaded { status, covers: snapshot } = uploaded;
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
         (state.stored, state.progress) = (Some(status), UploadProgress::since(snapshot.at));
+        // The writer that emptied the file may be gone, and the others only edit it.
+        state.is_overwrite &= state.writers <= 1 && !state.is_late;
         (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
         state.is_stored_uncertain = false;
         let is_saved = state.is_saved();
