@@ -16,7 +16,7 @@ use std::{
     time::SystemTime,
 };
 
-use larder_client::{FileHandle, Grant};
+use larder_client::{FileHandle, Grant, LinkRequest};
 use larder_core::{Attributes, Error, FileStatus, Path, PosixMetadata, Result, Version};
 use tokio::sync::{Notify, Semaphore};
 
@@ -196,7 +196,9 @@ impl Draft {
         stat: StatFields,
     ) -> Self {
         let path = file.handle.path().clone();
-        let attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+        // Otherwise the next save of a link's source would undo this draft's changes.
+        LinkRequest::remove_id(&mut attributes);
         let source = DataSource::Stored(Arc::new(file));
         let mut draft = Self::new(staging, path, source, stat, attributes);
         draft.number = number;

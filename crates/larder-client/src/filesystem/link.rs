@@ -249,6 +249,12 @@ impl Filesystem {
 }
 
 impl LinkRequest {
+    /// Removes a link's id from `attributes`. A file that is stored without it is no longer
+    /// replaced by [`Filesystem::update_link`].
+    pub fn remove_id(attributes: &mut Attributes) {
+        attributes.user.retain(|(name, _)| !name.eq_ignore_ascii_case(ID));
+    }
+
     fn target(&self) -> Path {
         Path::new(self.from.mount.clone(), self.to.clone())
     }
@@ -259,7 +265,7 @@ impl LinkRequest {
 }
 
 fn with_id(mut attributes: Attributes, id: u64) -> Attributes {
-    attributes.user.retain(|(name, _)| !name.eq_ignore_ascii_case(ID));
+    LinkRequest::remove_id(&mut attributes);
     attributes.user.push((ID.to_owned(), format!("{id:016x}")));
     attributes
 }
