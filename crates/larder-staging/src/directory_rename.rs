@@ -273,7 +273,10 @@ impl Staging {
     }
 
     /// Returns whether two versions have the same bytes.
-    async fn are_equal(
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn are_equal(
         &self,
         caller: &Grant,
         (path, status): (&Path, &FileStatus),

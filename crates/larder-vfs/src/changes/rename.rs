@@ -43,8 +43,8 @@ impl Vfs {
         self.serve(request, rename).await
     }
 
-    /// Moves a file or directory. With `only_if`, the new name must not exist. The kernel has
-    /// only checked its own cache for that name, so this function checks the store.
+    /// Moves a file or directory. With `only_if`, the new name must not exist, or have the copy
+    /// that it names. The kernel has only checked its own cache, so this function checks the store.
     pub(super) async fn move_entry(
         self: &Arc<Self>,
         old: &EntryName,
@@ -130,7 +130,7 @@ impl Vfs {
     }
 
     /// Keeps out the moves that would remove a file's copy. A directory takes its lock later.
-    async fn lock_file_move(
+    pub(super) async fn lock_file_move(
         &self,
         inode: &Inode,
         from: &Path,

@@ -128,8 +128,10 @@ impl Vfs {
                 self.on_renamed(number, &from, &to);
                 return Ok(());
             }
-            if only_if.is_some() && self.has_copy(&inode, new).await {
-                only_if = None;
+            if only_if.is_some()
+                && let Some(copy) = self.find_copy(&inode, new).await?
+            {
+                only_if = Some(Precondition::Matches(copy));
             }
         } else if self.is_repeat() && self.is_gone(old).await? && !self.is_gone(new).await? {
             // The kernel had no inode of the version that was renamed, so there is none to rebind.
@@ -154,6 +156,15 @@ impl Vfs {
         if is_rebound {
             // Only the removal of the original follows the rebinding.
             let moved = self.requests.moved(current_request());
+            // The lock has ended with the previous process, so the copy may have been moved back.
+            // If it has the original's version, the removal's condition would not notice.
+            let _lock = self.lock_file_move(inode, &from, &to).await?;
+            if let Some(copy) =
+                stored_status(inode).filter(|it| Some(&it.version) == moved.as_ref())
+                && self.namespace.is_superseded(&to, &copy, true).await?
+            {
+                return Ok(true);
+            }
             return self.remove_moved(&from, moved, None).await.map(|()| true);
         }
         if self.namespace.is_object_store(&from) || !self.is_gone(old).await? {
@@ -191,23 +202,29 @@ impl Vfs {
         }
     }
 
-    /// Returns whether the file at `name` looks like a copy of `original`.
-    async fn has_copy(self: &Arc<Self>, original: &Inode, name: &EntryName) -> bool {
+    /// Returns the version of the file at `name`, if it has the time and the bytes of `original`.
+    async fn find_copy(
+        self: &Arc<Self>,
+        original: &Inode,
+        name: &EntryName,
+    ) -> Result<Option<Version>> {
         let found = self.lookup_writable(name).await.map(|entry| entry.inode);
-        let Ok(Inode::File(_, copy)) = found else { return false };
+        let (Ok(Inode::File(to, copy)), Some(from), Some(source)) =
+            (found, original.file_path(), stored_status(original))
+        else {
+            return Ok(None);
+        };
         let modified = |status: &FileStatus| {
             PosixMetadata::from_attributes(status.attributes.as_deref()?).modified
         };
-        let matches = |status: &FileStatus, batched| {
-            status.length == copy.length && [modified(status), batched].contains(&modified(&copy))
+        let batched = match original {
+            Inode::Draft(draft) => Some(draft.stat().modified),
+            _ => modified(&source),
         };
-        match original {
-            Inode::File(_, status) => matches(status, modified(status)),
-            Inode::Draft(draft) => draft
-                .copy_source()
-                .is_some_and(|(status, _)| matches(&status, Some(draft.stat().modified))),
-            Inode::Root | Inode::Directory(_) => false,
-        }
+        let (staging, grant) = (&self.drafts_of(&to)?.staging, &current_grant());
+        let is_copy = [modified(&source), batched].contains(&modified(&copy))
+            && staging.are_equal(grant, (&from, &source), (&to, &copy)).await?;
+        Ok(is_copy.then_some(copy.version))
     }
 
     /// Completes or rolls back the directory renames that the previous process left. On an adopted
@@ -230,5 +247,14 @@ impl Vfs {
         self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner).clear();
         recovery.finish_renames(drafts).await;
         let _ = self.renames_recovered.set(());
+    }
+}
+
+/// Returns the version that the store has of a file.
+fn stored_status(inode: &Inode) -> Option<FileStatus> {
+    match inode {
+        Inode::File(_, status) => Some(status.clone()),
+        Inode::Draft(draft) => draft.copy_source().map(|(status, _)| status),
+        Inode::Root | Inode::Directory(_) => None,
     }
 }
