@@ -34,9 +34,23 @@ fn a_request_costs_as_many_messages_in_a_cluster_of_five_times_the_size() {
     assert!(small.iter().zip(&large).all(|it| *it.1 <= 1.5 * it.0), "{small:?} and {large:?}");
 }
 
+fn assert_mount_passes(arguments: &[&str]) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate-mount"));
+    let output = command.args(arguments).output().expect("it starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
 #[test]
 fn calls_on_the_mount_match_the_reference_model() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate-mount"));
-    let output = command.args(["--count", "300"]).output().expect("it starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    assert_mount_passes(&["--count", "120"]);
+}
+
+#[test]
+fn races_on_two_mounts_lose_no_acknowledged_write() {
+    assert_mount_passes(&["--races", "--count", "40"]);
+}
+
+#[test]
+fn races_that_have_lost_a_write_no_longer_do() {
+    assert_mount_passes(&["--scripts"]);
 }

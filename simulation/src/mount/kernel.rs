@@ -2,7 +2,7 @@
 //! Turns system calls into requests as Linux does: it walks paths, counts lookups, keeps pages,
 //! checks what it can without the file system, and repeats a call once after `ESTALE`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use larder_core::{Error, ErrorKind, Result};
 use larder_vfs::{
@@ -24,7 +24,7 @@ const OTHER: u32 = WRITER + 1;
 const ENTRIES_PER_REPLY: usize = 3;
 
 pub(crate) struct Kernel {
-    pub(crate) server: Server,
+    server: Rc<Server>,
     inodes: BTreeMap<u64, CachedInode>,
     /// The inode and the handle of each descriptor.
     pub(crate) descriptors: [Option<(u64, Opened)>; DESCRIPTORS],
@@ -40,7 +40,7 @@ struct CachedInode {
 }
 
 impl Kernel {
-    pub(crate) fn new(server: Server) -> Self {
+    pub(crate) fn new(server: Rc<Server>) -> Self {
         Self {
             server,
             inodes: BTreeMap::new(),
@@ -49,15 +49,26 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn call(&mut self, call: Call) -> Result<Output> {
+    pub(crate) async fn call(&mut self, call: Call) -> Result<Output> {
         let has_path = !matches!(
             call,
             Call::Close(_) | Call::Write(..) | Call::Resize(..) | Call::Sync(_) | Call::Read(_)
         );
-        match self.attempt(call) {
-            Err(error) if has_path && error.kind() == ErrorKind::Stale => self.attempt(call),
+        match Box::pin(self.attempt(call)).await {
+            Err(error) if has_path && error.kind() == ErrorKind::Stale => {
+                Box::pin(self.attempt(call)).await
+            }
             result => result,
         }
+    }
+
+    /// If the mount has ended, forgets everything and uses the next one. Returns whether it has.
+    pub(crate) fn remount_if_lost(&mut self) -> bool {
+        let is_lost = self.server.has_lost_mount.take();
+        if is_lost {
+            *self = Self::new(Rc::clone(&self.server));
+        }
+        is_lost
     }
 
     /// Drops all pages, and the inodes that are not open.
@@ -69,100 +80,119 @@ impl Kernel {
         self.inodes.values_mut().for_each(|inode| inode.pages = None);
     }
 
-    pub(crate) fn find(&mut self, path: &str) -> Result<Stat> {
-        let name = self.name(path)?;
-        self.entry(async |vfs, request| vfs.lookup(request, &name).await)
+    pub(crate) async fn find(&mut self, path: &str) -> Result<Stat> {
+        let name = self.name(path).await?;
+        self.entry(async |vfs, request| vfs.lookup(request, &name).await).await
     }
 
-    pub(crate) fn stat(&mut self, inode: u64) -> Result<Stat> {
-        self.server.request(WRITER, async |vfs, request| vfs.stat(request, inode, true).await)
+    pub(crate) async fn stat(&mut self, inode: u64) -> Result<Stat> {
+        self.server.request(WRITER, async |vfs, request| vfs.stat(request, inode, true).await).await
     }
 
-    fn attempt(&mut self, call: Call) -> Result<Output> {
+    async fn attempt(&mut self, call: Call) -> Result<Output> {
         let descriptors = self.descriptors;
         let open = |fd: Fd| descriptors[fd].expect("only allowed calls are made");
         match call {
-            Call::Open(fd, path, flags) => self.descriptors[fd] = Some(self.open(path, flags)?),
+            Call::Open(fd, path, flags) => {
+                self.descriptors[fd] = Some(self.open(path, flags).await?)
+            }
             Call::Close(fd) => {
                 self.descriptors[fd] = None;
-                self.close(open(fd).1)?;
+                self.close(open(fd).1).await?;
             }
-            Call::Write(fd, offset, content) => self.write(open(fd), offset, &content.bytes())?,
-            Call::Resize(fd, length) => self.resize(open(fd).0, length)?,
-            Call::Sync(fd) => self
-                .server
-                .request(WRITER, async |vfs, request| vfs.sync(request, open(fd).1.handle).await)?,
-            Call::Read(fd) => return self.read(open(fd)),
-            Call::Cat(path) => return self.cat(path),
-            Call::Stat(path) => return self.find(path).map(|stat| shown(&stat)),
-            Call::List(path) => return self.list(path),
+            Call::Write(fd, offset, content) => {
+                self.write(open(fd), offset, &content.bytes()).await?
+            }
+            Call::Resize(fd, length) => self.resize(open(fd).0, length).await?,
+            Call::Sync(fd) => {
+                self.server
+                    .request(WRITER, async |vfs, request| {
+                        vfs.sync(request, open(fd).1.handle).await
+                    })
+                    .await?
+            }
+            Call::Read(fd) => return self.read(open(fd)).await,
+            Call::Cat(path) => return self.cat(path).await,
+            Call::Stat(path) => return self.find(path).await.map(|stat| shown(&stat)),
+            Call::List(path) => return self.list(path).await,
             Call::Truncate(path, length) => {
-                let file = self.find(path).and_then(regular)?;
-                self.resize(file.inode, length)?;
+                let file = self.find(path).await.and_then(regular)?;
+                self.resize(file.inode, length).await?;
             }
             Call::Chmod(path, mode) => {
-                let inode = self.find(path)?.inode;
-                self.set(
-                    inode,
-                    AttributeChanges { permissions: Some(mode), ..Default::default() },
-                )?;
+                let inode = self.find(path).await?.inode;
+                self.set(inode, AttributeChanges { permissions: Some(mode), ..Default::default() })
+                    .await?;
             }
-            Call::Unlink(path) => self.remove(path, false)?,
-            Call::RemoveDirectory(path) => self.remove(path, true)?,
+            Call::Unlink(path) => self.remove(path, false).await?,
+            Call::RemoveDirectory(path) => self.remove(path, true).await?,
             Call::MakeDirectory(path) => {
-                let name = self.unused(path)?;
-                self.entry(async |vfs, request| vfs.make_directory(request, &name, 0o755).await)?;
+                let name = self.unused(path).await?;
+                self.entry(async |vfs, request| vfs.make_directory(request, &name, 0o755).await)
+                    .await?;
             }
             Call::Rename { from, to, replaces, is_by_writer } => {
-                self.rename((from, to), replaces, if is_by_writer { WRITER } else { OTHER })?;
+                self.rename((from, to), replaces, if is_by_writer { WRITER } else { OTHER })
+                    .await?;
             }
             Call::Symlink(path) => {
-                let (name, target) = (self.unused(path)?, String::from_utf8_lossy(TARGET));
+                let (name, target) = (self.unused(path).await?, String::from_utf8_lossy(TARGET));
                 self.entry(async |vfs, request| {
                     vfs.symlink(request, &name, (*target).into()).await
-                })?;
+                })
+                .await?;
             }
             Call::Link(from, to) => {
-                let (source, name) = (self.find(from).and_then(regular)?, self.unused(to)?);
-                self.entry(async |vfs, request| vfs.link(request, source.inode, &name).await)?;
+                let (source, name) =
+                    (self.find(from).await.and_then(regular)?, self.unused(to).await?);
+                self.entry(async |vfs, request| vfs.link(request, source.inode, &name).await)
+                    .await?;
             }
         }
         Ok(Output::Done)
     }
 
     /// Makes a request that returns an entry.
-    fn entry(&mut self, call: impl AsyncFn(&Arc<Vfs>, Request) -> Result<Entry>) -> Result<Stat> {
-        let stat = self.server.request(WRITER, call)?.stat;
+    async fn entry(
+        &mut self,
+        call: impl AsyncFn(&Arc<Vfs>, Request) -> Result<Entry>,
+    ) -> Result<Stat> {
+        let stat = self.server.request(WRITER, call).await?.stat;
         self.inodes.entry(stat.inode).or_default().lookups += 1;
         Ok(stat)
     }
 
     /// Walks to the directory of `path`.
-    fn name(&mut self, path: &str) -> Result<EntryName> {
+    async fn name(&mut self, path: &str) -> Result<EntryName> {
         if path.is_empty() {
             return Ok(EntryName { parent: ROOT, name: MOUNT.into() });
         }
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-        Ok(EntryName { parent: self.find(parent).and_then(directory)?.inode, name: name.into() })
+        Ok(EntryName {
+            parent: Box::pin(self.find(parent)).await.and_then(directory)?.inode,
+            name: name.into(),
+        })
     }
 
-    fn find_optional(&mut self, name: &EntryName) -> Result<Option<Stat>> {
-        match self.entry(async |vfs, request| vfs.lookup(request, name).await) {
+    async fn find_optional(&mut self, name: &EntryName) -> Result<Option<Stat>> {
+        match self.entry(async |vfs, request| vfs.lookup(request, name).await).await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             found => found.map(Some),
         }
     }
 
-    fn unused(&mut self, path: &str) -> Result<EntryName> {
-        let name = self.name(path)?;
-        self.find_optional(&name)?.map_or(Ok(name), |_| Err(refusal(ErrorKind::AlreadyExists)))
+    async fn unused(&mut self, path: &str) -> Result<EntryName> {
+        let name = self.name(path).await?;
+        self.find_optional(&name)
+            .await?
+            .map_or(Ok(name), |_| Err(refusal(ErrorKind::AlreadyExists)))
     }
 
-    fn open(&mut self, path: &str, flags: OFlags) -> Result<(u64, Opened)> {
-        let name = self.name(path)?;
+    async fn open(&mut self, path: &str, flags: OFlags) -> Result<(u64, Opened)> {
+        let name = self.name(path).await?;
         let found = match self.earlier_lookup.take() {
             Some(stat) => Some(stat),
-            None => self.find_optional(&name)?,
+            None => self.find_optional(&name).await?,
         };
         let (inode, opened) = match found {
             Some(_) if flags.contains(OFlags::EXCL) => {
@@ -172,15 +202,15 @@ impl Kernel {
                 let inode = regular(stat)?.inode;
                 (
                     inode,
-                    self.server.request(WRITER, async |vfs, request| {
-                        vfs.open(request, inode, flags).await
-                    })?,
+                    self.server
+                        .request(WRITER, async |vfs, request| vfs.open(request, inode, flags).await)
+                        .await?,
                 )
             }
             None if flags.contains(OFlags::CREATE) => {
                 let create =
                     async |vfs: &Arc<Vfs>, request| vfs.create(request, &name, MODE, flags).await;
-                let (entry, opened) = self.server.request(WRITER, create)?;
+                let (entry, opened) = self.server.request(WRITER, create).await?;
                 self.inodes.entry(entry.stat.inode).or_default().lookups += 1;
                 (entry.stat.inode, opened)
             }
@@ -188,44 +218,55 @@ impl Kernel {
         };
         self.pages(inode).take_if(|_| !opened.keeps_cache);
         if found.is_some() && flags.contains(OFlags::TRUNC) {
-            self.resize(inode, 0).inspect_err(|_| self.release(opened))?;
+            let resized = self.resize(inode, 0).await;
+            if resized.is_err() {
+                self.release(opened).await;
+            }
+            resized?;
         }
         Ok((inode, opened))
     }
 
-    fn close(&mut self, opened: Opened) -> Result<()> {
+    async fn close(&mut self, opened: Opened) -> Result<()> {
         let flush = async |vfs: &Arc<Vfs>, request| vfs.flush(request, opened.handle).await;
-        let flushed = if opened.needs_flush { self.server.request(WRITER, flush) } else { Ok(()) };
-        self.release(opened);
+        let flushed =
+            if opened.needs_flush { self.server.request(WRITER, flush).await } else { Ok(()) };
+        self.release(opened).await;
         flushed
     }
 
-    fn release(&mut self, opened: Opened) {
-        _ = self.server.request(0, async |vfs, _| {
-            vfs.release(opened.handle);
-            Ok(())
-        });
+    async fn release(&mut self, opened: Opened) {
+        _ = self
+            .server
+            .request(0, async |vfs, _| {
+                vfs.release(opened.handle);
+                Ok(())
+            })
+            .await;
     }
 
     fn pages(&mut self, inode: u64) -> &mut Option<Vec<u8>> {
         &mut self.inodes.get_mut(&inode).expect("the inode was looked up").pages
     }
 
-    fn write(
+    async fn write(
         &mut self,
         (inode, opened): (u64, Opened),
         offset: Option<usize>,
         bytes: &[u8],
     ) -> Result<()> {
-        let start = offset.map_or_else(|| self.stat(inode).map(|it| it.length as usize), Ok)?;
+        let start = match offset {
+            Some(offset) => offset,
+            None => self.stat(inode).await?.length as usize,
+        };
         let args = WriteArgs { handle: opened.handle, offset: start as u64, is_writeback: false };
         let pages = self.pages(inode).take();
-        self.server.request(WRITER, async |vfs, request| {
-            match vfs.try_write(request, args, bytes)? {
+        self.server
+            .request(WRITER, async |vfs, request| match vfs.try_write(request, args, bytes)? {
                 Some(()) => Ok(()),
                 None => vfs.write(request, args, bytes.into()).await,
-            }
-        })?;
+            })
+            .await?;
         *self.pages(inode) = pages.map(|mut pages| {
             pages.resize(pages.len().max(start + bytes.len()), 0);
             pages[start..][..bytes.len()].copy_from_slice(bytes);
@@ -234,67 +275,78 @@ impl Kernel {
         Ok(())
     }
 
-    fn resize(&mut self, inode: u64, length: usize) -> Result<()> {
+    async fn resize(&mut self, inode: u64, length: usize) -> Result<()> {
         *self.pages(inode) = None;
         self.set(inode, AttributeChanges { length: Some(length as u64), ..Default::default() })
+            .await
     }
 
-    fn set(&mut self, inode: u64, changes: AttributeChanges) -> Result<()> {
+    async fn set(&mut self, inode: u64, changes: AttributeChanges) -> Result<()> {
         let set = async |vfs: &Arc<Vfs>, request| vfs.set_attributes(request, inode, changes).await;
-        self.server.request(WRITER, set).map(drop)
+        self.server.request(WRITER, set).await.map(drop)
     }
 
     /// Reads from the file system, and checks that the page cache would have given the same.
-    fn read(&mut self, (inode, opened): (u64, Opened)) -> Result<Output> {
-        let length = self.stat(inode)?.length as usize;
+    async fn read(&mut self, (inode, opened): (u64, Opened)) -> Result<Output> {
+        let length = self.stat(inode).await?.length as usize;
         let args = ReadArgs { handle: opened.handle, offset: 0, length, is_buffered: false };
-        let data = self.server.request(WRITER, async |vfs, request| {
-            let mut data = vec![0; length];
-            let count = match vfs.read(request, args)? {
-                ReadSource::Memory(bytes) => return Ok(bytes.to_vec()),
-                ReadSource::Staged(staged) => staged.read(&mut data, 0)?,
-                ReadSource::Stored(read) => read.read(&mut data).await?.unwrap_or(0),
-            };
-            data.truncate(count);
-            Ok(data)
-        })?;
+        let data = self
+            .server
+            .request(WRITER, async |vfs, request| {
+                let mut data = vec![0; length];
+                let count = match vfs.read(request, args)? {
+                    ReadSource::Memory(bytes) => return Ok(bytes.to_vec()),
+                    ReadSource::Staged(staged) => staged.read(&mut data, 0)?,
+                    ReadSource::Stored(read) => read.read(&mut data).await?.unwrap_or(0),
+                };
+                data.truncate(count);
+                Ok(data)
+            })
+            .await?;
         match self.pages(inode).replace(data.clone()) {
             Some(pages) if pages != data => Err(Error::corrupt("the page cache has other data")),
             _ => Ok(Output::Data(data)),
         }
     }
 
-    fn cat(&mut self, path: &str) -> Result<Output> {
-        let stat = self.find(path)?;
+    async fn cat(&mut self, path: &str) -> Result<Output> {
+        let stat = self.find(path).await?;
         if stat.kind == InodeKind::Symlink {
             return self
                 .server
                 .request(WRITER, async |vfs, request| vfs.read_link(request, stat.inode).await)
+                .await
                 .map(Output::Data);
         }
         self.earlier_lookup = Some(stat);
-        let open = self.open(path, OFlags::RDONLY).inspect_err(|_| self.earlier_lookup = None)?;
-        let read = self.read(open);
-        self.close(open.1).and(read)
+        let open =
+            self.open(path, OFlags::RDONLY).await.inspect_err(|_| self.earlier_lookup = None)?;
+        let read = self.read(open).await;
+        self.close(open.1).await.and(read)
     }
 
-    fn list(&mut self, path: &str) -> Result<Output> {
-        let inode = self.find(path).and_then(directory)?.inode;
-        let handle =
-            self.server.request(WRITER, async |vfs, request| vfs.open_directory(request, inode))?;
+    async fn list(&mut self, path: &str) -> Result<Output> {
+        let inode = self.find(path).await.and_then(directory)?.inode;
+        let handle = self
+            .server
+            .request(WRITER, async |vfs, request| vfs.open_directory(request, inode))
+            .await?;
         let (mut names, mut position) = (Vec::new(), 0);
         let listed = loop {
-            let reply = self.server.request(WRITER, async |vfs, request| {
-                let mut entries = Vec::new();
-                vfs.read_directory(request, (inode, handle), position).await?.fill_with_lookups(
-                    |name, next, entry| {
-                        let is_full = entries.len() == ENTRIES_PER_REPLY;
-                        entries.extend((!is_full).then(|| (name.to_owned(), next, entry.stat)));
-                        is_full
-                    },
-                );
-                Ok(entries)
-            });
+            let reply = self
+                .server
+                .request(WRITER, async |vfs, request| {
+                    let mut entries = Vec::new();
+                    vfs.read_directory(request, (inode, handle), position)
+                        .await?
+                        .fill_with_lookups(|name, next, entry| {
+                            let is_full = entries.len() == ENTRIES_PER_REPLY;
+                            entries.extend((!is_full).then(|| (name.to_owned(), next, entry.stat)));
+                            is_full
+                        });
+                    Ok(entries)
+                })
+                .await;
             let Some((_, next, _)) = reply.as_ref().ok().and_then(|it| it.last()) else {
                 break reply;
             };
@@ -309,19 +361,26 @@ impl Kernel {
         listed.map(|_| Output::Names(names))
     }
 
-    fn remove(&mut self, path: &str, is_directory: bool) -> Result<()> {
-        let (name, stat) = (self.name(path)?, self.find(path)?);
+    async fn remove(&mut self, path: &str, is_directory: bool) -> Result<()> {
+        let (name, stat) = (self.name(path).await?, self.find(path).await?);
         check_same_kind(is_directory, &stat)?;
-        self.server.request(WRITER, async |vfs, request| match is_directory {
-            true => vfs.remove_directory(request, &name).await,
-            false => vfs.unlink(request, &name).await,
-        })
+        self.server
+            .request(WRITER, async |vfs, request| match is_directory {
+                true => vfs.remove_directory(request, &name).await,
+                false => vfs.unlink(request, &name).await,
+            })
+            .await
     }
 
-    fn rename(&mut self, (from, to): (&str, &str), replaces: bool, thread: u32) -> Result<()> {
-        let (old, new) = (self.name(from)?, self.name(to)?);
-        let source = self.find_optional(&old)?.ok_or(refusal(ErrorKind::NotFound))?;
-        match self.find_optional(&new)? {
+    async fn rename(
+        &mut self,
+        (from, to): (&str, &str),
+        replaces: bool,
+        thread: u32,
+    ) -> Result<()> {
+        let (old, new) = (self.name(from).await?, self.name(to).await?);
+        let source = self.find_optional(&old).await?.ok_or(refusal(ErrorKind::NotFound))?;
+        match self.find_optional(&new).await? {
             Some(_) if !replaces => return Err(refusal(ErrorKind::AlreadyExists)),
             Some(target) if target.inode == source.inode => return Ok(()),
             _ if is_below(to, from) => return Err(refusal(ErrorKind::Invalid)),
@@ -331,6 +390,7 @@ impl Kernel {
         }
         self.server
             .request(thread, async |vfs, request| vfs.rename(request, (&old, &new), replaces).await)
+            .await
     }
 }
 

@@ -5,19 +5,34 @@
 //! file system, client and worker, and on an in-memory model, and the results are compared. Store
 //! failures, a full disk, other writers and crashes are mixed in. A sequence that fails is shrunk.
 //!
+//! In a *race*, programs on two nodes and other writers run at once, between each other's store
+//! requests. No model can predict those results, so a ledger checks that no write is lost.
+//!
 //! | module | responsibility |
 //! |---|---|
 //! | `step` | the steps of a sequence |
 //! | `run` | performs them, compares the results, and recovers from failures as a program would |
 //! | `model` | the reference file system |
+//! | `race`, `run_race` | the rounds of a race, and their execution |
+//! | `scripts` | races that are written out |
+//! | `ledger` | which writes the store must have |
+//! | `schedule` | the order of concurrent store requests |
 //! | `kernel` | turns system calls into requests, as Linux does |
 //! | `server` | the process that serves them, and its successors |
+//! | `cluster`, `peers` | runs the servers, and connects them |
 //! | `store`, `disk` | a store that fails, and a staging disk that fills up |
 
+mod cluster;
 mod disk;
 mod kernel;
+mod ledger;
 mod model;
+mod peers;
+mod race;
 mod run;
+mod run_race;
+mod schedule;
+mod scripts;
 mod server;
 mod step;
 mod store;
@@ -27,13 +42,25 @@ use std::{panic::catch_unwind, process::ExitCode};
 use clap::Parser;
 use larder_simulation::Seeds;
 
-use crate::step::{Sequence, Step};
+use crate::{
+    race::Race,
+    step::{Sequence, Step},
+};
 
 /// Runs random sequences of file system calls and checks them against a model.
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]
     seeds: Seeds,
+    /// Run races on two nodes instead.
+    #[arg(long)]
+    races: bool,
+    /// Run the races that are written out instead.
+    #[arg(long)]
+    scripts: bool,
+    /// Print a failure as it happened, which is faster than shrinking it.
+    #[arg(long)]
+    no_shrink: bool,
 }
 
 fn main() -> ExitCode {
@@ -41,15 +68,50 @@ fn main() -> ExitCode {
     if let Err(error) = disk::enter_mount_namespace() {
         println!("no mount namespace, so the staging disk never fills up: {error}");
     }
+    if arguments.scripts {
+        let failures = scripts::all().into_iter().filter_map(|(description, race)| {
+            try_race(&race).err().map(|report| println!("{description}\n{report}\n"))
+        });
+        return if failures.count() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+    if arguments.races {
+        return arguments.seeds.run("races", |seed| {
+            let race = Race::draw(seed);
+            try_race(&race).map_err(|report| {
+                let report = if arguments.no_shrink { report } else { shrink_race(race, report) };
+                format!("--races --first {seed} --count 1\n{report}\n")
+            })
+        });
+    }
     arguments.seeds.run("sequences", |seed| {
         let sequence = Sequence::draw(seed);
-        try_run(&sequence)
-            .map_err(|report| format!("--first {seed} --count 1\n{}\n", shrink(sequence, report)))
+        try_run(&sequence).map_err(|report| {
+            let report = if arguments.no_shrink { report } else { shrink(sequence, report) };
+            format!("--first {seed} --count 1\n{report}\n")
+        })
     })
 }
 
 fn try_run(sequence: &Sequence) -> Result<(), String> {
     catch_unwind(|| run::run(sequence)).unwrap_or_else(|_| Err(format!("panic in {sequence:?}")))
+}
+
+fn try_race(race: &Race) -> Result<(), String> {
+    catch_unwind(|| run_race::run(race)).unwrap_or_else(|_| Err(format!("panic in {race:?}")))
+}
+
+/// Simplifies each round for as long as the race still fails, and returns its last report.
+fn shrink_race(mut race: Race, mut report: String) -> String {
+    for at in (0..race.rounds.len()).rev() {
+        let length = race.rounds.len();
+        while race.rounds.len() == length
+            && let Some(failed) =
+                race.simplified(at).into_iter().find_map(|it| try_race(&it).err().zip(Some(it)))
+        {
+            (report, race) = failed;
+        }
+    }
+    report
 }
 
 /// Removes steps and faults for as long as the sequence still fails, and returns its last report.

@@ -7,7 +7,7 @@ use larder_core::ErrorKind;
 use larder_vfs::InodeKind;
 use rustix::fs::OFlags;
 
-use crate::step::{Call, DESCRIPTORS, Fd};
+use crate::step::{Call, DESCRIPTORS, Fd, Name};
 
 /// The target of every symlink.
 pub(crate) const TARGET: &[u8] = b"target";
@@ -42,10 +42,16 @@ pub(crate) struct File {
     /// Whether the upload only replaces what it expects: the file is new or renamed, or a save has
     /// failed.
     pub(crate) is_conditional: bool,
+    /// Whether it was truncated to zero since its last save, so that the next one replaces any file.
+    pub(crate) is_rewrite: bool,
+    /// Whether its present writers have created or emptied it. Otherwise their saves are edits.
+    pub(crate) began_empty: bool,
     /// Whether another writer has replaced or removed it.
     pub(crate) is_superseded: bool,
-    /// Whether another writer has changed its name while it had a writer here.
-    pub(crate) is_overtaken: bool,
+    /// The name that it had then, until that name or its directory changes on the mount.
+    pub(crate) former_name: Option<Name>,
+    /// What another writer has left at its name during a rewrite.
+    pub(crate) rival: Option<Option<Vec<u8>>>,
     /// Whether reads may fail, because no copy could be made for them.
     pub(crate) may_be_stale: bool,
     /// The open file that this one was linked from, and gets the saves of.
@@ -72,6 +78,7 @@ impl Model {
         match call {
             Call::Open(fd, name, _) => self.descriptors[fd].is_none() && is_own(name),
             Call::Close(fd) | Call::Read(fd) => self.descriptors[fd].is_some(),
+            Call::Write(fd, ..) if self.former_name_of(fd).is_some() => true,
             Call::Write(fd, ..) | Call::Resize(fd, _) | Call::Sync(fd) => self.descriptors[fd]
                 .is_some_and(|it| it.is_writable && !self.files[it.file].is_superseded),
             Call::Truncate(name, _) | Call::Chmod(name, _) | Call::Link(name, _) => {
@@ -82,6 +89,9 @@ impl Model {
     }
 
     pub(crate) fn apply(&mut self, call: Call) -> Result<Output, ErrorKind> {
+        for file in &mut self.files {
+            file.former_name.take_if(|name| call.may_change(name));
+        }
         match call {
             Call::Open(fd, name, flags) => self.open(fd, name, flags)?,
             Call::Close(fd) => self.close(fd),
@@ -134,6 +144,11 @@ impl Model {
             self.files.push(File { data, mode, ..File::default() });
             self.names.insert(name.to_owned(), Node::File(self.files.len() - 1));
         }
+    }
+
+    /// Returns the name that a writer's file had before another writer replaced or removed it.
+    pub(crate) fn former_name_of(&self, fd: Fd) -> Option<Name> {
+        self.files[self.descriptors[fd].filter(|it| it.is_writable)?.file].former_name
     }
 
     pub(crate) fn file_at(&self, name: &str) -> Option<usize> {
@@ -189,14 +204,15 @@ impl Model {
                 mode: Some(MODE),
                 is_unsaved: true,
                 is_conditional: true,
+                began_empty: true,
                 ..File::default()
             });
         }
         let file = self.find_file(name)?;
+        self.descriptors[fd] = Some(Descriptor { file, is_writable: flags.contains(OFlags::RDWR) });
         if flags.contains(OFlags::TRUNC) {
             self.resize(file, 0);
         }
-        self.descriptors[fd] = Some(Descriptor { file, is_writable: flags.contains(OFlags::RDWR) });
         Ok(())
     }
 
@@ -204,6 +220,7 @@ impl Model {
         if let Some(Descriptor { file, is_writable: true }) = self.descriptors[fd].take() {
             self.save(file);
             if !self.has_writer(file) {
+                self.files[file].began_empty = false;
                 self.files.iter_mut().for_each(|it| _ = it.follows.take_if(|it| *it == file));
             }
         }
@@ -217,7 +234,9 @@ impl Model {
     fn resize(&mut self, file: usize, length: usize) {
         if self.files[file].data.len() != length {
             self.change(file).resize(length, 0);
+            self.files[file].is_rewrite |= length == 0;
         }
+        self.files[file].began_empty |= length == 0 && self.has_writer(file);
     }
 
     fn save_unless_written(&mut self, file: usize) {
@@ -229,6 +248,7 @@ impl Model {
     fn save(&mut self, file: usize) {
         let saved = &mut self.files[file];
         (saved.is_unsaved, saved.is_conditional) = (false, false);
+        (saved.is_rewrite, saved.rival) = (false, None);
         let (data, mode) = (saved.data.clone(), saved.mode);
         for link in self.files.iter_mut().filter(|it| it.follows == Some(file)) {
             (link.data, link.mode) = (data.clone(), mode);
@@ -284,6 +304,10 @@ impl Model {
         for (path, node) in moved {
             if let Node::File(file) = node {
                 self.files[file].is_conditional |= self.files[file].is_unsaved;
+                // The rename of a file leaves the other writer's version where it is.
+                if let Some(rival) = self.files[file].rival.take_if(|_| !is_directory) {
+                    self.replace(&path, rival, Some(MODE));
+                }
             }
             self.names.insert(format!("{to}{}", &path[from.len()..]), node);
         }

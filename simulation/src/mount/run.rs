@@ -4,80 +4,65 @@
 //! A call may fail only while a fault is injected. The sequence then goes on as a program would: it
 //! gives up a file that it could not write, ignores a failed close, and repeats any other call.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, rc::Rc, time::Duration};
 
-use larder_client::{Grant, write::WriteRequest};
-use larder_core::{Clock, ErrorKind, Freshness, Path, PosixMetadata, UnixMillis};
-use larder_ufs::memory::MemoryStore;
-use larder_vfs::InodeKind;
+use larder_core::{ErrorKind, Freshness, PosixMetadata};
+use larder_vfs::{InodeKind, Stat};
 
 use crate::{
-    disk::Disk,
+    cluster::Cluster,
     kernel::{Kernel, shown},
-    model::{MODE, Model, Node, Output, TARGET, is_below},
-    server::{Server, mount_name},
+    model::{File, MODE, Model, Node, Output, TARGET, is_below},
     step::{Call, Content, DESCRIPTORS, Fault, Name, Sequence, Step},
-    store::{Store, key},
 };
 
-/// Longer than Larder holds back permissions and times.
-const BATCH_TIME: Duration = Duration::from_secs(3);
-/// Longer than it waits between two attempts to upload.
-const RETRY_TIME: Duration = Duration::from_secs(70);
+/// Longer than Larder waits between two attempts to upload.
+pub(crate) const RETRY_TIME: Duration = Duration::from_secs(70);
 
 /// A difference from the model.
-type Checked = Result<(), String>;
+pub(crate) type Checked = Result<(), String>;
 
-struct Run<'a> {
-    sequence: &'a Sequence,
+struct Run {
     model: Model,
+    /// The kernel of the first node.
     kernel: Kernel,
-    store: Arc<Store>,
-    disk: Disk,
+    cluster: Cluster,
 }
 
 /// Runs `sequence`. If it fails, returns its trace.
 pub(crate) fn run(sequence: &Sequence) -> Checked {
-    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let directory = directory.expect("a temporary directory can be created");
-    let (clock, disk) = (Clock::manual(UnixMillis(1_800_000_000_000)), Disk::new(directory.path()));
-    let store = Arc::new(Store::new(MemoryStore::new("lake", clock.clone()), sequence.has_digests));
+    let cluster = Cluster::start(sequence.settings);
     let mut model = Model::default();
     // A directory without a marker.
     model.names.insert("d".into(), Node::Directory);
     for (name, content) in [("a", Content(30, 1)), ("d/a", Content(70_000, 2))] {
-        store.set(name, Some(content.bytes()));
+        cluster.store.set(name, Some(content.bytes()));
         model.replace(name, Some(content.bytes()), Some(MODE));
     }
-    let server = Server::start(
-        Arc::clone(&store),
-        clock,
-        sequence.freshness,
-        (directory.path(), &disk.path),
-    );
-    let mut run = Run { sequence, model, kernel: Kernel::new(server), store, disk };
+    let mut run = Run { model, kernel: Kernel::new(Rc::clone(&cluster.nodes[0])), cluster };
     let checked = sequence.steps.iter().try_for_each(|step| run.step(*step));
-    checked.and_then(|()| run.finish()).map_err(|reason| {
-        let (Sequence { freshness, has_digests, .. }, trace) =
-            (sequence, run.store.lock().trace.join("\n"));
-        format!("{freshness:?}, digests: {has_digests}\n{trace}\n{reason}")
-    })
+    checked.and_then(|()| run.finish()).map_err(|reason| run.cluster.report(&reason))
 }
 
-impl Run<'_> {
+impl Run {
     fn step(&mut self, step: Step) -> Checked {
         if matches!(step, Step::Call(call, _) if !self.model.allows(call)) {
             return Ok(());
         }
-        self.note(format!("{step:?}"));
-        self.kernel.server.clock.advance(Duration::from_millis(1));
+        self.cluster.note(format!("{step:?}"));
+        self.cluster.clock.advance(Duration::from_millis(1));
         match step {
+            Step::Call(call @ Call::Write(fd, ..), _)
+                if let Some(name) = self.model.former_name_of(fd) =>
+            {
+                self.write_superseded(call, self.model.file_of(fd), name)?;
+            }
             Step::Call(call, fault) => self.call_with(call, fault)?,
-            Step::OtherNode(name, content) => self.change_outside(name, content, false),
-            Step::AtStore(name, content) => self.change_outside(name, content, true),
-            Step::Wait(time) => self.kernel.server.wait(time),
+            Step::OtherNode(name, content) => self.change_outside(name, content, false)?,
+            Step::AtStore(name, content) => self.change_outside(name, content, true)?,
+            Step::Wait(time) => self.cluster.wait(time),
             Step::Evict => self.kernel.evict(),
-            Step::Adopt => self.kernel.server.crash(),
+            Step::Adopt => self.cluster.nodes[0].crash(),
             Step::Check => self.check_mount()?,
         }
         self.check_store()
@@ -87,25 +72,24 @@ impl Run<'_> {
         let fault = fault.filter(|fault| self.is_defined(call, *fault));
         match (call, fault) {
             (Call::Open(_, name, _), Some(Fault::Race(content))) => {
-                self.kernel.earlier_lookup = self.kernel.find(name).ok();
-                self.change_outside(name, content, false);
+                self.kernel.earlier_lookup = self.find(name).ok();
+                self.change_outside(name, content, false)?;
             }
-            (_, Some(Fault::FullDisk)) => self.disk.fill(),
+            (_, Some(Fault::FullDisk)) => self.cluster.disk.fill(),
             _ => {}
         }
         let before = self.model.clone();
         let expected = self.model.apply(call);
-        self.store.lock().plan = fault;
-        let actual = self.kernel.call(call);
-        self.disk.free();
-        let mut state = self.store.lock();
+        self.cluster.store.lock().plan = fault;
+        let actual = self.perform(call);
+        self.cluster.disk.free();
+        let mut state = self.cluster.store.lock();
         let has_failed = std::mem::take(&mut state.has_failed) || fault == Some(Fault::FullDisk);
-        let wants_crash = state.wants_crash;
         state.plan = None;
         drop(state);
         self.kernel.earlier_lookup = None;
-        if wants_crash {
-            self.kernel.server.wait(Duration::ZERO);
+        if self.cluster.nodes.iter().any(|node| node.wants_crash()) {
+            self.cluster.wait(Duration::ZERO);
         }
         if has_failed {
             // The copies for readers may be missing.
@@ -117,7 +101,7 @@ impl Run<'_> {
         }
         match actual {
             Err(error) if has_failed && error.kind() == ErrorKind::Unavailable => {
-                self.note(format!("    failed: {error}"));
+                self.cluster.note(format!("    failed: {error}"));
                 self.recover(call, before, &expected)
             }
             actual => self.compare(call, &expected, actual),
@@ -135,20 +119,12 @@ impl Run<'_> {
                 }) && !flags.contains(rustix::fs::OFlags::EXCL)
             }
             (_, Fault::Race(_)) => false,
-            // Without the store, the name may still show the open file. A failed close loses to
-            // the other writer.
-            (_, Fault::Outage(_))
-                if (0..model.files.len())
-                    .any(|it| model.files[it].is_overtaken && model.has_writer(it)) =>
-            {
-                false
-            }
             _ => model.files.iter().all(|it| it.follows.is_none()),
         }
     }
 
     fn call(&mut self, call: Call) -> Checked {
-        let (expected, actual) = (self.model.apply(call), self.kernel.call(call));
+        let (expected, actual) = (self.model.apply(call), self.perform(call));
         self.compare(call, &expected, actual)
     }
 
@@ -189,6 +165,11 @@ impl Run<'_> {
             Call::Close(fd) | Call::Sync(fd) => {
                 let file = &mut self.model.files[before.file_of(fd)];
                 (file.is_unsaved, file.is_conditional) = (true, true);
+                // The upload is late now, and loses to the other writer.
+                if before.files[before.file_of(fd)].rival.is_some() {
+                    file.is_conditional = false;
+                    return self.give_up(before.file_of(fd));
+                }
                 return Ok(());
             }
             Call::Rename { from, to, is_by_writer, .. } if expected.is_ok() && from != to => {
@@ -199,12 +180,12 @@ impl Run<'_> {
                 for (_, node) in before.names.iter().filter(|(name, _)| is_affected(name)) {
                     self.close_all(|file| *node == Node::File(file))?;
                 }
-                self.kernel.server.crash();
-                self.kernel.server.wait(RETRY_TIME);
+                self.cluster.nodes[0].crash();
+                self.cluster.wait(RETRY_TIME);
                 let moved = self.model.file_at(to).map(|file| &mut self.model.files[file]);
                 let has_arrived = moved.is_some_and(|file| {
                     file.mode = None;
-                    self.store.get(to).is_some_and(|it| it.0 == file.data)
+                    self.cluster.store.get(to).is_some_and(|it| it.0 == file.data)
                 });
                 let rest = if has_arrived {
                     Call::Unlink(from)
@@ -215,7 +196,11 @@ impl Run<'_> {
             }
             Call::Unlink(name) => {
                 // If the store has removed it nevertheless, that looks like another writer's work.
-                before.file_at(name).inspect(|it| self.model.files[*it].is_superseded = true);
+                if let Some(file) = before.file_at(name).map(|it| &mut self.model.files[it]) {
+                    file.is_superseded = true;
+                    let is_gone = self.cluster.store.get(name).is_none();
+                    file.former_name = (is_gone && !file.is_unsaved).then_some(name);
+                }
                 Some(ErrorKind::NotFound)
             }
             Call::RemoveDirectory(_) => Some(ErrorKind::NotFound),
@@ -233,7 +218,7 @@ impl Run<'_> {
         expected: &Result<Output, ErrorKind>,
         done_already: Option<ErrorKind>,
     ) -> Checked {
-        match self.kernel.call(call) {
+        match self.perform(call) {
             Err(error) if expected.is_ok() && Some(error.kind()) == done_already => Ok(()),
             actual => self.compare(call, expected, actual),
         }
@@ -244,16 +229,18 @@ impl Run<'_> {
     fn give_up(&mut self, file: usize) -> Checked {
         let name =
             self.model.names.iter().find(|it| *it.1 == Node::File(file)).map(|it| it.0.clone());
-        let stored = name.as_ref().and_then(|name| self.store.get(name));
+        let stored = name.as_ref().and_then(|name| self.cluster.store.get(name));
         for fd in 0..DESCRIPTORS {
             if self.model.descriptors[fd].take_if(|it| it.file == file).is_some() {
-                _ = self.kernel.call(Call::Close(fd));
+                _ = self.perform(Call::Close(fd));
             }
         }
         let Some(name) = name else { return Ok(()) };
-        self.kernel.server.wait(RETRY_TIME);
+        self.cluster.wait(RETRY_TIME);
         let whole = &self.model.files[file];
-        if whole.is_conditional && self.store.get(&name).is_some_and(|it| it.0 == whole.data) {
+        if whole.is_conditional
+            && self.cluster.store.get(&name).is_some_and(|it| it.0 == whole.data)
+        {
             self.model.replace(&name, Some(whole.data.clone()), None);
         } else if stored.as_ref().is_some_and(|(_, status)| status.is_link()) {
             self.model.names.insert(name, Node::Symlink);
@@ -270,57 +257,84 @@ impl Run<'_> {
         open.try_for_each(|fd| self.call(Call::Close(fd)))
     }
 
-    /// Replaces or removes a file behind the mount's back, where the manual defines the outcome.
-    fn change_outside(&mut self, name: Name, content: Option<Content>, is_at_store: bool) {
-        self.kernel.server.wait(BATCH_TIME);
-        let file = self.model.file_at(name).map(|it| (it, &self.model.files[it]));
-        let is_contested = file.is_some_and(|(at, it)| {
-            let is_open = self.model.descriptors.iter().flatten().any(|it| it.file == at);
-            // A later empty file would have the same digest, and so be the same version.
-            (self.sequence.has_digests && is_open && it.data.is_empty() && !it.is_unsaved)
-                || it.is_conditional
-                || it.follows.is_some()
+    /// Replaces or removes a file behind the mount's back. The races cover the files that are
+    /// skipped here: new ones, those whose save has failed, and open links.
+    fn change_outside(
+        &mut self,
+        name: Name,
+        content: Option<Content>,
+        is_at_store: bool,
+    ) -> Checked {
+        let file = self.model.file_at(name);
+        let is_contested = file.is_some_and(|at| {
+            self.model.files[at].is_conditional
+                || self.model.files[at].follows.is_some()
                 || self.model.files.iter().any(|it| it.follows == Some(at))
         });
-        let may_vanish =
-            name.rsplit_once('/').is_some_and(|it| self.store.get(&format!("{}/", it.0)).is_none());
+        let may_vanish = name
+            .rsplit_once('/')
+            .is_some_and(|it| self.cluster.store.get(&format!("{}/", it.0)).is_none());
         let is_file = self.model.check_parent(name).is_ok()
             && self.model.names.get(name) != Some(&Node::Directory);
         if is_contested || !is_file || (content.is_none() && may_vanish) {
-            return self.note("    skipped".into());
+            self.cluster.note("    skipped".into());
+            return Ok(());
         }
         let data = content.map(Content::bytes);
-        let file = file.map(|(at, it)| (at, it.is_unsaved));
-        file.inspect(|(at, _)| self.model.files[*at].is_overtaken = true);
-        // The last close wins.
-        if file.is_none_or(|(_, is_unsaved)| !is_unsaved) {
-            self.model.replace(name, data.clone(), Some(MODE));
-        }
         if is_at_store {
-            self.store.set(name, data);
-            let freshness = if let Freshness::MaxAge(age) = self.sequence.freshness {
-                age
-            } else {
-                Duration::ZERO
+            self.cluster.store.set(name, data.clone());
+            let freshness = match self.cluster.store.settings.freshness {
+                Freshness::MaxAge(age) => age,
+                _ => Duration::ZERO,
             };
-            return self.kernel.server.wait(freshness + Duration::from_millis(1));
+            self.cluster.wait(freshness + Duration::from_millis(1));
+        } else {
+            let other = self.cluster.nodes.last().expect("there is a node");
+            self.cluster.run(other.change_on_client(name, content)).expect("the store works");
         }
-        let (path, grant) = (Path::new(mount_name(), key(name)), Grant::internal());
-        let changed = self.kernel.server.on_client(async |client| {
-            let Some(data) = data else { return client.remove(&grant, path).await };
-            let (length, body) =
-                (data.len() as u64, Box::pin(futures::stream::iter([Ok(data.into())])));
-            let request = WriteRequest {
-                path,
-                length,
-                body,
-                attributes: Default::default(),
-                only_if: None,
-                is_bulk: false,
-            };
-            client.write(&grant, request).await.map(drop)
-        });
-        changed.expect("no fault is planned").expect("the store works");
+        // The last close wins, if it does not build on what the other writer has replaced.
+        if let Some(file) = file.filter(|it| self.model.files[*it].is_rewrite) {
+            self.model.files[file].rival = Some(data);
+            return Ok(());
+        }
+        self.model.replace(name, data, Some(MODE));
+        let Some(file) = file else { return Ok(()) };
+        self.model.files[file].former_name = Some(name);
+        if self.model.files[file].is_unsaved { self.close_superseded(file, name) } else { Ok(()) }
+    }
+
+    /// Writes to a file that has lost its name to another writer, and closes it.
+    fn write_superseded(&mut self, call: Call, file: usize, name: Name) -> Checked {
+        match self.perform(call) {
+            // Its data was neither cached nor copied.
+            Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
+                self.give_up(file)
+            }
+            actual => {
+                let expected = self.model.apply(call);
+                self.compare(call, &expected, actual)?;
+                self.close_superseded(file, name)
+            }
+        }
+    }
+
+    /// Closes a changed file whose name another writer has changed. An edit must create a removed
+    /// file again, and must not replace another.
+    fn close_superseded(&mut self, file: usize, name: Name) -> Checked {
+        let is_writer = |fd: &usize| {
+            self.model.descriptors[*fd].is_some_and(|it| it.file == file && it.is_writable)
+        };
+        let fd = (0..DESCRIPTORS).find(is_writer).expect("an unsaved file has a writer");
+        let (is_free, closed) =
+            (!self.model.names.contains_key(name), self.perform(Call::Close(fd)));
+        self.model.descriptors[fd] = None;
+        let File { data, began_empty, .. } = self.model.files[file].clone();
+        match closed {
+            Ok(_) if is_free || began_empty => self.model.replace(name, Some(data), None),
+            Err(error) if !is_free && error.kind() == ErrorKind::Stale => {}
+            closed => return Err(format!("the close of the former {name} gives {closed:?}")),
+        }
+        self.give_up(file)
     }
 
     /// Compares every name and descriptor, and checks that an inode stands for one file.
@@ -339,7 +353,7 @@ impl Run<'_> {
         {
             let name: Name = name.leak();
             self.call(if node == Node::Directory { Call::List(name) } else { Call::Cat(name) })?;
-            let stat = self.kernel.find(name);
+            let stat = self.find(name);
             if let (Node::File(file), Ok(stat)) = (node, &stat) {
                 inodes.push((file, stat.inode));
             }
@@ -361,7 +375,7 @@ impl Run<'_> {
                 Node::Symlink => TARGET,
                 _ => continue,
             };
-            let stored = self.store.get(name).map(|it| it.0);
+            let stored = self.cluster.store.get(name).map(|it| it.0);
             if stored.as_deref() != Some(expected) {
                 return Err(format!(
                     "the store has {} at {name}, not {}",
@@ -374,7 +388,8 @@ impl Run<'_> {
             Some(name) => self.model.names.get(name) != Some(&Node::Directory),
             None => self.model.names.get(key).is_none_or(|it| *it == Node::Directory),
         };
-        self.store
+        self.cluster
+            .store
             .keys()
             .into_iter()
             .find(is_extra)
@@ -383,22 +398,22 @@ impl Run<'_> {
 
     /// Closes all files, and checks that a new mount shows the same and nothing stays staged.
     fn finish(&mut self) -> Checked {
-        self.note("the end".into());
+        self.cluster.note("the end".into());
         self.check_mount()?;
         self.close_all(|_| true)?;
-        self.kernel.server.wait(RETRY_TIME);
+        self.cluster.wait(RETRY_TIME);
         self.model.files.iter_mut().for_each(|file| file.is_unsaved = false);
         self.check_store()?;
         let times = self.directory_times();
         self.kernel.evict();
-        let staged = fs::read_dir(&self.kernel.server.staging).into_iter().flatten().flatten();
+        let staged = fs::read_dir(&self.cluster.nodes[0].staging).into_iter().flatten().flatten();
         if let Some(file) =
             staged.map(|it| it.path()).find(|it| !it.to_string_lossy().ends_with("kept"))
         {
             return Err(format!("{} is left", file.display()));
         }
-        self.note("a new mount".into());
-        self.kernel.server.remount();
+        self.cluster.note("a new mount".into());
+        self.cluster.nodes[0].remount();
         self.check_mount()?;
         match self.directory_times() {
             later if later == times => Ok(()),
@@ -409,19 +424,28 @@ impl Run<'_> {
     /// Returns the times of the directories whose marker has one.
     fn directory_times(&mut self) -> Vec<Option<std::time::SystemTime>> {
         let has_time = |key: &String| {
-            let attributes = self.store.get(key).and_then(|it| it.1.attributes);
+            let attributes = self.cluster.store.get(key).and_then(|it| it.1.attributes);
             attributes.is_some_and(|it| PosixMetadata::from_attributes(&it).modified.is_some())
         };
-        let markers: Vec<_> =
-            self.store.keys().into_iter().filter(|it| it.ends_with('/') && has_time(it)).collect();
-        let found = markers.iter().map(|it| self.kernel.find(it.trim_end_matches('/')).ok());
+        let markers: Vec<_> = self
+            .cluster
+            .store
+            .keys()
+            .into_iter()
+            .filter(|it| it.ends_with('/') && has_time(it))
+            .collect();
+        let found = markers.iter().map(|it| self.find(it.trim_end_matches('/')).ok());
         found
             .map(|it| it.filter(|it| it.kind == InodeKind::Directory).map(|it| it.modified))
             .collect()
     }
 
-    fn note(&self, text: String) {
-        self.store.lock().trace.push(text);
+    fn perform(&mut self, call: Call) -> larder_core::Result<Output> {
+        self.cluster.run(self.kernel.call(call))
+    }
+
+    fn find(&mut self, name: &str) -> larder_core::Result<Stat> {
+        self.cluster.run(self.kernel.find(name))
     }
 }
 
@@ -435,7 +459,7 @@ fn is_same(expected: &Output, actual: &Output) -> bool {
 }
 
 /// Formats a value that may hold a file's data.
-fn brief(value: &impl std::fmt::Debug) -> String {
+pub(crate) fn brief(value: &impl std::fmt::Debug) -> String {
     let text = format!("{value:?}");
     if text.len() < 200 {
         text

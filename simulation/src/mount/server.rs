@@ -1,75 +1,72 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The process that serves the mount: a real file system, client and worker on a manual clock.
+//! The process that serves a node's mount: a real file system, client and worker.
 //!
-//! Time passes only while all of its tasks and threads wait. A crash copies the mount journal and
-//! hides the staging directory, so that no destructor changes what the next process finds.
+//! A crash copies the mount journal and hides the staging directory, so that no destructor changes
+//! what the next process finds.
 
 use std::{
+    cell::{Cell, Ref, RefCell},
     fs::{self, File},
+    future::poll_fn,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
+    sync::{Arc, atomic::Ordering::SeqCst},
+    task::Poll,
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Filesystem, FilesystemParts};
-use larder_core::{
-    ByteSize, Clock, Freshness, MemoryBudget, Metrics, MountName, Result, StoreKind,
-};
+use larder_client::{Filesystem, FilesystemParts, Grant, write::WriteRequest};
+use larder_core::{ByteSize, Clock, Error, MemoryBudget, Metrics, MountName, Result, StoreKind};
 use larder_pages::{DirectoryOptions, PageStoreOptions};
-use larder_protocol::{member::WorkerId, mounts::MountRecord, wire::service::Services};
+use larder_protocol::{mounts::MountRecord, wire::service::Services};
 use larder_staging::mount_journal::{MountJournal, Records};
 use larder_ufs::mount::MountedStore;
 use larder_vfs::{Kernel, Request, RequestId, Vfs, VfsParts};
 use larder_worker::{OpenedMount, Worker, WorkerParts};
 use rustix::fs::{MemfdFlags, SeekFrom, memfd_create, seek};
 use tokio::{
-    runtime::{Builder, Runtime},
+    runtime::{Builder, Handle, Runtime},
     sync::{Notify, SetOnce},
-    time::timeout,
 };
 
-use crate::store::{Connection, Store};
+use crate::{
+    cluster::{Activity, NodeIndex},
+    peers::{Endpoint, Link, Network, id},
+    step::{Content, Name},
+    store::{Connection, Store, key},
+};
 
 pub(crate) const MOUNT: &str = "lake";
-/// The resolution of timers. It gets coarser in a long wait.
-const TICK: Duration = Duration::from_millis(100);
-/// A request that takes longer hangs.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
-/// A thread that takes longer in real time is taken to wait for a timer or the store.
-const THREAD_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The server of a mount, across its crashes.
 pub(crate) struct Server {
-    pub(crate) store: Arc<Store>,
-    pub(crate) clock: Clock,
     pub(crate) staging: PathBuf,
+    /// Whether the next process adopts the mount after a crash.
+    pub(crate) keeps_mount: Cell<bool>,
+    /// The time between a crash and the next process.
+    pub(crate) downtime: Cell<Duration>,
+    /// Whether a crash has ended the mount that the kernel knows.
+    pub(crate) has_lost_mount: Cell<bool>,
+    node: NodeIndex,
+    store: Arc<Store>,
+    network: Arc<Network>,
+    clock: Clock,
     directory: PathBuf,
-    freshness: Freshness,
-    requests: u64,
-    process: Option<Process>,
+    requests: Cell<u64>,
+    /// Whether a request of the kernel is running, and whether it must end in a crash.
+    is_serving: Cell<bool>,
+    must_crash: Cell<bool>,
+    process: RefCell<Option<Process>>,
 }
 
 struct Process {
     runtime: Runtime,
-    activity: Arc<Activity>,
+    is_idle: Arc<Notify>,
     connection: Arc<Connection>,
     worker: Arc<Worker>,
-    filesystem: Arc<Filesystem>,
     journal: MountJournal,
     vfs: Arc<Vfs>,
-}
-
-/// Tells when a runtime has nothing to do.
-#[derive(Default)]
-struct Activity {
-    threads: AtomicUsize,
-    is_idle: Notify,
-    thread_ended: Notify,
 }
 
 /// A kernel that caches no names or attributes, and has no passthrough.
@@ -77,28 +74,55 @@ struct Activity {
 struct PlainKernel;
 
 impl Server {
-    pub(crate) fn start(
-        store: Arc<Store>,
-        clock: Clock,
-        freshness: Freshness,
-        (directory, disk): (&Path, &Path),
+    /// Returns a server that has no process before [`Server::remount`].
+    pub(crate) fn new(
+        node: NodeIndex,
+        (store, network): (&Arc<Store>, &Arc<Network>),
+        clock: &Clock,
+        (directory, disk): (PathBuf, &Path),
     ) -> Self {
-        let (directory, staging) = (directory.to_owned(), disk.join("staging"));
-        let mut server =
-            Self { store, clock, staging, directory, freshness, requests: 0, process: None };
-        server.remount();
-        server
+        Self {
+            staging: disk.join("staging"),
+            keeps_mount: true.into(),
+            downtime: Duration::ZERO.into(),
+            has_lost_mount: false.into(),
+            node,
+            store: Arc::clone(store),
+            network: Arc::clone(network),
+            clock: clock.clone(),
+            directory,
+            requests: 0.into(),
+            is_serving: false.into(),
+            must_crash: false.into(),
+            process: None.into(),
+        }
     }
 
     /// Ends the process, and mounts afresh.
-    pub(crate) fn remount(&mut self) {
+    pub(crate) fn remount(&self) {
         self.kill();
         self.spawn(MountJournal::create(1).expect("there is memory"), None);
     }
 
-    /// Ends the process, and lets the next one adopt the mount.
-    pub(crate) fn crash(&mut self) {
-        self.adopt(self.freeze());
+    /// Ends the process at once, and starts the next one.
+    pub(crate) fn crash(&self) {
+        self.restart(self.freeze());
+    }
+
+    /// Returns whether a store request waits for a crash.
+    pub(crate) fn wants_crash(&self) -> bool {
+        self.process().connection.wants_crash.load(SeqCst)
+    }
+
+    /// Like [`Server::wants_crash`], and the crash then happens.
+    pub(crate) fn crash_if_due(&self) -> bool {
+        let is_due = self.wants_crash();
+        match (is_due, self.is_serving.get()) {
+            (true, true) => self.must_crash.set(true),
+            (true, false) => self.crash(),
+            (false, _) => {}
+        }
+        is_due
     }
 
     /// Puts the state of the process out of its reach, and returns its journal.
@@ -112,8 +136,15 @@ impl Server {
         self.staging.with_extension("hidden")
     }
 
-    fn adopt(&mut self, journal: File) {
-        self.store.lock().trace.push("    crash".into());
+    fn restart(&self, journal: File) {
+        let end = if self.keeps_mount.get() { "" } else { ", and loses its mount" };
+        self.store.lock().trace.push(format!("    n{} crashes{end}", self.node));
+        self.store.lock().schedule.has_crashed = true;
+        self.clock.advance(self.downtime.get());
+        if !self.keeps_mount.get() {
+            self.has_lost_mount.set(true);
+            return self.remount();
+        }
         let mounted = self.vfs().mounted();
         self.kill();
         let (journal, records) = MountJournal::open(journal.into()).expect("the journal is intact");
@@ -121,18 +152,24 @@ impl Server {
     }
 
     /// Serves a request of `thread`. After a crash it is resent.
-    pub(crate) fn request<T>(
-        &mut self,
+    pub(crate) async fn request<T>(
+        &self,
         thread: u32,
         call: impl AsyncFn(&Arc<Vfs>, Request) -> Result<T>,
     ) -> Result<T> {
-        self.requests += 2;
-        let mut request = Request { thread, user: 0, id: RequestId(self.requests) };
-        loop {
-            let (vfs, deadline) =
-                (Arc::clone(&self.process().vfs), self.clock.elapsed() + REQUEST_TIME_MAX);
+        self.requests.update(|it| it + 2);
+        let mut request = Request { thread, user: 0, id: RequestId(self.requests.get()) };
+        while !self.has_lost_mount.get() {
+            let (vfs, runtime) = (self.vfs(), self.process().runtime.handle().clone());
             let mut work = Box::pin(call(&vfs, request));
-            let served = self.drive(work.as_mut(), deadline);
+            self.is_serving.set(true);
+            let served = poll_fn(|context| {
+                let _entered = runtime.enter();
+                let must_crash = self.must_crash.take();
+                if must_crash { Poll::Ready(None) } else { work.as_mut().poll(context).map(Some) }
+            })
+            .await;
+            self.is_serving.set(false);
             // Dropping an unfinished call would change the journal.
             let journal = served.is_none().then(|| self.freeze());
             drop(work);
@@ -142,80 +179,87 @@ impl Server {
                     vfs.answered(request);
                     return result;
                 }
-                None if !self.store.lock().wants_crash => panic!("a request hangs"),
                 served => drop((served, vfs)),
             }
-            self.adopt(journal.unwrap_or_else(|| self.freeze()));
+            self.restart(journal.unwrap_or_else(|| self.freeze()));
+            // Time passes only once the other writers have done what they can.
+            if !self.downtime.get().is_zero() {
+                self.clock.sleep(Duration::from_millis(1)).await;
+            }
             request.id = request.id.resent();
         }
+        Err(Error::unavailable("the mount is gone"))
     }
 
-    /// Runs `work` on the client, as another front end would.
-    pub(crate) fn on_client<T>(&self, work: impl AsyncFnOnce(&Filesystem) -> T) -> Option<T> {
-        self.drive(work(&self.process().filesystem), self.clock.elapsed() + REQUEST_TIME_MAX)
+    /// Replaces or removes a file through the client, as another front end would.
+    pub(crate) async fn change_on_client(
+        &self,
+        name: Name,
+        content: Option<Content>,
+    ) -> Result<()> {
+        let (path, grant) = (larder_core::Path::new(mount_name(), key(name)), Grant::internal());
+        let change = async move |Endpoint { files, .. }| {
+            let Some(content) = content else { return files.remove(&grant, path).await };
+            let request = WriteRequest {
+                path,
+                length: content.0 as u64,
+                body: Box::pin(futures::stream::iter([Ok(content.bytes().into())])),
+                attributes: Default::default(),
+                only_if: None,
+                is_bulk: false,
+            };
+            files.write(&grant, request).await.map(drop)
+        };
+        self.network.call(self.node, change).await
     }
 
-    pub(crate) fn vfs(&self) -> &Arc<Vfs> {
-        &self.process().vfs
+    pub(crate) fn vfs(&self) -> Arc<Vfs> {
+        Arc::clone(&self.process().vfs)
     }
 
-    /// Lets the background work run.
-    pub(crate) fn wait(&mut self, time: Duration) {
-        let deadline = self.clock.elapsed() + time;
-        self.drive(std::future::pending::<()>(), deadline);
-        while self.store.lock().wants_crash {
-            self.crash();
-            self.drive(std::future::pending::<()>(), deadline);
-        }
-    }
-
-    /// Runs the process until `work` is done, a crash is due, or it is idle after `deadline`.
-    fn drive<T>(&self, work: impl Future<Output = T>, deadline: Duration) -> Option<T> {
-        let Process { runtime, activity, worker, .. } = self.process();
-        let (mut work, start) = (pin!(work), self.clock.elapsed());
+    /// Runs the tasks of the process until all of them wait.
+    pub(crate) fn run_tasks(&self) {
+        let Process { runtime, is_idle, .. } = &*self.process();
         runtime.block_on(async {
             // A notification may be left from the last run.
-            _ = futures::poll!(pin!(activity.is_idle.notified()));
-            loop {
-                tokio::select! {
-                    biased;
-                    result = &mut work => return Some(result),
-                    () = activity.thread_ended.notified() => continue,
-                    _ = timeout(THREAD_TIME_MAX, activity.is_idle.notified()) => {}
-                }
-                if worker.run_fills() {
-                    continue;
-                }
-                let left = deadline.saturating_sub(self.clock.elapsed());
-                if left.is_zero() || self.store.lock().wants_crash {
-                    return None;
-                }
-                self.clock.advance(left.min(TICK.max((self.clock.elapsed() - start) / 8)));
-            }
-        })
+            _ = futures::poll!(pin!(is_idle.notified()));
+            is_idle.notified().await;
+        });
     }
 
-    fn process(&self) -> &Process {
-        self.process.as_ref().expect("a process is running")
+    /// Writes the queued pages to the cache, and returns whether there were any.
+    pub(crate) fn run_fills(&self) -> bool {
+        let process = self.process();
+        let _entered = process.runtime.enter();
+        process.worker.run_fills()
     }
 
-    fn kill(&mut self) {
+    fn process(&self) -> Ref<'_, Process> {
+        Ref::map(self.process.borrow(), |it| it.as_ref().expect("a process is running"))
+    }
+
+    fn kill(&self) {
         let Some(process) = self.process.take() else { return };
         _ = process.connection.closed.set(());
-        drop(process);
+        let endpoint = self.network.endpoints()[self.node].take();
+        drop((endpoint, process));
         _ = fs::rename(self.hidden(), &self.staging);
-        self.store.lock().wants_crash = false;
+        self.network.activity.report_news();
     }
 
-    fn spawn(&mut self, journal: MountJournal, adopted: Option<(SystemTime, Records)>) {
-        let activity = Arc::new(Activity::default());
-        let runtime = activity.runtime();
+    fn spawn(&self, journal: MountJournal, adopted: Option<(SystemTime, Records)>) {
+        let is_idle = Arc::new(Notify::new());
+        let runtime = new_runtime(&self.network.activity, Arc::clone(&is_idle));
         let entered = runtime.enter();
-        let connection =
-            Arc::new(Connection { store: Arc::clone(&self.store), closed: SetOnce::new() });
-        let (worker, filesystem) = self.open_node(&connection);
+        let connection = Arc::new(Connection {
+            store: Arc::clone(&self.store),
+            node: self.node,
+            wants_crash: false.into(),
+            closed: SetOnce::new(),
+        });
+        let endpoint = self.open_node(&connection);
         let vfs = Vfs::new(VfsParts {
-            filesystem: Arc::clone(&filesystem),
+            filesystem: Arc::clone(&endpoint.files),
             runtime: runtime.handle().clone(),
             kernel: Arc::new(PlainKernel),
             journal: journal.clone(),
@@ -233,17 +277,18 @@ impl Server {
             adopted.map_or_else(|| vfs.recover(), |(_, mut records)| vfs.adopt(&mut records));
         vfs.start(recovery.expect("the mount can be adopted"));
         drop(entered);
-        self.process =
-            Some(Process { runtime, activity, connection, worker, filesystem, journal, vfs });
+        let worker = Arc::clone(&endpoint.worker);
+        self.network.endpoints()[self.node] = Some(endpoint);
+        self.process.replace(Some(Process { runtime, is_idle, connection, worker, journal, vfs }));
     }
 
-    fn open_node(&self, connection: &Arc<Connection>) -> (Arc<Worker>, Arc<Filesystem>) {
+    fn open_node(&self, connection: &Arc<Connection>) -> Endpoint {
         let record = MountRecord {
             bucket: None,
             name: mount_name(),
             uri: "memory://lake".into(),
             endpoint: None,
-            freshness: self.freshness,
+            freshness: self.store.settings.freshness,
             is_freshness_chosen: true,
             kind: StoreKind::Objects,
             store_decides: None,
@@ -257,7 +302,7 @@ impl Server {
             DirectoryOptions { path: self.directory.join("cache"), capacity: ByteSize(64 << 20) };
         let storage = MountedStore::bare(Arc::clone(connection) as _);
         let worker = Worker::open(WorkerParts {
-            id: WorkerId(1),
+            id: id(self.node),
             metadata: self.directory.join("meta"),
             pages: PageStoreOptions { directories: vec![cache], fill_threads: 0, ..<_>::default() },
             stores: vec![OpenedMount { record: record.clone(), storage }],
@@ -267,7 +312,12 @@ impl Server {
             metrics: Arc::clone(&metrics),
         })
         .expect("the previous process has released the directories");
-        let filesystem = Filesystem::new(FilesystemParts {
+        if self.network.size > 1 {
+            let (network, connection) = (Arc::clone(&self.network), Arc::clone(connection));
+            worker.set_peers(Arc::new(Link { network, connection }));
+            tokio::spawn(worker.keep_peers_consistent());
+        }
+        let files = Filesystem::new(FilesystemParts {
             mounts: vec![record],
             worker: Services::of(&worker),
             rights: Arc::default(),
@@ -275,34 +325,13 @@ impl Server {
             clock: self.clock.clone(),
             metrics,
         });
-        (worker, filesystem)
+        Endpoint { runtime: Handle::current(), worker, files }
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
-    }
-}
-
-impl Activity {
-    /// Builds a runtime whose blocking threads end with their work, so that they can be counted.
-    fn runtime(self: &Arc<Self>) -> Runtime {
-        let [start, stop, park] = [self; 3].map(Arc::clone);
-        let mut builder = Builder::new_current_thread();
-        builder.enable_time().thread_keep_alive(Duration::ZERO);
-        // Unlike `on_thread_start`, this is called before the thread that spawns it goes on.
-        builder.thread_name_fn(move || format!("blocking-{}", start.threads.fetch_add(1, SeqCst)));
-        builder.on_thread_stop(move || {
-            stop.threads.fetch_sub(1, SeqCst);
-            stop.thread_ended.notify_one();
-        });
-        builder.on_thread_park(move || {
-            if park.threads.load(SeqCst) == 0 {
-                park.is_idle.notify_one();
-            }
-        });
-        builder.build().expect("a runtime without I/O can be built")
     }
 }
 
@@ -328,7 +357,22 @@ impl Kernel for PlainKernel {
     }
 }
 
-pub(crate) fn mount_name() -> MountName {
+/// Builds a runtime whose blocking threads end with their work, so that they can be counted.
+fn new_runtime(activity: &Arc<Activity>, is_idle: Arc<Notify>) -> Runtime {
+    let [start, stop] = [activity; 2].map(Arc::clone);
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().thread_keep_alive(Duration::ZERO);
+    // Unlike `on_thread_start`, this is called before the thread that spawns it goes on.
+    builder.thread_name_fn(move || {
+        start.on_thread_start();
+        "blocking".into()
+    });
+    builder.on_thread_stop(move || stop.on_thread_stop());
+    builder.on_thread_park(move || is_idle.notify_one());
+    builder.build().expect("a runtime without I/O can be built")
+}
+
+fn mount_name() -> MountName {
     MountName::from_user_input(MOUNT).expect("the name is valid")
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use larder_core::{Freshness, Random};
 use rustix::fs::OFlags;
 
+use crate::model::is_below;
+
 /// A path below the mount's root.
 pub(crate) type Name = &'static str;
 /// A descriptor, below [`DESCRIPTORS`].
@@ -70,7 +72,7 @@ pub(crate) enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Call(Call, Option<Fault>),
-    /// Another node replaces or removes a file.
+    /// Another node, or else another front end, replaces or removes a file.
     OtherNode(Name, Option<Content>),
     /// The same happens directly at the store, and the freshness expires.
     AtStore(Name, Option<Content>),
@@ -85,10 +87,50 @@ pub(crate) enum Step {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Sequence {
+    pub(crate) settings: Settings,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The cluster and the store of a sequence or a race.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Settings {
+    pub(crate) nodes: usize,
     pub(crate) freshness: Freshness,
     /// Whether versions are digests of the content, as in S3.
     pub(crate) has_digests: bool,
-    pub(crate) steps: Vec<Step>,
+    /// Whether the store enforces the conditions of copies and removals.
+    pub(crate) enforces_conditions: bool,
+}
+
+impl Settings {
+    pub(crate) fn draw(random: &Random) -> Self {
+        let max_age = |seconds| Freshness::MaxAge(Duration::from_secs(seconds));
+        Self {
+            freshness: pick(random, &[max_age(60), max_age(60), max_age(3), Freshness::Always]),
+            has_digests: random.below(2) == 0,
+            enforces_conditions: random.below(2) == 0,
+            nodes: pick(random, &[1, 2]),
+        }
+    }
+}
+
+impl Call {
+    /// Returns whether the call may change the file at `name`, or a directory above it.
+    pub(crate) fn may_change(self, name: &str) -> bool {
+        let is_at = |path: Name| name == path || is_below(name, path);
+        match self {
+            Self::Open(_, path, flags) => flags != OFlags::RDONLY && is_at(path),
+            Self::Truncate(path, _)
+            | Self::Chmod(path, _)
+            | Self::Unlink(path)
+            | Self::MakeDirectory(path)
+            | Self::RemoveDirectory(path)
+            | Self::Symlink(path) => is_at(path),
+            Self::Rename { from, to, .. } | Self::Link(from, to) => is_at(from) || is_at(to),
+            Self::Close(_) | Self::Write(..) | Self::Resize(..) | Self::Sync(_) => false,
+            Self::Read(_) | Self::Cat(_) | Self::Stat(_) | Self::List(_) => false,
+        }
+    }
 }
 
 impl Content {
@@ -100,14 +142,12 @@ impl Content {
 impl Sequence {
     pub(crate) fn draw(seed: u64) -> Self {
         let random = Random::seeded(seed);
-        let max_age = |seconds| Freshness::MaxAge(Duration::from_secs(seconds));
         // With few names, the calls meet more often.
         let files = &FILES[pick(&random, &[0, 0, 2])..][..pick(&random, &[2, 3, 4])];
         let files = if random.below(4) == 0 { &FILES } else { files };
         let steps = Steps { random: &random, files, faults: pick(&random, &[0, 10, 30]) };
         Self {
-            freshness: pick(&random, &[max_age(60), max_age(60), max_age(3), Freshness::Always]),
-            has_digests: random.below(2) == 0,
+            settings: Settings::draw(&random),
             steps: (0..STEPS).map(|_| steps.step()).collect(),
         }
     }
@@ -214,6 +254,6 @@ impl Steps<'_> {
     }
 }
 
-fn pick<T: Copy>(random: &Random, choices: &[T]) -> T {
+pub(crate) fn pick<T: Copy>(random: &Random, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }

@@ -1,34 +1,44 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One server's connection to an in-memory store, which injects a planned fault.
+//! The servers' connections to an in-memory store. They hold requests as the schedule says, inject
+//! a planned fault, and tell the ledger of each change.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 use futures::{FutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
-use larder_core::{Attributes, Error, FileStatus, Key, RangeSpec, Result, Version};
+use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version};
 use larder_ufs::{
     Condition, ListPage, ListRequest, ListStart, NewFile, PartInfo, ReadOutcome, UnderStorage,
     WritePrecondition, memory::MemoryStore,
 };
 use tokio::sync::SetOnce;
 
-use crate::step::Fault;
+use crate::{
+    cluster::{Activity, NodeIndex},
+    ledger::{Change, Ledger},
+    schedule::Schedule,
+    step::{Fault, Settings},
+};
 
 /// The store, and the fault that its next requests meet.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) objects: MemoryStore,
-    has_digests: bool,
-    state: Mutex<FaultState>,
+    pub(crate) settings: Settings,
+    activity: Arc<Activity>,
+    state: Mutex<StoreState>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct FaultState {
+pub(crate) struct StoreState {
     pub(crate) plan: Option<Fault>,
     /// Whether a request has failed.
     pub(crate) has_failed: bool,
-    /// Whether a request waits for its server to crash.
-    pub(crate) wants_crash: bool,
+    pub(crate) schedule: Schedule,
+    pub(crate) ledger: Ledger,
     /// The steps, the changes to the store and the faults so far.
     pub(crate) trace: Vec<String>,
 }
@@ -36,16 +46,30 @@ pub(crate) struct FaultState {
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) store: Arc<Store>,
+    pub(crate) node: NodeIndex,
+    /// Whether a request waits for the server to crash.
+    pub(crate) wants_crash: AtomicBool,
     /// Set when the server has crashed.
     pub(crate) closed: SetOnce<()>,
 }
 
+/// What a request does.
+#[derive(Debug, Clone, Copy)]
+enum Request<'a> {
+    Head(&'a Key),
+    Get(&'a Key, &'a Condition),
+    List(&'a ListRequest),
+    Put(&'a Key),
+    Copy(&'a Key, &'a Key),
+    Delete(&'a Key),
+}
+
 impl Store {
-    pub(crate) fn new(objects: MemoryStore, has_digests: bool) -> Self {
-        Self { objects, has_digests, state: Mutex::default() }
+    pub(crate) fn new(objects: MemoryStore, settings: Settings, activity: Arc<Activity>) -> Self {
+        Self { objects, settings, activity, state: Mutex::default() }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, FaultState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -79,7 +103,7 @@ impl Store {
 
     /// The versions of the in-memory store start with a checksum of the content.
     fn shown(&self, mut status: FileStatus) -> FileStatus {
-        if self.has_digests {
+        if self.settings.has_digests {
             status.version =
                 Version::new(format!("{:.8}{:024x}", status.version.to_string(), status.length));
         }
@@ -95,7 +119,7 @@ impl Store {
     }
 }
 
-impl FaultState {
+impl StoreState {
     /// Returns whether the reply to the kernel's current request is lost.
     pub(crate) fn loses_reply(&mut self) -> bool {
         let Some(Fault::LostReply(skip)) = self.plan else { return false };
@@ -125,41 +149,96 @@ impl FaultState {
 }
 
 impl Connection {
-    async fn send<T>(&self, what: String, request: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn send<T>(
+        &self,
+        what: Request<'_>,
+        serve: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         tokio::task::yield_now().await;
-        let lost = || Error::unavailable("the store does not respond");
-        if self.closed.initialized() {
-            return Err(lost());
-        }
+        self.pass_gate(what).await?;
         let fault = self.store.lock().next();
         let result = match fault {
             Some(Fault::Rejection(_) | Fault::Outage(_) | Fault::CrashBefore(_)) => Err(lost()),
-            _ => request.await,
+            _ => serve.await,
         };
-        let is_read = ["HEAD", "GET", "LIST"].iter().any(|it| what.starts_with(it));
-        if !is_read || fault.is_some() {
-            let outcome = result.as_ref().err().map(Error::kind);
-            self.store
-                .lock()
-                .trace
-                .push(format!("    {what} {outcome:?} {fault:?}").replace("None", ""));
-        }
+        self.record(what, result.as_ref().err().map(Error::kind), fault);
         match fault {
-            None => return result,
+            None => return self.pass_gate(what).await.and(result),
             Some(Fault::CrashBefore(_) | Fault::CrashAfter(_)) => {
-                self.store.lock().wants_crash = true;
+                self.wants_crash.store(true, SeqCst);
                 self.closed.wait().await;
             }
             Some(_) => self.store.lock().has_failed = true,
         }
-        Err(lost())
+        self.pass_gate(what).await.and(Err(lost()))
+    }
+
+    async fn pass_gate(&self, what: Request<'_>) -> Result<()> {
+        // A blocking thread may wait for the data of a known version, and so never be idle.
+        if !self.closed.initialized() && !matches!(what, Request::Get(_, Condition::Match(_))) {
+            let gate = self.store.lock().schedule.arrive(what.change().is_some());
+            if let Some(opened) = gate {
+                self.store.activity.report_news();
+                tokio::select! { biased; _ = opened => {}, _ = self.closed.wait() => {} }
+            }
+        }
+        if self.closed.initialized() { Err(lost()) } else { Ok(()) }
+    }
+
+    /// Adds a request to the trace and the ledger.
+    fn record(&self, what: Request<'_>, error: Option<ErrorKind>, fault: Option<Fault>) {
+        let (node, store, mut state) = (self.node, &self.store, self.store.lock());
+        if what.change().is_some() || fault.is_some() || state.schedule.is_holding {
+            let line = format!("    n{node} {what} {error:?} {fault:?}");
+            state.trace.push(line.replace("None", ""));
+        }
+        if let (Some((change, key)), None) = (what.change(), error) {
+            let data = store.get(key.as_str()).map(|it| it.0).unwrap_or_default();
+            let is_unguarded = change == Change::Delete && !store.settings.enforces_conditions;
+            state.ledger.on_change((node, change), key.as_str(), &data, is_unguarded);
+        }
+        match what {
+            _ if error == Some(ErrorKind::Unavailable) => {}
+            Request::Head(key) => state.ledger.on_check(node, key.as_str()),
+            Request::Put(key) | Request::Delete(key) => state.ledger.on_request(node, key.as_str()),
+            Request::Copy(from, to) => {
+                for key in [from, to] {
+                    state.ledger.on_request(node, key.as_str());
+                }
+            }
+            Request::Get(..) | Request::List(_) => {}
+        }
+    }
+}
+
+impl<'a> Request<'a> {
+    fn change(self) -> Option<(Change, &'a Key)> {
+        match self {
+            Self::Put(key) => Some((Change::Put, key)),
+            Self::Copy(_, key) => Some((Change::Copy, key)),
+            Self::Delete(key) => Some((Change::Delete, key)),
+            Self::Head(_) | Self::Get(..) | Self::List(_) => None,
+        }
+    }
+}
+
+impl std::fmt::Display for Request<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Head(key) => write!(f, "HEAD {key}"),
+            Self::Get(key, _) => write!(f, "GET {key}"),
+            Self::List(request) => write!(f, "LIST /{} {}", request.prefix, request.max),
+            Self::Put(key) => write!(f, "PUT {key}"),
+            Self::Copy(from, to) => write!(f, "COPY {from} {to}"),
+            Self::Delete(key) => write!(f, "DELETE {key}"),
+        }
     }
 }
 
 #[async_trait]
 impl UnderStorage for Connection {
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
-        let status = self.send(format!("HEAD {key}"), self.store.objects.stat(key)).await?;
+        let status = self.send(Request::Head(key), self.store.objects.stat(key)).await?;
         Ok(self.store.shown(status))
     }
 
@@ -173,7 +252,7 @@ impl UnderStorage for Connection {
             };
             store.objects.read(key, span, &condition).await
         };
-        Ok(match self.send(format!("GET {key}"), read).await? {
+        Ok(match self.send(Request::Get(key, condition), read).await? {
             ReadOutcome::Content(it) => {
                 ReadOutcome::Content(larder_ufs::Content { status: store.shown(it.status), ..it })
             }
@@ -187,14 +266,14 @@ impl UnderStorage for Connection {
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let what = format!("LIST /{} {}", request.prefix, request.max);
+        let what = Request::List(request);
         let mut page = self.send(what, self.store.objects.list(request)).await?;
         page.entries.iter_mut().for_each(|it| it.status = self.store.shown(it.status.clone()));
         Ok(page)
     }
 
     async fn write(&self, key: &Key, mut file: NewFile<'_>) -> Result<FileStatus> {
-        let (what, store) = (format!("PUT {key} {}", file.length), &self.store);
+        let (what, store) = (Request::Put(key), &self.store);
         let chunks: Vec<_> = file.body.try_collect().await?;
         file.body = Box::pin(futures::stream::iter(chunks.into_iter().map(Ok)));
         let write = async move {
@@ -208,7 +287,18 @@ impl UnderStorage for Connection {
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
-        self.send(format!("DELETE {key}"), self.store.objects.delete(key)).await
+        self.send(Request::Delete(key), self.store.objects.delete(key)).await
+    }
+
+    async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
+        let store = &self.store;
+        let delete = async {
+            match store.settings.enforces_conditions {
+                true => store.objects.delete_version(key, &store.real(key, version)).await,
+                false => store.objects.delete(key).await,
+            }
+        };
+        self.send(Request::Delete(key), delete).await
     }
 
     async fn copy(
@@ -218,8 +308,19 @@ impl UnderStorage for Connection {
         attributes: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        let copy = self.store.objects.copy(from, to, attributes, precondition);
-        Ok(self.store.shown(self.send(format!("COPY {from} {to}"), copy).await?))
+        let store = &self.store;
+        // Larder's probe finds out that a store ignores the condition, and the copy is streamed.
+        if precondition != WritePrecondition::None && !store.settings.enforces_conditions {
+            return Err(Error::unsupported("the store has no conditional copies"));
+        }
+        let copy = async {
+            let WritePrecondition::IfVersion(shown) = precondition else {
+                return store.objects.copy(from, to, attributes, precondition).await;
+            };
+            let precondition = WritePrecondition::IfVersion(&store.real(to, shown));
+            store.objects.copy(from, to, attributes, precondition).await
+        };
+        Ok(store.shown(self.send(Request::Copy(from, to), copy).await?))
     }
 
     fn uri(&self, key: &Key) -> String {
@@ -229,6 +330,10 @@ impl UnderStorage for Connection {
 
 pub(crate) fn key(name: &str) -> Key {
     Key::new(name).expect("the names are valid keys")
+}
+
+fn lost() -> Error {
+    Error::unavailable("the store does not respond")
 }
 
 fn ready<T>(future: impl Future<Output = T>) -> T {

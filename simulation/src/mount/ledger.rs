@@ -1,0 +1,246 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Accounts for every write of a race: one that was acknowledged must be in the store, under any
+//! name, until it is *released*.
+//!
+//! Each write has unique data, so the ledger knows which writes an object holds. It releases
+//! - those in an object that a node overwrites or removes, while one of that node's programs is
+//!   replacing or removing that very name;
+//! - those that a name held when a call began to replace or remove it;
+//! - if the store ignores the conditions of removals, those that arrived between a node's check of
+//!   a name and its removal, with no other request for that name in between.
+//!
+//! An append, a `chmod`, a link, the old name of a rename and a recovery release nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustix::fs::OFlags;
+
+use crate::{
+    cluster::{NODES_MAX, NodeIndex},
+    model::is_below,
+    step::{Call, Content, Fd, Name},
+};
+
+/// The length of each write is a multiple of this.
+pub(crate) const RECORD: usize = 64;
+
+/// Writes, by the seeds of their content.
+type Writes = BTreeSet<u64>;
+
+/// A request that changes an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    Put,
+    Copy,
+    Delete,
+}
+
+/// How a call has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    /// It has failed, and must have had no effect.
+    Refused,
+    /// It has failed, and may have had its effect.
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// The first record of each write.
+    records: BTreeMap<Vec<u8>, u64>,
+    acknowledged: Writes,
+    released: Writes,
+    objects: BTreeMap<String, Writes>,
+    /// The last request that took each write out of an object.
+    last_removals: BTreeMap<u64, String>,
+    nodes: [NodeAccount; NODES_MAX],
+}
+
+#[derive(Debug, Default)]
+struct NodeAccount {
+    /// The names that running calls replace (`true`) or remove.
+    targets: Vec<(Name, bool)>,
+    /// What the target of the running system call held when it began.
+    doomed: Writes,
+    files: BTreeMap<Fd, OpenFile>,
+    /// What a name held at its check, if that was the node's last request for it.
+    checks: BTreeMap<String, Writes>,
+}
+
+/// A descriptor that is open for writing.
+#[derive(Debug, Default)]
+struct OpenFile {
+    /// The names that it may have by now, and whether its save replaces them.
+    names: BTreeMap<String, bool>,
+    unsaved: Writes,
+    /// Whether a call on its node may have removed or replaced its name.
+    is_unlinked: bool,
+}
+
+impl Ledger {
+    /// Describes an acknowledged write that is lost.
+    pub(crate) fn lost(&self) -> Option<String> {
+        let is_stored = |write: &u64| self.objects.values().any(|it| it.contains(write));
+        let lost = self.acknowledged.difference(&self.released).find(|write| !is_stored(write))?;
+        let cause = self.last_removals.get(lost).map_or("it was never stored", String::as_str);
+        Some(format!("the acknowledged Content(_, {lost}) is lost: {cause}"))
+    }
+
+    pub(crate) fn on_check(&mut self, node: NodeIndex, name: &str) {
+        let seen = self.held_by(name);
+        self.nodes[node].checks.insert(name.to_owned(), seen);
+    }
+
+    /// Records that `node` has made a request for `name` that is no check.
+    pub(crate) fn on_request(&mut self, node: NodeIndex, name: &str) {
+        self.nodes[node].checks.remove(name);
+    }
+
+    /// Records that a request of `node` has left `data` at `name`.
+    pub(crate) fn on_change(
+        &mut self,
+        (node, change): (NodeIndex, Change),
+        name: &str,
+        data: &[u8],
+        is_unguarded: bool,
+    ) {
+        let (old, account) = (self.store(name, data), &self.nodes[node]);
+        let replaces = change != Change::Delete;
+        let is_meant = account.targets.contains(&(name, replaces))
+            || (replaces && account.files.values().any(|it| it.names.get(name) == Some(&true)));
+        let gone = &old - &self.objects[name];
+        self.last_removals
+            .extend(gone.iter().map(|it| (*it, format!("n{node} {change:?} {name}"))));
+        if is_meant {
+            self.released.extend(gone);
+        } else if let Some(seen) = account.checks.get(name).filter(|_| is_unguarded) {
+            self.released.extend(&gone - seen);
+        }
+    }
+
+    /// Records that a writer outside the cluster has replaced or removed `name`.
+    pub(crate) fn on_direct_change(&mut self, name: &str, content: Option<Content>) {
+        self.acknowledged.extend(content.map(|it| it.1));
+        content.inspect(|it| self.register(*it));
+        let old = self.store(name, &content.map(Content::bytes).unwrap_or_default());
+        self.released.extend(old);
+    }
+
+    /// Records that the client of `node` begins to replace or remove `name`.
+    pub(crate) fn begin_request(&mut self, node: NodeIndex, name: Name, content: Option<Content>) {
+        content.inspect(|it| self.register(*it));
+        self.nodes[node].targets.push((name, content.is_some()));
+    }
+
+    pub(crate) fn end_request(
+        &mut self,
+        node: NodeIndex,
+        (name, content): (Name, Option<Content>),
+        outcome: Outcome,
+    ) {
+        self.nodes[node].drop_target((name, content.is_some()));
+        self.acknowledged.extend(content.filter(|_| outcome == Outcome::Done).map(|it| it.1));
+    }
+
+    /// Records that a program on `node` begins a system call.
+    pub(crate) fn begin_call(&mut self, node: NodeIndex, call: Call) {
+        if let Call::Write(_, _, content) = call {
+            self.register(content);
+        }
+        let doomed = target_of(call).map(|(name, _)| self.held_by(name)).unwrap_or_default();
+        let account = &mut self.nodes[node];
+        account.checks.clear();
+        account.targets.extend(target_of(call));
+        account.doomed = doomed;
+    }
+
+    pub(crate) fn end_call(&mut self, node: NodeIndex, call: Call, outcome: Outcome) {
+        let account = &mut self.nodes[node];
+        target_of(call).inspect(|it| account.drop_target(*it));
+        if outcome != Outcome::Refused {
+            self.released.append(&mut account.doomed);
+            account.follow_names(call);
+        }
+        match (call, outcome) {
+            (Call::Open(fd, name, flags), Outcome::Done) => {
+                let names = [(name.to_owned(), flags.contains(OFlags::TRUNC))].into();
+                account.files.insert(fd, OpenFile { names, ..OpenFile::default() });
+                // An upload after a failure replaces the version that was opened.
+                if flags.contains(OFlags::TRUNC) {
+                    self.released.extend(self.held_by(name));
+                }
+            }
+            (Call::Write(fd, _, content), Outcome::Done) => {
+                account.files.entry(fd).or_default().unsaved.insert(content.1);
+            }
+            (Call::Sync(fd) | Call::Close(fd), Outcome::Done) => {
+                if let Some(file) = account.files.get_mut(&fd).filter(|it| !it.is_unlinked) {
+                    self.acknowledged.append(&mut file.unsaved);
+                }
+            }
+            _ => {}
+        }
+        if let Call::Close(fd) = call {
+            self.nodes[node].files.remove(&fd);
+        }
+    }
+
+    /// Records that the descriptors on `node` are gone with its mount.
+    pub(crate) fn on_unmount(&mut self, node: NodeIndex) {
+        self.nodes[node].files.clear();
+    }
+
+    fn register(&mut self, content: Content) {
+        self.records.insert(Content(RECORD, content.1).bytes(), content.1);
+    }
+
+    fn held_by(&self, name: &str) -> Writes {
+        self.objects.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Returns what `name` held before.
+    fn store(&mut self, name: &str, data: &[u8]) -> Writes {
+        let writes = data.chunks(RECORD).filter_map(|it| self.records.get(it)).copied().collect();
+        self.objects.insert(name.to_owned(), writes).unwrap_or_default()
+    }
+}
+
+impl NodeAccount {
+    fn drop_target(&mut self, target: (Name, bool)) {
+        let at = self.targets.iter().position(|it| *it == target);
+        self.targets.remove(at.expect("only a call that has begun ends"));
+    }
+
+    /// Applies `call` to the open files. They keep their old names too, because a name may have
+    /// led to another writer's file.
+    fn follow_names(&mut self, call: Call) {
+        for file in self.files.values_mut() {
+            let is_target = target_of(call).is_some_and(|(name, _)| file.names.contains_key(name));
+            match call {
+                Call::Open(_, name, _) if is_target => {
+                    file.unsaved.clear();
+                    file.names.insert(name.to_owned(), true);
+                }
+                _ => file.is_unlinked |= is_target,
+            }
+            let Call::Rename { from, to, replaces, .. } = call else { continue };
+            for (name, is_replaced) in file.names.clone() {
+                if name == from || is_below(&name, from) {
+                    *file.names.entry(format!("{to}{}", &name[from.len()..])).or_default() |=
+                        if name == from { replaces } else { is_replaced };
+                }
+            }
+        }
+    }
+}
+
+/// Returns the name that `call` replaces (`true`) or removes.
+fn target_of(call: Call) -> Option<(Name, bool)> {
+    match call {
+        Call::Open(_, name, flags) if flags.contains(OFlags::TRUNC) => Some((name, true)),
+        Call::Rename { from, to, replaces: true, .. } if from != to => Some((to, true)),
+        Call::Unlink(name) => Some((name, false)),
+        _ => None,
+    }
+}
