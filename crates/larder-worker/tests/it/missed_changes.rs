@@ -132,7 +132,7 @@ async fn a_change_is_delivered_after_a_long_one_way_cut() {
     let (peer, _task) = connect(&fixture, Peer { is_cut: true.into(), ..Peer::default() });
     pass(&fixture, 1).await;
     for key in ["a", "b"] {
-        fixture.worker.remove(path(key), Removal::Foreground).await.unwrap();
+        fixture.worker.remove(path(key), Removal::default()).await.unwrap();
         pass(&fixture, 300).await;
     }
     peer.is_cut.store(false, SeqCst);
@@ -150,10 +150,10 @@ async fn a_mount_that_the_peer_refuses_does_not_hold_up_the_others() {
     fixture.worker.mount(vec![OpenedMount { record: other, storage }]);
     let (peer, _task) = connect(&fixture, Peer { refused: Some("attic"), ..Peer::default() });
     pass(&fixture, 1).await;
-    fixture.worker.remove(file, Removal::Foreground).await.unwrap();
+    fixture.worker.remove(file, Removal::default()).await.unwrap();
     pass(&fixture, 1).await;
     peer.is_cut.store(true, SeqCst);
-    fixture.worker.remove(path("a"), Removal::Foreground).await.unwrap();
+    fixture.worker.remove(path("a"), Removal::default()).await.unwrap();
     peer.is_cut.store(false, SeqCst);
     pass(&fixture, 3).await;
     assert_eq!(*peer.notified.lock().unwrap(), ["a"]);
@@ -172,7 +172,7 @@ async fn a_writer_that_restarts_with_a_backlog_has_its_peer_revalidate() {
             is_absent,
             ..<_>::default()
         }));
-        fixture.worker.remove(path("a"), Removal::Foreground).await.unwrap();
+        fixture.worker.remove(path("a"), Removal::default()).await.unwrap();
         let fixture = restart(fixture, || options(freshness), exit);
         let (peer, _task) = connect(&fixture, Peer::default());
         pass(&fixture, 1).await;
