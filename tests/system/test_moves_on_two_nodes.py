@@ -101,6 +101,22 @@ def test_a_rename_waits_for_an_upload_in_progress_on_another_node(lake, relay, n
     assert lake.stored() == {"done/f": b"saved"}
 
 
+@pytest.mark.parametrize("first, second, stored", [
+    (("run", "x"), ("run", "y"), "x/f"),
+    (("run", "x"), ("run/f", "out"), "x/f"),
+    (("run/f", "out"), ("run", "x"), "out"),
+])
+def test_a_file_that_two_nodes_move_at_once_has_one_name(lake, relay, nodes, pool, first, second, stored):
+    def rename(node, names):
+        return lambda: os.rename(*(node.fuse / "lake" / it for it in names))
+
+    lake.put("run/f", b"claimed")
+    gate = Gate(relay, removal_of("run/f"))
+    (won, lost), _ = gate.let_pass(pool, rename(nodes[0], first), rename(nodes[1], second))
+    assert (won, [key for key in lake.keys("") if not key.endswith("/")]) == (None, [stored])
+    assert isinstance(lost, FileNotFoundError) or stored == "out"
+
+
 def test_the_lock_of_a_node_that_has_died_expires(lake, relay, nodes, pool):
     one, two = nodes
     lake.put("run/f", b"first")

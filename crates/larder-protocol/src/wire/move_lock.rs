@@ -18,7 +18,7 @@ tokio::task_local! {
 pub enum MoveKind {
     /// One file. Excludes the moves of a file from its destination or to its source.
     File,
-    /// A directory. Excludes the changes and the directory renames below both of its names.
+    /// A directory. Excludes the changes and the moves below both of its names.
     Directory,
 }
 

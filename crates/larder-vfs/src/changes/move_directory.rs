@@ -82,6 +82,12 @@ impl Vfs {
         Ok(())
     }
 
+    /// Returns whether `directory` exists on this mount even if the store lists nothing in it.
+    async fn has_local_entries(&self, directory: &Path) -> Result<bool> {
+        Ok(self.directories.emptied.contains_at_or_below(directory)
+            || self.has_drafts_below(self.drafts_of(directory)?, directory).await)
+    }
+
     async fn copy_and_remove(self: &Arc<Self>, rename: &mut DirectoryRename) -> Result<()> {
         let (staging, grant) = (&self.drafts_of(&rename.from)?.staging, &current_grant());
         let journal = &staging.journal_rename(rename)?;
@@ -95,6 +101,11 @@ impl Vfs {
                 });
             }
         };
+        // Another node has renamed or removed the directory since its lookup.
+        if copied.is_empty() && !self.has_local_entries(&rename.from).await? {
+            staging.finish_rename(grant, journal, rename).await?;
+            return Err(Error::not_found(format!("{} no longer exists", rename.from)));
+        }
         rename.is_copied = true;
         journal.put(rename)?;
         let reads = self.rename_locks.exclude(rename, Intent::Read).await;

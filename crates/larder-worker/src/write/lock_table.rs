@@ -26,12 +26,16 @@ impl LockTable {
         (now, expiry): (Duration, Duration),
         is_superseded: impl Fn(&MoveLock) -> bool,
     ) -> LockReply {
-        self.locks.retain(|(other, expiry)| *expiry > now && other != lock);
-        if self.locks.iter().any(|(other, _)| conflict(lock, other) && !is_superseded(other)) {
+        self.locks.retain(|(_, expiry)| *expiry > now);
+        if let Some((_, held_until)) = self.locks.iter_mut().find(|(other, _)| other == lock) {
+            *held_until = expiry;
+        } else if self.locks.iter().any(|(held, _)| excludes(held, lock) && !is_superseded(held)) {
             return LockReply::Refused;
+        } else {
+            self.locks.push((lock.clone(), expiry));
         }
-        self.locks.push((lock.clone(), expiry));
-        match self.changes.values().flatten().any(|file| covers(lock, file)) {
+        let changing = self.changes.values().flatten();
+        match changing.chain(self.moving_files()).any(|file| covers(lock, file)) {
             true => LockReply::Draining,
             false => LockReply::Granted,
         }
@@ -44,7 +48,12 @@ impl LockTable {
     /// Registers a change of `files` and returns its number, unless it has to wait.
     pub(super) fn begin_change(&mut self, files: &[String], now: Duration) -> Option<u64> {
         self.locks.retain(|(_, expiry)| *expiry > now);
-        if self.locks.iter().any(|(lock, _)| files.iter().any(|file| covers(lock, file))) {
+        // A directory's rename waits for the move of a file, which must therefore be able to end.
+        let must_wait = |file: &String| {
+            self.locks.iter().any(|(lock, _)| covers(lock, file))
+                && self.moving_files().all(|moving| moving != file)
+        };
+        if files.iter().any(must_wait) {
             return None;
         }
         self.last_change += 1;
@@ -55,19 +64,25 @@ impl LockTable {
     pub(super) fn end_change(&mut self, number: u64) {
         self.changes.remove(&number);
     }
+
+    /// Returns both names of each file that is being moved.
+    fn moving_files(&self) -> impl Iterator<Item = &String> {
+        let moves = self.locks.iter().filter(|(lock, _)| lock.kind == MoveKind::File);
+        moves.flat_map(|(lock, _)| [&lock.from, &lock.to])
+    }
 }
 
 fn covers(lock: &MoveLock, file: &str) -> bool {
     lock.kind == MoveKind::Directory && (file.starts_with(&lock.from) || file.starts_with(&lock.to))
 }
 
-fn conflict(one: &MoveLock, other: &MoveLock) -> bool {
+fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
-    match (one.kind, other.kind) {
-        (MoveKind::File, MoveKind::File) => one.from == other.to || one.to == other.from,
-        (MoveKind::Directory, MoveKind::Directory) => contains(one, other) || contains(other, one),
-        // The copy and the removal of the file wait like any change.
-        (MoveKind::File, MoveKind::Directory) | (MoveKind::Directory, MoveKind::File) => false,
+    match (held.kind, new.kind) {
+        (MoveKind::File, MoveKind::File) => held.from == new.to || held.to == new.from,
+        (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
+        // The directory's lock is draining until the file has moved.
+        (MoveKind::File, MoveKind::Directory) => false,
     }
 }
 
@@ -100,6 +115,20 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_lock_lets_the_move_of_a_file_end_and_waits_for_that() {
+        let (mut table, rename) = (LockTable::default(), lock(MoveKind::Directory, "a/", "b/"));
+        let moving = lock(MoveKind::File, "a/x", "c");
+        assert_eq!(table.lock(&moving, LEASE, |_| false), LockReply::Granted);
+        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Draining);
+        assert_eq!(table.lock(&moving, LEASE, |_| false), LockReply::Granted, "a renewal");
+        assert_eq!(table.begin_change(&["a/y".into()], LEASE.0), None);
+        let removal = table.begin_change(&["a/x".into()], LEASE.0).unwrap();
+        table.end_change(removal);
+        table.unlock(&moving);
+        assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Granted);
+    }
+
+    #[test]
     fn moves_exclude_each_other_only_if_one_could_remove_the_copy_of_the_other() {
         use MoveKind::{Directory, File};
         let cases = [
@@ -107,6 +136,9 @@ mod tests {
             (lock(File, "a", "b"), lock(File, "c", "a"), true),
             (lock(File, "a", "b"), lock(File, "c", "b"), false),
             (lock(File, "a/x", "b"), lock(Directory, "a/", "c/"), false),
+            (lock(Directory, "a/", "c/"), lock(File, "a/x", "b"), true),
+            (lock(Directory, "a/", "c/"), lock(File, "b", "c/x"), true),
+            (lock(Directory, "a/", "c/"), lock(File, "a", "c"), false),
             (lock(Directory, "a/", "b/"), lock(Directory, "a/x/", "c/"), true),
             (lock(Directory, "a/", "b/x/"), lock(Directory, "c/", "b/"), true),
             (lock(Directory, "a/", "b/"), lock(Directory, "ab/", "c/"), false),

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Keeps other changes through Larder out of a move.
 //!
-//! The rename of a directory locks both of its names on every node. It begins once the changes in
-//! progress below them have ended, and new ones wait until it is over. The move of a file locks its
+//! The rename of a directory locks both of its names on every node. It begins once the changes and
+//! moves below them have ended, and new ones wait until it is over. The move of a file locks its
 //! names only at their owners, against moves that would remove its copy: `a` to `b` and `b` to `a`
 //! would otherwise each remove a file that the other relies on.
 //!
