@@ -30,7 +30,8 @@
 //! | layer | modules |
 //! |---|---|
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
-//! | around them | `authorization`, `link_discovery`, `mount_changes`, `adoption`, `pending_requests` |
+//! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
+//! | for read-only mounts | `link_discovery` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 

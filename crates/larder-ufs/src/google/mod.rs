@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Google Cloud Storage. The version of an object is its generation.
 //!
-//! `store` sends the requests, and `error` decides which errors are retryable.
+//! `store` sends the requests with what `credentials` finds, and `error` decides which errors are
+//! retryable.
 
 mod attributes;
+mod credentials;
 mod error;
 mod store;
 

@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The adapter for one Google Cloud Storage bucket, and its credentials.
+//! The adapter for one Google Cloud Storage bucket.
 //!
 //! Reads use the XML API, which returns metadata along with the data; everything else uses the JSON
 //! API. Every read sends `Accept-Encoding: gzip`, because Google would otherwise decompress
 //! gzip-encoded objects in transit.
-
-use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -14,22 +12,20 @@ use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Random, Result, Version, attribute::field,
 };
-use reqsign_core::{Context, ProvideCredential, Signer};
-use reqsign_google::{
-    Credential, FileCredentialProvider, RequestSigner, ServiceAccountTokenCredentialProvider,
-    VmMetadataCredentialProvider,
-};
+use reqsign_core::Signer;
+use reqsign_google::{Credential, RequestSigner};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use super::{
     attributes::{COLD_CLASSES, fields, resource},
+    credentials::GoogleTokenProvider,
     error,
 };
 use crate::{
     Condition, ListRequest, ListStart, NewFile, ReadOutcome, WritePrecondition,
     adapter::{
-        Adapter, AdapterPage, ReloadingSigner, from_metadata_service, listing_status,
+        Adapter, AdapterPage, ReloadingSigner, listing_status,
         rest::{self, Reply, RestClient, encode_component, query},
         split_version, with_class,
     },
@@ -82,58 +78,6 @@ struct GoogleObject {
 struct RewriteResponse {
     resource: Option<GoogleObject>,
     rewrite_token: Option<String>,
-}
-
-/// Provides Application Default Credentials. A service account key is exchanged for a token once,
-/// not on every request.
-#[derive(Debug, Clone)]
-struct GoogleTokenProvider {
-    configured_file: Option<PathBuf>,
-    /// The default file in which `gcloud` stores login credentials.
-    default_file: Option<PathBuf>,
-}
-
-impl GoogleTokenProvider {
-    fn new(config: &S3Config, environment: &Environment) -> Self {
-        let path = |name| environment.first(&[name]).map(PathBuf::from);
-        let settings = path("XDG_CONFIG_HOME").or(environment.home().map(|it| it.join(".config")));
-        let gcloud_directory = path("CLOUDSDK_CONFIG").or(settings.map(|it| it.join("gcloud")));
-        Self {
-            configured_file: config
-                .credentials_file
-                .clone()
-                .or(path("GOOGLE_APPLICATION_CREDENTIALS")),
-            default_file: gcloud_directory
-                .map(|it| it.join("application_default_credentials.json")),
-        }
-    }
-}
-
-impl ProvideCredential for GoogleTokenProvider {
-    type Credential = Credential;
-
-    async fn provide_credential(
-        &self,
-        context: &Context,
-    ) -> reqsign_core::Result<Option<Credential>> {
-        // If a credentials file is configured or present, use only that file, so that an unusable
-        // one cannot cause a fallback to another identity.
-        let Some(file) =
-            self.configured_file.as_ref().or(self.default_file.as_ref().filter(|it| it.exists()))
-        else {
-            let provided = VmMetadataCredentialProvider::new().provide_credential(context).await;
-            return from_metadata_service(provided, context, "GCE_METADATA_HOST");
-        };
-        let file = FileCredentialProvider::new(file.to_string_lossy());
-        match file.provide_credential(context).await? {
-            Some(Credential { service_account: Some(account), token: None, .. }) => {
-                ServiceAccountTokenCredentialProvider::new(account)
-                    .provide_credential(context)
-                    .await
-            }
-            found => Ok(found),
-        }
-    }
 }
 
 impl Google {

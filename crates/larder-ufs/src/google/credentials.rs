@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the credentials for Google Cloud Storage.
+
+use std::path::PathBuf;
+
+use reqsign_core::{Context, ProvideCredential};
+use reqsign_google::{
+    Credential, FileCredentialProvider, ServiceAccountTokenCredentialProvider,
+    VmMetadataCredentialProvider,
+};
+
+use crate::{adapter::from_metadata_service, environment::Environment, settings::S3Config};
+
+/// Provides Application Default Credentials. A service account key is exchanged for a token once,
+/// not on every request.
+#[derive(Debug, Clone)]
+pub(super) struct GoogleTokenProvider {
+    pub(super) configured_file: Option<PathBuf>,
+    /// The default file in which `gcloud` stores login credentials.
+    pub(super) default_file: Option<PathBuf>,
+}
+
+impl GoogleTokenProvider {
+    pub(super) fn new(config: &S3Config, environment: &Environment) -> Self {
+        let path = |name| environment.first(&[name]).map(PathBuf::from);
+        let settings = path("XDG_CONFIG_HOME").or(environment.home().map(|it| it.join(".config")));
+        let gcloud_directory = path("CLOUDSDK_CONFIG").or(settings.map(|it| it.join("gcloud")));
+        Self {
+            configured_file: config
+                .credentials_file
+                .clone()
+                .or(path("GOOGLE_APPLICATION_CREDENTIALS")),
+            default_file: gcloud_directory
+                .map(|it| it.join("application_default_credentials.json")),
+        }
+    }
+}
+
+impl ProvideCredential for GoogleTokenProvider {
+    type Credential = Credential;
+
+    async fn provide_credential(
+        &self,
+        context: &Context,
+    ) -> reqsign_core::Result<Option<Credential>> {
+        // If a credentials file is configured or present, use only that file, so that an unusable
+        // one cannot cause a fallback to another identity.
+        let Some(file) =
+            self.configured_file.as_ref().or(self.default_file.as_ref().filter(|it| it.exists()))
+        else {
+            let provided = VmMetadataCredentialProvider::new().provide_credential(context).await;
+            return from_metadata_service(provided, context, "GCE_METADATA_HOST");
+        };
+        let file = FileCredentialProvider::new(file.to_string_lossy());
+        match file.provide_credential(context).await? {
+            Some(Credential { service_account: Some(account), token: None, .. }) => {
+                ServiceAccountTokenCredentialProvider::new(account)
+                    .provide_credential(context)
+                    .await
+            }
+            found => Ok(found),
+        }
+    }
+}
