@@ -231,6 +231,9 @@ impl BucketClient {
             self.presence.confirm(self.http.clock());
             let date = crate::http::headers::response_date(reply.headers());
             self.date.store(date.unwrap_or_default().0, Ordering::Relaxed);
+        } else if name.is_none() && query.contains(&("list-type", "2")) && reply.status() == 404 {
+            // A listing is never missing from a bucket that exists, whatever the response's body.
+            self.presence.forget();
         } else if is_versioning_request && reply.status() == StatusCode::NOT_IMPLEMENTED {
             self.capabilities.mark_missing(MissingCapability::Versions);
         }
