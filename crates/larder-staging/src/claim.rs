@@ -130,8 +130,9 @@ impl Draft {
             }
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 let state = self.lock();
-                let is_empty =
-                    self.claim.get() == ClaimState::OpenOrCreate && state.bytes.made == 1;
+                // The one change is the creation, or else the edit of a file that was then removed.
+                let is_unwritten = state.bytes.made == 1 && state.stat.length == 0;
+                let is_empty = self.claim.get() == ClaimState::OpenOrCreate && is_unwritten;
                 self.claim.set(if is_empty { ClaimState::LostEmpty } else { ClaimState::Lost });
             }
             Err(_) => {}
