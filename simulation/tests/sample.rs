@@ -51,6 +51,6 @@ fn races_on_two_mounts_lose_no_acknowledged_write() {
 }
 
 #[test]
-fn races_that_have_lost_a_write_no_longer_do() {
+fn rare_races_and_sequences_on_the_mount_pass() {
     assert_mount_passes(&["--scripts"]);
 }

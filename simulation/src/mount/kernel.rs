@@ -50,12 +50,8 @@ impl Kernel {
     }
 
     pub(crate) async fn call(&mut self, call: Call) -> Result<Output> {
-        let has_path = !matches!(
-            call,
-            Call::Close(_) | Call::Write(..) | Call::Resize(..) | Call::Sync(_) | Call::Read(_)
-        );
         match Box::pin(self.attempt(call)).await {
-            Err(error) if has_path && error.kind() == ErrorKind::Stale => {
+            Err(error) if call.has_path() && error.kind() == ErrorKind::Stale => {
                 Box::pin(self.attempt(call)).await
             }
             result => result,

@@ -14,7 +14,7 @@
 //! | `run` | performs them, compares the results, and recovers from failures as a program would |
 //! | `model` | the reference file system |
 //! | `race`, `run_race` | the rounds of a race, and their execution |
-//! | `scripts` | races that are written out |
+//! | `scripts` | races and sequences that are written out |
 //! | `ledger` | which writes the store must have |
 //! | `schedule` | the order of concurrent store requests |
 //! | `kernel` | turns system calls into requests, as Linux does |
@@ -55,7 +55,7 @@ struct Arguments {
     /// Run races on two nodes instead.
     #[arg(long)]
     races: bool,
-    /// Run the races that are written out instead.
+    /// Run the races and sequences that are written out instead.
     #[arg(long)]
     scripts: bool,
     /// Print a failure as it happened, which is faster than shrinking it.
@@ -69,8 +69,10 @@ fn main() -> ExitCode {
         println!("no mount namespace, so the staging disk never fills up: {error}");
     }
     if arguments.scripts {
-        let failures = scripts::all().into_iter().filter_map(|(description, race)| {
-            try_race(&race).err().map(|report| println!("{description}\n{report}\n"))
+        let races = scripts::races().into_iter().map(|it| (it.0, try_race(&it.1)));
+        let sequences = scripts::sequences().into_iter().map(|it| (it.0, try_run(&it.1)));
+        let failures = races.chain(sequences).filter_map(|(description, result)| {
+            result.err().map(|report| println!("{description}\n{report}\n"))
         });
         return if failures.count() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }

@@ -48,6 +48,9 @@ pub(crate) struct File {
     pub(crate) began_empty: bool,
     /// Whether another writer has replaced or removed it.
     pub(crate) is_superseded: bool,
+    /// Whether it was empty then, and versions are digests. A later empty file at its name is the
+    /// same version, so its descriptors may follow that file.
+    pub(crate) may_return: bool,
     /// The name that it had then, until that name or its directory changes on the mount.
     pub(crate) former_name: Option<Name>,
     /// What another writer has left at its name during a rewrite.

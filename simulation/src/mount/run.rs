@@ -69,7 +69,15 @@ impl Run {
     }
 
     fn call_with(&mut self, call: Call, fault: Option<Fault>) -> Checked {
-        let fault = fault.filter(|fault| self.is_defined(call, *fault));
+        let mut fault = fault.filter(|fault| self.is_defined(call, *fault));
+        let has_lost_name =
+            |file: usize| self.model.files[file].is_superseded && self.model.has_writer(file);
+        if call.has_path()
+            && (0..self.model.files.len()).any(has_lost_name)
+            && fault.take_if(|it| matches!(it, Fault::Outage(_))).is_some()
+        {
+            self.look_up_in_outage()?;
+        }
         match (call, fault) {
             (Call::Open(_, name, _), Some(Fault::Race(content))) => {
                 self.kernel.earlier_lookup = self.find(name).ok();
@@ -108,6 +116,30 @@ impl Run {
         }
     }
 
+    /// Looks up the names that other writers have taken from open files. Without the store, each
+    /// may still lead to the open file.
+    fn look_up_in_outage(&mut self) -> Checked {
+        for fd in 0..DESCRIPTORS {
+            let Some(name) = self.model.former_name_of(fd) else { continue };
+            self.cluster.store.lock().plan = Some(Fault::Outage(0));
+            let found = self.find(name);
+            let mut state = self.cluster.store.lock();
+            state.plan = None;
+            let has_failed = std::mem::take(&mut state.has_failed);
+            drop(state);
+            let is_open = |inode| self.kernel.descriptors.iter().flatten().any(|it| it.0 == inode);
+            match found {
+                Ok(stat) if has_failed && is_open(stat.inode) => {}
+                Err(error) if has_failed && error.kind() == ErrorKind::Unavailable => {}
+                found => {
+                    let expected = self.model.apply(Call::Stat(name));
+                    self.compare(Call::Stat(name), &expected, found.map(|it| shown(&it)))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the manual defines the outcome of `call` under `fault` exactly.
     fn is_defined(&self, call: Call, fault: Fault) -> bool {
         let model = &self.model;
@@ -134,10 +166,19 @@ impl Run {
         expected: &Result<Output, ErrorKind>,
         actual: larder_core::Result<Output>,
     ) -> Checked {
-        let may_be_stale =
-            matches!(call, Call::Read(fd) if self.model.files[self.model.file_of(fd)].may_be_stale);
+        let read = match call {
+            Call::Read(fd) => Some(&self.model.files[self.model.file_of(fd)]),
+            _ => None,
+        };
+        let may_be_stale = read.is_some_and(|it| it.may_be_stale);
+        let is_of_any_file = |data: &Vec<u8>| self.model.files.iter().any(|it| it.data == *data);
         match (expected, &actual) {
             (Ok(expected), Ok(actual)) if is_same(expected, actual) => Ok(()),
+            (_, Ok(Output::Data(data)))
+                if read.is_some_and(|it| it.may_return) && is_of_any_file(data) =>
+            {
+                Ok(())
+            }
             (Err(kind), Err(error)) if *kind == error.kind() => Ok(()),
             (_, Err(error)) if may_be_stale && error.kind() == ErrorKind::Stale => Ok(()),
             _ => Err(format!("{call:?} gives {}, not {}", brief(&actual), brief(expected))),
@@ -182,6 +223,10 @@ impl Run {
                 }
                 self.cluster.nodes[0].crash();
                 self.cluster.wait(RETRY_TIME);
+                // The close, or else the call below, replaces what another writer has left there.
+                if before.file_at(from).is_some_and(|it| before.files[it].rival.is_some()) {
+                    self.model.replace(from, None, None);
+                }
                 let moved = self.model.file_at(to).map(|file| &mut self.model.files[file]);
                 let has_arrived = moved.is_some_and(|file| {
                     file.mode = None;
@@ -299,8 +344,10 @@ impl Run {
         }
         self.model.replace(name, data, Some(MODE));
         let Some(file) = file else { return Ok(()) };
-        self.model.files[file].former_name = Some(name);
-        if self.model.files[file].is_unsaved { self.close_superseded(file, name) } else { Ok(()) }
+        let (has_digests, lost) =
+            (self.cluster.store.settings.has_digests, &mut self.model.files[file]);
+        (lost.former_name, lost.may_return) = (Some(name), has_digests && lost.data.is_empty());
+        if lost.is_unsaved { self.close_superseded(file, name) } else { Ok(()) }
     }
 
     /// Writes to a file that has lost its name to another writer, and closes it.
@@ -346,7 +393,7 @@ impl Run {
             self.call(Call::Read(fd))?;
             let (file, inode) =
                 (self.model.file_of(fd), self.kernel.descriptors[fd].map_or(0, |it| it.0));
-            inodes.push((file, inode));
+            inodes.extend((!self.model.files[file].may_return).then_some((file, inode)));
         }
         for (name, node) in
             self.model.names.clone().into_iter().chain([(String::new(), Node::Directory)])

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Races that have lost a write, and that a seed draws too rarely.
+//! Races and sequences that a seed draws too rarely.
 
 use std::time::Duration;
 
@@ -11,11 +11,44 @@ use crate::{
     ledger::RECORD,
     race::{DOWNTIME, Race, Round, Writer},
     schedule::Moment,
-    step::{Call, Content, Fault, Fd, Name, Settings},
+    step::{Call, Content, Fault, Fd, Name, Sequence, Settings, Step},
 };
 
-/// Returns the races with their descriptions.
-pub(crate) fn all() -> Vec<(&'static str, Race)> {
+const SETTINGS: Settings = Settings {
+    nodes: NODES_MAX,
+    freshness: Freshness::MaxAge(Duration::from_secs(60)),
+    has_digests: true,
+    enforces_conditions: true,
+};
+
+/// Returns sequences in which an open file loses its name, with their descriptions.
+pub(crate) fn sequences() -> Vec<(&'static str, Sequence)> {
+    let call = |call| Step::Call(call, None);
+    let in_outage = |call| Step::Call(call, Some(Fault::Outage(0)));
+    let open = |fd, flags| call(Call::Open(fd, "a", flags));
+    let (other, empty) =
+        (Step::AtStore("a", Some(Content(RECORD, 20))), call(Call::Truncate("a", 0)));
+    let rewrite = [open(0, OFlags::RDWR | OFlags::TRUNC), call(write(0, 10)), other];
+    let (edit, written) = (open(0, OFlags::RDWR), call(write(0, 10)));
+    let unlink = Step::Call(Call::Unlink("a"), Some(Fault::LostResponse(0)));
+    let returned = [empty, Step::Evict, open(1, OFlags::RDWR), call(write(1, 10))];
+    let sequences = [
+        ("a lookup in an outage", vec![edit, other, in_outage(Call::Cat("a"))]),
+        ("a close in an outage", [&rewrite[..], &[in_outage(Call::Close(0))]].concat()),
+        ("a rename in an outage", [&rewrite[..], &[in_outage(rename("a", "b", true)[0])]].concat()),
+        (
+            "an empty version returns",
+            [&[empty, open(0, OFlags::RDONLY), other], &returned[..]].concat(),
+        ),
+        ("an unlink's response is lost", vec![edit, call(Call::Stat("a")), unlink, written]),
+    ];
+    sequences
+        .map(|(description, steps)| (description, Sequence { settings: SETTINGS, steps }))
+        .into()
+}
+
+/// Returns races that have lost a write, with their descriptions.
+pub(crate) fn races() -> Vec<(&'static str, Race)> {
     let shared = [
         vec![Call::Open(0, "a", OFlags::RDWR | OFlags::TRUNC), Call::Open(1, "a", OFlags::RDWR)],
         vec![write(0, 10), Call::Close(0), write(1, 11)],
@@ -39,6 +72,13 @@ pub(crate) fn all() -> Vec<(&'static str, Race)> {
             race([on(0, link), append(1, "b"), on(0, vec![write(0, 10), Call::Close(0)])]),
         ),
     ];
+    for gates in 3..7 {
+        let mut edit = on(0, vec![open, write(0, 10)]);
+        edit.writers.push((Moment::Gate(u64::MAX), Writer::Store("a", None)));
+        let mut close = on(0, vec![Call::Close(0)]);
+        close.writers.push((Moment::Gate(gates), Writer::Store("a", Some(Content(RECORD, 20)))));
+        races.push(("an edited file is removed, and created again", race([edit, close])));
+    }
     for requests in 2..10 {
         let rivals = [
             (
@@ -63,13 +103,7 @@ pub(crate) fn all() -> Vec<(&'static str, Race)> {
 }
 
 fn race(rounds: impl Into<Vec<Round>>) -> Race {
-    let settings = Settings {
-        nodes: NODES_MAX,
-        freshness: Freshness::MaxAge(Duration::from_secs(60)),
-        has_digests: true,
-        enforces_conditions: true,
-    };
-    Race { settings, rounds: rounds.into(), downtime: DOWNTIME }
+    Race { settings: SETTINGS, rounds: rounds.into(), downtime: DOWNTIME }
 }
 
 fn on(node: NodeIndex, calls: Vec<Call>) -> Round {

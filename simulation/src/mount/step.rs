@@ -115,6 +115,13 @@ impl Settings {
 }
 
 impl Call {
+    pub(crate) fn has_path(self) -> bool {
+        !matches!(
+            self,
+            Self::Close(_) | Self::Write(..) | Self::Resize(..) | Self::Sync(_) | Self::Read(_)
+        )
+    }
+
     /// Returns whether the call may change the file at `name`, or a directory above it.
     pub(crate) fn may_change(self, name: &str) -> bool {
         let is_at = |path: Name| name == path || is_below(name, path);
