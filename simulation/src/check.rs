@@ -111,7 +111,8 @@ impl Checker<'_> {
             Err(ErrorKind::Stale) => {
                 let bounds = self.bounds(request, (request.key, Some(0)), *end);
                 let (oldest, _) = bounds.into_iter().max().unwrap_or_default();
-                match history.may_be_stale(request, *end, oldest) {
+                let fresh_since = before(request.begin, self.ages_of_mount().1);
+                match history.may_be_stale(request, (fresh_since, *end), oldest) {
                     true => Ok(()),
                     false => Err((request.key, history.states[request.key][oldest].since, "stale")),
                 }
@@ -142,13 +143,7 @@ impl Checker<'_> {
     fn bounds(&self, request: &Request, answer: (&'static str, Value), end: Moment) -> Vec<Bound> {
         let (history, key, commit) = (self.history, answer.0, self.settings.layout.commit());
         let reaches = |from, at| history.reaches((from, at), request.node, request.begin);
-        let expired = match self.age_max(request, answer, end).as_millis() {
-            0 => request.begin,
-            ms => Moment {
-                ms: u128::from(request.begin.ms).saturating_sub(ms + 1) as u64,
-                sequence: 0,
-            },
-        };
+        let expired = before(request.begin, self.age_max(request, answer, end));
         let mut bounds = vec![(history.newest(key, expired), "rule 2, older than the freshness")];
         for other in &history.requests {
             let Some((at, Ok(answer))) = &other.end else { continue };
@@ -203,12 +198,7 @@ impl Checker<'_> {
 
     /// Returns how old an answer with this value may be by rule 2 (`docs/tables.md`).
     fn age_max(&self, request: &Request, (key, value): (&str, Value), end: Moment) -> Duration {
-        let of_files = match self.settings.freshness.unwrap_or_default() {
-            Freshness::MaxAge(limit) => limit,
-            Freshness::Always => Duration::ZERO,
-            Freshness::Immutable => Duration::MAX,
-        };
-        let of_names = if of_files == Duration::MAX { DEFAULT_AGE_MAX } else { of_files };
+        let (of_files, of_names) = self.ages_of_mount();
         let role = self.settings.layout.role(key);
         let age = match (request.operation, role, value) {
             (Operation::List(..), ..) if request.key.contains("/_delta_log/") => Duration::ZERO,
@@ -226,5 +216,23 @@ impl Checker<'_> {
         };
         // While the store fails, only the mount's freshness counts.
         if self.history.met_store_error(request, end) { age.max(of_files) } else { age }
+    }
+
+    /// Returns the mount's freshness for files, and for listings and absences.
+    fn ages_of_mount(&self) -> (Duration, Duration) {
+        let of_files = match self.settings.freshness.unwrap_or_default() {
+            Freshness::MaxAge(limit) => limit,
+            Freshness::Always => Duration::ZERO,
+            Freshness::Immutable => Duration::MAX,
+        };
+        (of_files, if of_files == Duration::MAX { DEFAULT_AGE_MAX } else { of_files })
+    }
+}
+
+/// Returns the last moment that is older than `age`, which nodes measure in whole milliseconds.
+fn before(at: Moment, age: Duration) -> Moment {
+    match age.as_millis() {
+        0 => at,
+        ms => Moment { ms: u128::from(at.ms).saturating_sub(ms + 1) as u64, sequence: 0 },
     }
 }

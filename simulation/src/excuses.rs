@@ -58,8 +58,13 @@ impl History {
     }
 
     /// Returns whether a read may fail because its version is gone or was listed wrongly. `oldest`
-    /// is the oldest state that it may show.
-    pub(crate) fn may_be_stale(&self, request: &Request, end: Moment, oldest: usize) -> bool {
+    /// is the oldest state that it may show, and listings from `fresh_since` on are fresh.
+    pub(crate) fn may_be_stale(
+        &self,
+        request: &Request,
+        (fresh_since, end): (Moment, Moment),
+        oldest: usize,
+    ) -> bool {
         let (key, newest) = (request.key, self.newest(request.key, end));
         let is_untold_after = |state: usize, node| {
             (state + 1..=newest).any(|later| self.may_be_untold(key, later, node, end))
@@ -69,21 +74,17 @@ impl History {
             let listed = self.listed_state(plan, key).filter(|_| plan.begin < end);
             listed.is_some_and(|listed| is_untold_after(listed.min(oldest), plan.node))
         };
-        let is_refused = match request.operation {
-            // A range may also have been computed from cached metadata.
-            Operation::Get(span)
-                if span != RangeSpec::All && is_untold_after(oldest, request.node) =>
-            {
-                true
-            }
-            Operation::Get(_) => self.requests.iter().any(contradicts),
-            _ => false,
-        };
+        let is_refused =
+            matches!(request.operation, Operation::Get(_)) && self.requests.iter().any(contradicts);
+        // A range may also have been computed from any cached metadata.
+        let is_misplanned = matches!(request.operation, Operation::Get(RangeSpec::Range(_)))
+            && is_untold_after(self.newest(key, fresh_since), request.node);
         // A handle and a large file are read in several steps, between which the version may go.
         let is_open = matches!(request.operation, Operation::Open);
         self.states[key][oldest..newest].iter().any(|it| is_open || it.value > Some(SMALL_FILE_MAX))
             || newest - self.newest(key, request.begin) > 2
             || is_refused
+            || is_misplanned
     }
 
     /// Returns the state of a file that a request has listed for a query planner.
