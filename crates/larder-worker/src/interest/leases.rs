@@ -90,3 +90,63 @@ impl Leases {
         live.map(move |(topic, lease)| (*topic, lease.until.saturating_sub(now)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use larder_core::{Clock, Freshness, Key, Metrics, MountName, StoreKind};
+    use larder_protocol::mounts::MountRecord;
+    use larder_ufs::{memory::MemoryStore, mount::MountedStore};
+
+    use super::*;
+    use crate::mount::{Mount, OpenedMount, WorkerMounts};
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const DATA: &str = "part-00000-3f2b8c1e-7a4d-4e9b-b6c0-5d1e8f2a9c47.parquet";
+
+    fn mount(chosen_seconds: Option<u32>) -> Arc<Mount> {
+        let record = MountRecord {
+            bucket: None,
+            name: MountName::new("lake").unwrap(),
+            uri: "memory://lake".into(),
+            endpoint: None,
+            freshness: chosen_seconds.map(|it| Freshness::MaxAge(it * SECOND)).unwrap_or_default(),
+            is_freshness_chosen: chosen_seconds.is_some(),
+            kind: StoreKind::default(),
+            store_decides: None,
+            is_shared: true,
+            is_writable: false,
+            stale_if_error: None,
+            prices: None,
+        };
+        let storage = MountedStore::bare(Arc::new(MemoryStore::new("lake", Clock::system())));
+        let mounts = WorkerMounts::new(vec![OpenedMount { record, storage }], &Metrics::new());
+        mounts.all().next().unwrap()
+    }
+
+    #[test]
+    fn a_lease_outlasts_its_answer_by_a_minute_or_a_quarter() {
+        for (freshness, name, seconds) in
+            [(None, "a", 120), (None, DATA, 108_000), (Some(10), DATA, 70), (Some(400), "a", 500)]
+        {
+            let (mount, key) = (mount(freshness), Key::new(name).unwrap());
+            let need = Need::file(&mount, &key);
+            assert_eq!(Leases::default().plan(need), (need.topic(), seconds * SECOND));
+        }
+    }
+
+    #[test]
+    fn a_lease_covers_an_answer_only_if_it_outlasts_it() {
+        let (mount, key, mut leases) = (mount(None), Key::new("a").unwrap(), Leases::default());
+        let need = Need::file(&mount, &key);
+        leases.grant((need.topic(), 1), (SECOND, 120 * SECOND), SECOND);
+        assert_eq!(leases.find(need, 59 * SECOND), Some(SECOND));
+        assert_eq!(leases.find(need, 60 * SECOND), None);
+        leases.grant((need.topic(), 2), (60 * SECOND, 180 * SECOND), 60 * SECOND);
+        assert_eq!(leases.find(need, 60 * SECOND), Some(SECOND), "it was renewed in time");
+        leases.release((need.topic(), 4), 61 * SECOND);
+        leases.grant((need.topic(), 3), (60 * SECOND, 181 * SECOND), 62 * SECOND);
+        assert_eq!(leases.find(need, 62 * SECOND), None, "a late grant follows a release");
+    }
+}

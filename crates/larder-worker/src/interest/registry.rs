@@ -257,6 +257,20 @@ mod tests {
     }
 
     #[test]
+    fn a_lease_lasts_through_sweeps_until_it_ends_or_its_holder_leaves() {
+        for (seconds, members, holders) in [(59, 2, 1), (60, 2, 0), (0, 1, 0)] {
+            let mut registry = registry();
+            registry.serve(&request(1, Some(LEASE)), Duration::ZERO).unwrap();
+            registry.retain(&[2, 1].map(WorkerId).into_iter().take(members).collect());
+            for _before_and_after_a_sweep in 0..2 {
+                let reply = registry.serve(&request(1, None), Duration::from_secs(seconds));
+                assert_eq!(reply.unwrap().holders.len(), holders, "after {seconds} s");
+            }
+            assert_eq!(registry.tally(7).count, members);
+        }
+    }
+
+    #[test]
     fn a_token_counts_as_a_change_at_its_end_even_after_it_is_swept() {
         let mut registry = registry();
         registry.serve(&request(1, None), Duration::ZERO).unwrap();

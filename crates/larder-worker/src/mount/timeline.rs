@@ -104,6 +104,8 @@ mod tests {
         for end in 0..=key.as_str().len() {
             assert_eq!(timeline.last_change_below(&key.as_str()[..end]), Timestamp(10));
         }
+        timeline.record_answer(&key, Timestamp(12));
+        assert_eq!(timeline.last_answer(&key), Timestamp(12));
         timeline.record_empty("a/", Timestamp(11));
         assert_eq!(timeline.last_change(&key), Timestamp(11));
     }

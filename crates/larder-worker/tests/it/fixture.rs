@@ -38,6 +38,7 @@ pub(crate) struct WorkerFixture {
 
 /// Options for a [`WorkerFixture`].
 pub(crate) struct FixtureOptions {
+    pub(crate) id: WorkerId,
     pub(crate) freshness: Freshness,
     pub(crate) is_freshness_chosen: bool,
     pub(crate) stale_if_error: Option<Duration>,
@@ -63,8 +64,8 @@ pub(crate) struct FixtureOptions {
 impl Default for FixtureOptions {
     fn default() -> Self {
         Self {
+            id: WorkerId(1),
             freshness: Freshness::default(),
-
             is_freshness_chosen: false,
             stale_if_error: None,
             prices: None,
@@ -163,7 +164,7 @@ fn open_with(
         ..Default::default()
     };
     Worker::open(WorkerParts {
-        id: WorkerId(1),
+        id: options.id,
         metadata: directory.join("meta"),
         pages,
         stores: vec![OpenedMount { record: record(options), storage }],

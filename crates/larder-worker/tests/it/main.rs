@@ -6,11 +6,13 @@
 
 mod absences;
 mod advice;
+mod answers;
 mod changes;
 mod counting;
 mod faults;
 mod fixture;
 mod freshness;
+mod interests;
 mod listings;
 mod missed_changes;
 mod misses;

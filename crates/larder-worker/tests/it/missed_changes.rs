@@ -15,6 +15,7 @@ use larder_protocol::{
     member::WorkerId,
     ring::Slot,
     wire::{
+        interest::{Declaration, DeclarationId},
         message::{CacheOutcome, ListRequest, ListStart, StatRequest},
         peer::{
             NodeReport, PeerOperation, PeerRequest, PeerResponse, PeerService, Peers, PieceReply,
@@ -97,7 +98,7 @@ impl Peers for Peer {
     }
 }
 
-fn options(freshness: Freshness) -> FixtureOptions {
+pub(crate) fn options(freshness: Freshness) -> FixtureOptions {
     FixtureOptions { freshness, is_shared: true, is_writable: true, ..FixtureOptions::default() }
 }
 
@@ -108,22 +109,29 @@ fn connect(fixture: &WorkerFixture, peer: Peer) -> (Arc<Peer>, JoinHandle<()>) {
 }
 
 /// Lets time pass in steps that are too short for a freeze.
-async fn pass(fixture: &WorkerFixture, seconds: u64) {
+pub(crate) async fn pass(fixture: &WorkerFixture, seconds: u64) {
     for _ in 0..5 * seconds {
         fixture.clock.advance(Duration::from_millis(200));
         tokio::task::yield_now().await;
     }
 }
 
-async fn stat(fixture: &WorkerFixture, key: &str) -> Result<CacheOutcome, ErrorKind> {
+pub(crate) async fn stat(fixture: &WorkerFixture, key: &str) -> Result<CacheOutcome, ErrorKind> {
     let reply = fixture.worker.stat(StatRequest::new(path(key))).await;
     reply.map(|it| it.outcome).map_err(|it| it.kind())
 }
 
-async fn tell_of_change(fixture: &WorkerFixture, key: &str) {
+/// Sends the worker a peer's request.
+pub(crate) async fn send(
+    fixture: &WorkerFixture,
+    operation: PeerOperation,
+) -> Result<PeerResponse> {
     let (mount, location_id) = (path("").mount, record(&options(HOUR)).location_id());
-    let operation = PeerOperation::Changed(vec![path(key).key]);
-    fixture.worker.handle_request(PeerRequest { mount, location_id, operation }).await.unwrap();
+    fixture.worker.handle_request(PeerRequest { mount, location_id, operation }).await
+}
+
+pub(crate) async fn tell_of_change(fixture: &WorkerFixture, key: &str) {
+    send(fixture, PeerOperation::Changed(vec![path(key).key])).await.unwrap();
 }
 
 #[tokio::test]
@@ -157,6 +165,26 @@ async fn a_mount_that_the_peer_refuses_does_not_hold_up_the_others() {
     peer.is_cut.store(false, SeqCst);
     pass(&fixture, 3).await;
     assert_eq!(*peer.notified.lock().unwrap(), ["a"]);
+}
+
+#[tokio::test]
+async fn changes_are_repeated_only_for_a_late_withdrawal_of_a_registration() {
+    let fixture = WorkerFixture::new(options(HOUR));
+    let (peer, _task) = connect(&fixture, Peer::default());
+    pass(&fixture, 1).await;
+    fixture.worker.remove(path("a"), Removal::Foreground).await.unwrap();
+    for (number, members, count) in [(1, None, 1), (2, Some(7), 1), (3, None, 2)] {
+        let operation = PeerOperation::Declare(Declaration {
+            id: DeclarationId { node: NODE, instance: 0, number },
+            members,
+            holds: Vec::new(),
+            has_yours: true,
+            late_by: Some(Duration::from_secs(60)),
+        });
+        send(&fixture, operation).await.unwrap();
+        pass(&fixture, 1).await;
+        assert_eq!(peer.notified.lock().unwrap().len(), count, "declaration {number}");
+    }
 }
 
 #[tokio::test]

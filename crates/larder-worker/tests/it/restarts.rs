@@ -65,7 +65,7 @@ pub(crate) fn restart(
     WorkerFixture { worker, store, clock, directory, metrics, budget }
 }
 
-async fn write(worker: &Worker, key: &str) {
+pub(crate) async fn write(worker: &Worker, key: &str) {
     let body = futures::stream::iter([Ok(b"x".as_slice().into())]).boxed();
     let attributes = Attributes::default();
     let request = WriteRequest {
