@@ -26,6 +26,9 @@
 mod engine;
 mod kinds;
 mod location;
+#[cfg(test)]
+#[path = "../../larder-client/tests/it/null_worker.rs"]
+mod null_worker;
 mod retry;
 mod safety;
 mod select;

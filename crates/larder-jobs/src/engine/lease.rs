@@ -95,16 +95,8 @@ impl Scheduler {
         let (all, peers) = (self.current_voters(), self.peers());
         let is_away =
             |voter: &Voter| peers.iter().any(|it| it.is_away && it.id == voter.node.to_string());
-        let mut reachable: Vec<Voter> =
-            all.iter().copied().filter(|voter| !is_away(voter)).collect();
-        match reachable.len() {
-            0 => vec![self.process().id],
-            count if count * 2 > all.len() && all.len() <= VOTERS_MAX => all,
-            _ => {
-                reachable.sort_by_key(|voter| voter.node.0.wrapping_sub(self.id.0));
-                reachable.into_iter().take(VOTERS_MAX).collect()
-            }
-        }
+        let reachable = all.iter().copied().filter(|voter| !is_away(voter)).collect();
+        voters_among(all, reachable, self.process().id)
     }
 
     /// Ends a job that is ending, once none of its leases can be live. Returns at once for any
@@ -243,5 +235,135 @@ impl Scheduler {
                 GRANT_DURATION.as_secs()
             ),
         })
+    }
+}
+
+fn voters_among(all: Vec<Voter>, mut reachable: Vec<Voter>, me: Voter) -> Vec<Voter> {
+    match reachable.len() {
+        0 => vec![me],
+        count if count * 2 > all.len() && all.len() <= VOTERS_MAX => all,
+        _ => {
+            reachable.sort_by_key(|voter| voter.node.0.wrapping_sub(me.node.0));
+            reachable.into_iter().take(VOTERS_MAX).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use larder_async_trait::async_trait;
+    use larder_client::{Filesystem, FilesystemParts};
+    use larder_core::{Clock, Extent, MemoryBudget, Metrics, UnixMillis};
+    use larder_protocol::wire::{
+        job::JobUpdate,
+        message::{
+            LeafRequest, ListReply, ListRequest, PartReply, PartRequest, ReadReply, ReadRequest,
+            RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+        },
+        service::{MetadataService, ReadService},
+    };
+
+    use super::*;
+    use crate::{
+        Jobs, JobsConfig, StoreContext,
+        null_worker::{NullWorker, services, unsupported},
+    };
+
+    const JOB: &str = r#"{"job":{"id":"j","work":{"remove":{"path":"/lake/"}},"uid":0,"began":0,
+        "node":0},"order":{"number":0,"at":0,"course":"running"},"ranges":[]}"#;
+
+    #[async_trait]
+    impl ReadService for NullWorker {
+        async fn read(&self, _: ReadRequest) -> Result<ReadReply> {
+            unsupported()
+        }
+        fn record_reads(&self, _: RepeatedReads) {}
+        async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
+            unsupported()
+        }
+        async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {
+            unsupported()
+        }
+    }
+
+    #[async_trait]
+    impl MetadataService for NullWorker {
+        async fn stat(&self, _: StatRequest) -> Result<StatReply> {
+            unsupported()
+        }
+        async fn stat_leaf(&self, _: LeafRequest) -> Result<Option<StatReply>> {
+            unsupported()
+        }
+        async fn part(&self, _: PartRequest) -> Result<Option<PartReply>> {
+            unsupported()
+        }
+        async fn list(&self, _: ListRequest, _: Option<&str>) -> Result<ListReply> {
+            unsupported()
+        }
+        fn has_page(&self, _: ListRequest, _: &str) -> bool {
+            false
+        }
+    }
+
+    fn open_scheduler(directory: &std::path::Path, clock: &Clock) -> Arc<Scheduler> {
+        let (budget, metrics) = (MemoryBudget::new(8 << 20), Arc::new(Metrics::new()));
+        let seams = StoreContext::new(clock.clone(), Arc::clone(&metrics), budget.clone());
+        let filesystem = Filesystem::new(FilesystemParts {
+            mounts: Vec::new(),
+            worker: services(&Arc::new(NullWorker::default())),
+            rights: Arc::default(),
+            budget,
+            clock: clock.clone(),
+            metrics,
+        });
+        let (id, directory) = (WorkerId(0), directory.join("jobs"));
+        Jobs::open(JobsConfig { id, directory, filesystem, seams }).unwrap().0
+    }
+
+    #[test]
+    fn all_members_vote_only_if_a_majority_of_them_is_reachable() {
+        let voters = |ids: std::ops::Range<u64>| {
+            ids.map(|id| Voter { node: WorkerId(id), instance: 0 }).collect::<Vec<_>>()
+        };
+        for (all, reachable, expected) in
+            [(0..4, 1..4, 0..4), (0..4, 1..3, 1..3), (0..5, 1..3, 1..3), (0..20, 0..20, 1..10)]
+        {
+            let me = voters(1..2)[0];
+            assert_eq!(voters_among(voters(all), voters(reachable), me), voters(expected));
+        }
+    }
+
+    /// The job's voter is an earlier process, whose grants this one does not know.
+    #[tokio::test]
+    async fn after_a_restart_a_job_ends_when_the_grants_have_expired_and_says_so_meanwhile() {
+        let (directory, clock) = (tempfile::tempdir().unwrap(), Clock::manual(UnixMillis(0)));
+        let scheduler = open_scheduler(directory.path(), &clock);
+        let update: JobUpdate = serde_json::from_str(JOB).unwrap();
+        let job = update.job.clone();
+        scheduler.registry.merge(update);
+        scheduler.registry.update("j", |it| it.set_state(JobState::Stopped, None, clock.now()));
+        let mut ending = Box::pin(scheduler.end_when_fenced(&job));
+        let mut waiting_after = async |time| {
+            clock.advance(time);
+            // A poll saves the job under this lock, on another thread.
+            assert!((&mut ending).now_or_never().is_none());
+            tokio::task::yield_now().await;
+            drop(scheduler.store.writing.lock().await);
+            assert!((&mut ending).now_or_never().is_none());
+            scheduler.registry.with_job("j", |it| it.waiting.clone()).unwrap()
+        };
+        assert_eq!(waiting_after(Duration::ZERO).await, None, "a short wait is not reported");
+        for _ in 0..10 {
+            waiting_after(RENEWAL_INTERVAL).await;
+        }
+        let why = waiting_after(RENEWAL_INTERVAL).await.unwrap();
+        assert!(why.starts_with("the job ends within 15 s"), "{why}");
+        clock.advance(GRANT_DURATION);
+        ending.await;
+        assert_eq!(
+            scheduler.registry.with_job("j", |it| it.last_change.state),
+            Some(JobState::Stopped)
+        );
     }
 }
