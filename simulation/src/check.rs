@@ -9,10 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 use larder_core::{ErrorKind, Freshness};
 
 use crate::{
-    history::{Answer, FileState, History, Moment, NodeIndex, Request, Value},
+    history::{Answer, FileState, History, Moment, NodeIndex, Operation, Request, Value},
     layout::Role,
     run::Settings,
-    workload::Operation,
 };
 
 /// The ages that the manual allows: by default, for an entry of a Delta log, and for a file that is

@@ -4,10 +4,7 @@
 
 use larder_core::{RangeSpec, page::SMALL_FILE_MAX};
 
-use crate::{
-    history::{History, Moment, NodeIndex, Request, StoreRequest},
-    workload::Operation,
-};
+use crate::history::{History, Moment, NodeIndex, Operation, Request, StoreRequest};
 
 /// How long after a disruption a node may still be catching up.
 pub(crate) const CATCH_UP_MS: u64 = 4_000;
@@ -43,8 +40,8 @@ impl History {
         })
     }
 
-    /// Returns whether `node` may not have been told in time of a commit that was written at `since`
-    /// and has been shown by `reader`. The nodes that got it from the store had to tell.
+    /// Returns whether `node` may not have been told in time of a commit that was written at
+    /// `since` and has been shown by `reader`. The nodes that got it from the store had to tell.
     pub(crate) fn may_miss_commit(
         &self,
         node: NodeIndex,
@@ -96,7 +93,7 @@ impl History {
         self.states[key][..=self.newest(key, *end)].iter().rposition(|it| it.value == *value)
     }
 
-    /// Returns whether `node` may not have been told of a state of a file as soon as it was written.
+    /// Returns whether `node` may not have been told of a file's state when it was written.
     fn may_be_untold(&self, key: &str, state: usize, node: NodeIndex, until: Moment) -> bool {
         let state = self.states[key][state];
         state.writer.is_none_or(|writer| {

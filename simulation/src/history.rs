@@ -3,9 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
-use larder_core::ErrorKind;
-
-use crate::workload::Operation;
+use larder_core::{ErrorKind, RangeSpec};
 
 /// The index of a node.
 pub(crate) type NodeIndex = usize;
@@ -26,6 +24,26 @@ pub(crate) struct FileState {
     pub(crate) since: Moment,
     /// `None` for a writer outside Larder.
     pub(crate) writer: Option<NodeIndex>,
+}
+
+/// What a client asks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Operation {
+    Write(u64),
+    Create(u64),
+    /// Replaces the first value with the second.
+    Replace(u64, u64),
+    Remove,
+    CopyFrom(&'static str),
+    Stat,
+    StatAtStore,
+    /// A GET over S3.
+    Get(RangeSpec),
+    /// An open and a read, as on the mount.
+    Open,
+    Lookup,
+    /// Lists the key's directory: for a planner or not, recursively or not, and so many names.
+    List(bool, bool, u32),
 }
 
 /// What a successful request tells its client.

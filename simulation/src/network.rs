@@ -161,7 +161,7 @@ impl<T: Send + 'static> Drop for Connection<T> {
     }
 }
 
-/// Carries one message on a connection that `from` has opened, and calls `deliver` unless it is lost.
+/// Carries one message on a connection of `from`, and calls `deliver` unless it is lost.
 fn transmit<T: Send + 'static>(
     world: &Arc<World>,
     (from, to): (NodeIndex, NodeIndex),

@@ -26,10 +26,11 @@ use larder_ufs::memory::MemoryStore;
 use tokio::{runtime::Builder, sync::Notify};
 
 use crate::{
+    history::Operation,
     network::{Endpoint, id, serve_piece},
     node::open_node,
     store::content,
-    workload::{Operation, key, perform},
+    workload::{key, perform},
     world::START,
 };
 

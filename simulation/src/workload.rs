@@ -13,29 +13,10 @@ use larder_protocol::wire::{
 };
 
 use crate::{
-    history::{Answer, NodeIndex, Request, Value},
+    history::{Answer, NodeIndex, Operation, Request, Value},
     store::{ModelStore, content, version},
     world::{NODES_MAX, World},
 };
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Operation {
-    Write(u64),
-    Create(u64),
-    /// Replaces the first value with the second.
-    Replace(u64, u64),
-    Remove,
-    CopyFrom(&'static str),
-    Stat,
-    StatAtStore,
-    /// A GET over S3.
-    Get(RangeSpec),
-    /// An open and a read, as on the mount.
-    Open,
-    Lookup,
-    /// Lists the key's directory: for a planner or not, recursively or not, and so many names.
-    List(bool, bool, u32),
-}
 
 /// Chooses the requests of one history.
 pub(crate) struct Workload {
