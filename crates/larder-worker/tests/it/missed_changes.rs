@@ -172,7 +172,7 @@ async fn changes_are_repeated_only_for_a_late_withdrawal_of_a_registration() {
     let fixture = WorkerFixture::new(options(HOUR));
     let (peer, _task) = connect(&fixture, Peer::default());
     pass(&fixture, 1).await;
-    fixture.worker.remove(path("a"), Removal::Foreground).await.unwrap();
+    fixture.worker.remove(path("a"), Removal::default()).await.unwrap();
     for (number, members, count) in [(1, None, 1), (2, Some(7), 1), (3, None, 2)] {
         let operation = PeerOperation::Declare(Declaration {
             id: DeclarationId { node: NODE, instance: 0, number },
