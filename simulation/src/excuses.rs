@@ -62,6 +62,11 @@ impl History {
         (fresh_since, end): (Moment, Moment),
         oldest: usize,
     ) -> bool {
+        // A copy, like a read, gives up on a file that is overwritten during each of its attempts.
+        let outruns = |key| self.newest(key, end) - self.newest(key, request.begin) > 2;
+        if let Operation::CopyFrom(source) = request.operation {
+            return outruns(source);
+        }
         let (key, newest) = (request.key, self.newest(request.key, end));
         let is_untold_after = |state: usize, node| {
             (state + 1..=newest).any(|later| self.may_be_untold(key, later, node, end))
@@ -79,7 +84,7 @@ impl History {
         // A handle and a large file are read in several steps, between which the version may go.
         let is_open = matches!(request.operation, Operation::Open);
         self.states[key][oldest..newest].iter().any(|it| is_open || it.value > Some(SMALL_FILE_MAX))
-            || newest - self.newest(key, request.begin) > 2
+            || outruns(key)
             || is_refused
             || is_misplanned
     }
