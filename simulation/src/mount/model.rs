@@ -42,7 +42,7 @@ pub(crate) struct File {
     /// Whether the upload only replaces what it expects: the file is new or renamed, or a save has
     /// failed.
     pub(crate) is_conditional: bool,
-    /// Whether it was truncated to zero since its last save, so that the next one replaces any file.
+    /// Whether it was truncated to zero since its last save, so the next one replaces any file.
     pub(crate) is_rewrite: bool,
     /// Whether its present writers have created or emptied it. Otherwise their saves are edits.
     pub(crate) began_empty: bool,

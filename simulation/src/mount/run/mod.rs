@@ -4,15 +4,17 @@
 //! A call may fail only while a fault is injected. The sequence then goes on as a program would: it
 //! gives up a file that it could not write, ignores a failed close, and repeats any other call.
 
-use std::{fs, rc::Rc, time::Duration};
+mod state;
 
-use larder_core::{ErrorKind, Freshness, PosixMetadata};
-use larder_vfs::{InodeKind, Stat};
+use std::{rc::Rc, time::Duration};
+
+use larder_core::{ErrorKind, Freshness};
+use larder_vfs::Stat;
 
 use crate::{
     cluster::Cluster,
     kernel::{Kernel, shown},
-    model::{File, MODE, Model, Node, Output, TARGET, is_below},
+    model::{File, MODE, Model, Node, Output, is_below},
     step::{Call, Content, DESCRIPTORS, Fault, Name, Sequence, Step},
 };
 
@@ -382,109 +384,6 @@ impl Run {
             closed => return Err(format!("the close of the former {name} gives {closed:?}")),
         }
         self.give_up(file)
-    }
-
-    /// Compares every name and descriptor, and checks that an inode stands for one file.
-    fn check_mount(&mut self) -> Checked {
-        let mut inodes = Vec::new();
-        for fd in
-            (0..DESCRIPTORS).filter(|fd| self.model.descriptors[*fd].is_some()).collect::<Vec<_>>()
-        {
-            self.call(Call::Read(fd))?;
-            let (file, inode) =
-                (self.model.file_of(fd), self.kernel.descriptors[fd].map_or(0, |it| it.0));
-            inodes.extend((!self.model.files[file].may_return).then_some((file, inode)));
-        }
-        for (name, node) in
-            self.model.names.clone().into_iter().chain([(String::new(), Node::Directory)])
-        {
-            let name: Name = name.leak();
-            self.call(if node == Node::Directory { Call::List(name) } else { Call::Cat(name) })?;
-            let stat = self.find(name);
-            if let (Node::File(file), Ok(stat)) = (node, &stat) {
-                inodes.push((file, stat.inode));
-            }
-            self.compare(Call::Stat(name), &Ok(self.model.stat(node)), stat.map(|it| shown(&it)))?;
-        }
-        match inodes.iter().all(|one| inodes.iter().all(|it| (it.0 == one.0) == (it.1 == one.1))) {
-            true => Ok(()),
-            false => Err(format!("files and inodes do not correspond: {inodes:?}")),
-        }
-    }
-
-    /// Checks that the store has every saved file, and none that was removed.
-    fn check_store(&self) -> Checked {
-        for (name, node) in &self.model.names {
-            let expected = match node {
-                Node::File(file) if !self.model.files[*file].is_unsaved => {
-                    &self.model.files[*file].data
-                }
-                Node::Symlink => TARGET,
-                _ => continue,
-            };
-            let stored = self.cluster.store.get(name).map(|it| it.0);
-            if stored.as_deref() != Some(expected) {
-                return Err(format!(
-                    "the store has {} at {name}, not {}",
-                    brief(&stored),
-                    brief(&expected)
-                ));
-            }
-        }
-        let is_extra = |key: &String| match key.strip_suffix('/') {
-            Some(name) => self.model.names.get(name) != Some(&Node::Directory),
-            None => self.model.names.get(key).is_none_or(|it| *it == Node::Directory),
-        };
-        self.cluster
-            .store
-            .keys()
-            .into_iter()
-            .find(is_extra)
-            .map_or(Ok(()), |key| Err(format!("the store has {key}")))
-    }
-
-    /// Closes all files, and checks that a new mount shows the same and nothing stays staged.
-    fn finish(&mut self) -> Checked {
-        self.cluster.note("the end".into());
-        self.check_mount()?;
-        self.close_all(|_| true)?;
-        self.cluster.wait(RETRY_TIME);
-        self.model.files.iter_mut().for_each(|file| file.is_unsaved = false);
-        self.check_store()?;
-        let times = self.directory_times();
-        self.kernel.evict();
-        let staged = fs::read_dir(&self.cluster.nodes[0].staging).into_iter().flatten().flatten();
-        if let Some(file) =
-            staged.map(|it| it.path()).find(|it| !it.to_string_lossy().ends_with("kept"))
-        {
-            return Err(format!("{} is left", file.display()));
-        }
-        self.cluster.note("a new mount".into());
-        self.cluster.nodes[0].remount();
-        self.check_mount()?;
-        match self.directory_times() {
-            later if later == times => Ok(()),
-            later => Err(format!("the times of directories were {times:?}, and are {later:?}")),
-        }
-    }
-
-    /// Returns the times of the directories whose marker has one.
-    fn directory_times(&mut self) -> Vec<Option<std::time::SystemTime>> {
-        let has_time = |key: &String| {
-            let attributes = self.cluster.store.get(key).and_then(|it| it.1.attributes);
-            attributes.is_some_and(|it| PosixMetadata::from_attributes(&it).modified.is_some())
-        };
-        let markers: Vec<_> = self
-            .cluster
-            .store
-            .keys()
-            .into_iter()
-            .filter(|it| it.ends_with('/') && has_time(it))
-            .collect();
-        let found = markers.iter().map(|it| self.find(it.trim_end_matches('/')).ok());
-        found
-            .map(|it| it.filter(|it| it.kind == InodeKind::Directory).map(|it| it.modified))
-            .collect()
     }
 
     fn perform(&mut self, call: Call) -> larder_core::Result<Output> {
