@@ -55,6 +55,7 @@ impl Filesystem {
         let may_repeat =
             request.source.is_none() && !matches!(request.only_if, Some(Precondition::Matches(_)));
         async move {
+            self.mount(&request.to.mount)?;
             for _ in (1..ATTEMPTS_MAX).filter(|_| may_repeat) {
                 match self.copy_once(grant, request.clone()).await {
                     Err(error) if error.kind() == ErrorKind::Stale => {}
