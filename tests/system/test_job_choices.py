@@ -75,9 +75,9 @@ def test_a_dry_run_tells_files_requests_and_cost(origin, bucket, make_larder):
         "+ /pond/d/sub/c.png",
         "+ /pond/d/sub/tmp/d.png",
     ]
-    # Each file is read and written, both are looked at, and one is removed; 80 bytes are read.
-    assert "3 files, 80 B (1 other skipped), with about 15 requests" in would.stderr
-    assert "at a cost of 101.00" in would.stderr
+    # Each file is read and written, both are looked at, and one is checked and removed; 80 bytes are read.
+    assert "3 files, 80 B (1 other skipped), with about 18 requests" in would.stderr
+    assert "at a cost of 104.00" in would.stderr
     lines = larder.cli("--json", "load", "--dry-run", "/lake/d").stdout.splitlines()
     assert len(lines) == 5 and json.loads(lines[0])["mark"] == "+"
     tally = json.loads(lines[-1])["tally"]
