@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{Caller, Filesystem, Grant, Node, ReadOptions, directory::root};
-use larder_core::{ByteRange, ErrorKind, FileStatus, Key, MountName, Path, RangeSpec, Result};
+use larder_core::{
+    ByteRange, Error, ErrorKind, FileStatus, Key, MountName, Path, RangeSpec, Result,
+};
 use larder_protocol::wire::{
-    message::{ListRequest, ListStart, StatRequest},
+    message::{CacheOutcome, ListRequest, ListStart, StatRequest},
     service::FreshnessService,
     write::{CopyRequest, Precondition, WriteRequest},
 };
@@ -254,7 +256,11 @@ pub(crate) async fn perform(
         Operation::Stat | Operation::StatAtStore => {
             let now = matches!(operation, Operation::StatAtStore);
             let reply = files.stat(&caller, StatRequest { now, ..StatRequest::new(file) }).await;
-            reply.map(|it| Some(it.status))
+            // Callers that need the store's answer take a fallback for an outage.
+            reply.and_then(|it| match it.outcome {
+                CacheOutcome::StaleIfError if now => Err(Error::unavailable("a fallback")),
+                _ => Ok(Some(it.status)),
+            })
         }
         Operation::Get(span) => get(files, &file, span).await,
         Operation::Open => open(files, &file).await,
