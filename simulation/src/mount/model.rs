@@ -51,7 +51,7 @@ pub(crate) struct File {
     /// Whether it was empty then, and versions are digests. A later empty file at its name is the
     /// same version, so its descriptors may follow that file.
     pub(crate) may_return: bool,
-    /// The name that it had then, until that name or its directory changes on the mount.
+    /// The name that the file has lost in the store. A call that may change that name clears it.
     pub(crate) former_name: Option<Name>,
     /// What another writer has left at its name during a rewrite.
     pub(crate) rival: Option<Option<Vec<u8>>>,

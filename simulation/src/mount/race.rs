@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The rounds of a race, and how they are drawn.
 //!
-//! In each round a program runs on one node's mount. Its rivals start while one of its store
-//! requests is held: a program on the other mount, either node's client, or a writer at the store.
+//! In each round a program runs on one node's mount. One of its store requests is paused while
+//! concurrent writers start: on the other mount, in either node's client, or at the store.
 
 use std::{cell::Cell, time::Duration};
 
