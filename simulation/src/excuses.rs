@@ -8,6 +8,8 @@ use crate::history::{History, Moment, NodeIndex, Operation, Request, StoreReques
 
 /// How long after a disruption a node may still be catching up.
 pub(crate) const CATCH_UP_MS: u64 = 4_000;
+/// The shortest time that a node waits for the store.
+const STORE_TIMEOUT_MS: u64 = 5_000;
 
 impl History {
     /// Returns whether what `from` knew at `since` must be known at `to` by `until`: their link was
@@ -28,16 +30,24 @@ impl History {
     }
 
     /// Returns whether the store has failed the request's node, for its file and while it ran.
+    /// A node that is frozen for long finds its requests to the store timed out.
     pub(crate) fn met_store_error(&self, request: &Request, end: Moment) -> bool {
         let source = match request.operation {
             Operation::CopyFrom(source) => source,
             _ => request.key,
         };
-        self.failed.iter().any(|it| {
-            it.node == request.node
-                && (request.begin..end).contains(&it.at)
-                && (it.concerns(request.key) || it.concerns(source))
-        })
+        let has_timed_out = |(node, at, ms): &(NodeIndex, Moment, u64)| {
+            *node == request.node
+                && request.begin.ms <= at.ms
+                && *at < end
+                && at.ms + ms >= request.begin.ms + STORE_TIMEOUT_MS
+        };
+        self.freezes.iter().any(has_timed_out)
+            || self.failed.iter().any(|it| {
+                it.node == request.node
+                    && (request.begin..end).contains(&it.at)
+                    && (it.concerns(request.key) || it.concerns(source))
+            })
     }
 
     /// Returns whether `node` may not have been told in time of a commit that was written at

@@ -74,6 +74,8 @@ impl Cluster {
     fn freeze(&self, index: NodeIndex, ms: u64) {
         let mut state = self.world.lock();
         state.nodes[index].frozen_until_ms = state.now.ms + ms;
+        let freeze = (index, state.now, ms);
+        state.history.freezes.push(freeze);
         for other in 0..NODES_MAX {
             state.disrupt(index, other, ms);
             // There a node that can't ask a writer keeps its cache, and waits to be told.

@@ -107,6 +107,8 @@ pub(crate) struct History {
     pub(crate) applied: Vec<StoreRequest>,
     /// The requests that have timed out, and when their senders learned of that.
     pub(crate) failed: Vec<StoreRequest>,
+    /// Each node that was frozen, from when and for how many milliseconds.
+    pub(crate) freezes: Vec<(NodeIndex, Moment, u64)>,
     /// Each file that the store's notification has expired, on which node, from and until when.
     pub(crate) notifications: Vec<(&'static str, NodeIndex, Moment, Moment)>,
     /// The file that each value of the commit file names.
