@@ -135,6 +135,9 @@ impl Vfs {
         }
         if let Inode::Draft(draft) = &*self.inode(number)? {
             let grant = self.authorize_open(request, number, flags)?;
+            if !matches!(pin, Some(Pin::Draft(_))) {
+                Box::pin(self.check_not_replaced(draft)).await?;
+            }
             if let Some(draft) = Box::pin(self.hold_to_read(draft)).await? {
                 let handle = self.open_draft(&draft, OpenMode::Read, request, grant)?;
                 return Ok(opened_draft(handle, OpenMode::Read, self.keeps_cache(number)));

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_client::message::StatRequest;
-use larder_core::{FileStatus, Path, Result};
+use larder_core::{Error, FileStatus, Path, Result};
 use larder_staging::{Draft, Drafts};
 
 use crate::vfs::Vfs;
@@ -35,6 +35,22 @@ impl Vfs {
             displace_if_at(drafts, &draft, path, saved);
         }
         drafts.get(path)
+    }
+
+    /// Checks that no other writer has taken the name of `draft` since it was looked up.
+    ///
+    /// # Errors
+    /// `Stale`, only once: a path in /proc still leads to the draft afterwards.
+    pub(crate) async fn check_not_replaced(&self, draft: &Arc<Draft>) -> Result<()> {
+        let (Some(drafts), path) = (&self.drafts, draft.path()) else { return Ok(()) };
+        let is_it = |found: Option<Arc<Draft>>| found.is_some_and(|it| Arc::ptr_eq(&it, draft));
+        if is_it(drafts.get(&path))
+            && !is_it(self.current_draft(drafts, &path).await)
+            && !draft.is_retired()
+        {
+            return Err(Error::stale(format!("{path} was replaced since it was looked up")));
+        }
+        Ok(())
     }
 
     /// Like [`Self::current_draft`], for a writer. Unless the draft is being written, this asks the
