@@ -346,3 +346,30 @@ impl Staging {
         Ok(Arc::clone(self.lost.get_or_init(|| Arc::new(lost))))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_additions_of_every_release_keep_their_encoding() {
+        let of = |is_late, is_displaced, is_shortened| Additions {
+            refusal: None,
+            is_late,
+            is_displaced,
+            is_shortened,
+        };
+        let examples: [(&[u8], _); 4] = [
+            (&[], of(false, false, false)),
+            (&[0, 1], of(true, false, false)),
+            (&[0, 0, 1], of(false, true, false)),
+            (&[0, 0, 0, 1], of(false, false, true)),
+        ];
+        for (mut packed, additions) in examples {
+            let mut encoded = Vec::new();
+            additions.encode(&mut encoded);
+            assert_eq!(encoded, packed);
+            assert_eq!(Additions::decode(&mut packed), Some(additions));
+        }
+    }
+}
