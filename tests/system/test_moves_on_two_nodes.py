@@ -117,6 +117,15 @@ def test_a_file_that_two_nodes_move_at_once_has_one_name(lake, relay, nodes, poo
     assert isinstance(lost, FileNotFoundError) or stored == "out"
 
 
+@pytest.mark.parametrize("is_removal", [True, False])
+def test_a_call_that_has_waited_for_a_rename_finds_the_directory_gone(lake, relay, nodes, pool, is_removal):
+    one, two = (it.fuse / "lake" for it in nodes)
+    lake.put("d/f", b"d"), lake.put("e/f", b"e")
+    late = (two / "d/f").unlink if is_removal else lambda: os.rename(two / "e", two / "d/e")
+    (won, lost), _ = Gate(relay, removal_of("d/f")).let_pass(pool, lambda: os.rename(one / "d", one / "e/d"), late)
+    assert (won, type(lost), lake.stored()) == (None, FileNotFoundError, {"e/d/f": b"d", "e/f": b"e"})
+
+
 def test_the_lock_of_a_node_that_has_died_expires(lake, relay, nodes, pool):
     one, two = nodes
     lake.put("run/f", b"first")

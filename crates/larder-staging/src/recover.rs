@@ -218,7 +218,10 @@ impl Recovery {
                 lock.scope(staging.finish_rename(&grant, &journal, &rename)).await
             };
             match finish.await {
-                Ok(()) => tracing::info!(%from, %to, "recovered an interrupted directory rename"),
+                Ok(()) => {
+                    let outcome = if rename.is_copied { "completed" } else { "undone" };
+                    tracing::info!(%from, %to, outcome, "recovered an interrupted directory rename");
+                }
                 Err(error) => {
                     tracing::warn!(
                         %from,

@@ -15,17 +15,20 @@ use larder_core::{
     tree::{TreePage, TreeRequest},
 };
 
-use super::message::{
-    CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
-    ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
-    ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest, WorkerReport,
-};
-use super::move_lock::{MoveGuard, MoveKind};
-use super::prefetch::{PrefetchRequest, Prefetched};
-use super::table::PinnedTables;
-use super::write::{
-    AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest, OpenUpload,
-    Removal, UploadRequest, WriteRequest,
+use super::{
+    message::{
+        CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
+        ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
+        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+        WorkerReport,
+    },
+    move_lock::{MoveGuard, MoveKind},
+    prefetch::{PrefetchRequest, Prefetched},
+    table::PinnedTables,
+    write::{
+        AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
+        OpenUpload, Removal, UploadRequest, WriteRequest,
+    },
 };
 
 /// A listener for files that are deleted or overwritten.
@@ -168,7 +171,7 @@ pub trait WriteService: Send + Sync + Debug {
     /// Begins a multipart upload to an S3 store, whose parts the caller sends one by one.
     async fn begin_upload(&self, path: Path, attributes: Attributes)
     -> Result<Box<dyn OpenUpload>>;
-    /// Removes a file. Succeeds if the file does not exist.
+    /// Removes a file. Succeeds if it does not exist, unless its directory has just been renamed.
     async fn remove(&self, path: Path, removal: Removal) -> Result<()>;
     /// Returns whether the store can make this copy, with its precondition as safe as on an upload.
     /// This may probe the store, so call it only for an authorized writer.

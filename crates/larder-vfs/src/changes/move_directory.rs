@@ -5,6 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_client::{
+    Caller,
     move_lock::MoveKind,
     write::{Precondition, Receipt},
 };
@@ -14,7 +15,7 @@ use larder_staging::{DirectoryRename, Draft, Drafts, RenameJournal, SaveTrigger,
 use crate::{
     directories::first_two,
     handles::DraftHold,
-    inodes::Inode,
+    inodes::{Inode, parent_directory},
     rename_locks::{Intent, is_at_or_below},
     request::current_grant,
     vfs::Vfs,
@@ -65,6 +66,7 @@ impl Vfs {
         }
         let lock = self.namespace.filesystem().lock_move(MoveKind::Directory, from, to).await?;
         self.check_empty(to, only_if).await?;
+        self.check_new_parent(from, to).await?;
         lock.scope(self.copy_and_remove(&mut rename)).await
     }
 
@@ -80,6 +82,23 @@ impl Vfs {
             return Err(Error::not_empty(format!("{to} is not empty")));
         }
         Ok(())
+    }
+
+    /// Fails if another node has renamed the directory that `from` is moved into.
+    async fn check_new_parent(&self, from: &Path, to: &Path) -> Result<()> {
+        let Some(parent) = parent_directory(to).filter(|it| !is_at_or_below(from, it)) else {
+            return Ok(());
+        };
+        if self.has_local_entries(&parent).await? {
+            return Ok(());
+        }
+        let listed =
+            self.namespace.filesystem().list(&Caller::larder(), first_two(&parent)).await?;
+        listed
+            .page
+            .first()
+            .map(drop)
+            .ok_or_else(|| Error::not_found(format!("{parent} no longer exists")))
     }
 
     /// Returns whether `directory` exists on this mount even if the store lists nothing in it.

@@ -48,17 +48,18 @@ impl LockTable {
     /// Registers a change of `files` and returns its number, unless it has to wait.
     pub(super) fn begin_change(&mut self, files: &[String], now: Duration) -> Option<u64> {
         self.locks.retain(|(_, expiry)| *expiry > now);
-        // A directory's rename waits for the move of a file, which must therefore be able to end.
-        let must_wait = |file: &String| {
-            self.locks.iter().any(|(lock, _)| covers(lock, file))
-                && self.moving_files().all(|moving| moving != file)
-        };
-        if files.iter().any(must_wait) {
+        if files.iter().any(|file| self.must_wait(file)) {
             return None;
         }
         self.last_change += 1;
         self.changes.insert(self.last_change, files.to_vec());
         Some(self.last_change)
+    }
+
+    /// A directory's rename waits for the move of a file, which must therefore be able to end.
+    pub(super) fn must_wait(&self, file: &str) -> bool {
+        self.locks.iter().any(|(lock, _)| covers(lock, file))
+            && self.moving_files().all(|moving| moving != file)
     }
 
     pub(super) fn end_change(&mut self, number: u64) {

@@ -116,6 +116,11 @@ impl MoveLocks {
         Err(Error::exhausted("the file's directory is still being renamed; try again later"))
     }
 
+    /// Returns whether a change of `key` would have to wait for the rename of a directory.
+    pub(super) fn is_renaming(&self, mount: &Mount, key: &Key) -> bool {
+        !MoveGuard::is_in_scope() && self.table().must_wait(&mount.record.store_uri(key))
+    }
+
     /// Takes the lock of a move.
     pub(crate) async fn lock(
         self: &Arc<Self>,

@@ -125,7 +125,12 @@ impl Writer {
     ) -> Result<()> {
         let mount = self.mounts.writable_mount(&path.mount)?;
         let this = Arc::clone(self);
+        let may_have_moved = !removal.is_bulk && self.locks.is_renaming(&mount, &path.key);
         self.run_change(&Arc::clone(&mount), path.key.clone(), async move {
+            // The removal of a file that lives on under another name must not succeed.
+            if may_have_moved {
+                mount.storage.foreground().stat(&path.key).await?;
+            }
             let _permit = mount.storage.acquire_write_permit().await;
             let (started, urgency) = (this.clock.timestamp(), urgency(removal.is_bulk));
             let removed = mount.storage.remove(&path.key, &removal.only_if, urgency).await;
