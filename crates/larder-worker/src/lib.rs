@@ -9,7 +9,7 @@
 //! | modules | responsibility |
 //! |---|---|
 //! | `worker` | construction and dispatch |
-//! | `report` | status reports |
+//! | `report`, `trees` | status reports; loads the trees that programs are reading |
 //! | `resident` | load, free, purge, cache directories |
 //! | `write`, `status` | changes and their publication; stat requests |
 //! | `read`, `listing` | read requests; list requests |
@@ -50,6 +50,7 @@ mod reuse;
 mod rules;
 mod single_flight;
 mod status;
+mod trees;
 mod worker;
 mod write;
 

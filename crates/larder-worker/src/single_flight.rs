@@ -62,6 +62,10 @@ where
         }
     }
 
+    pub(crate) fn contains(&self, key: &K) -> bool {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner).contains_key(key)
+    }
+
     fn join_or_start<F>(
         &self,
         key: K,

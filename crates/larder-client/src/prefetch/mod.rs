@@ -6,7 +6,7 @@
 //! | sequential | forward reads of an open file; extends the read's own fetch | `sequential` |
 //! | stride | reads at a constant stride, backwards or with gaps | `stride` |
 //! | ranges | a stride in requests for ranges of a file that is not open | `ranges` |
-//! | siblings | a scan through a directory of small files | `siblings` |
+//! | siblings | reads of small files: in order; all over a tree | `siblings`; the worker's `trees/` |
 //! | model | reads of the tensors of a model file | `model` |
 //! | announced | the caller's own list | `batch/announcer.rs` |
 //! | completion | a partly cached file that is read again and again | `handle/completion.rs` |
@@ -20,7 +20,8 @@
 //!   at most as many as it leaves free, so none starves another.
 //! - **Waste.** The worker reports each prefetched page when it arrives and when it is first read
 //!   (`larder-worker/src/miss/unread.rs`). A predictor whose pages mostly stay unread backs off to
-//!   a small *allowance*, which grows as they are read again. Announcements never back off.
+//!   a small *allowance*, which grows as they are read again. Announcements and siblings
+//!   never back off.
 
 mod model;
 mod prefetcher;

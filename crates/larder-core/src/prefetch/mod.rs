@@ -22,7 +22,7 @@ pub enum Predictor {
     Stride,
     /// A client requests range after range.
     Ranges,
-    /// A directory of small files is read in order.
+    /// Programs are working through a directory or a tree of small files.
     Siblings,
     /// A model is being loaded.
     Model,

@@ -59,7 +59,8 @@ impl PrefetchScheduler {
     /// Returns how many bytes `predictor` may fetch: unlimited unless it has backed off.
     pub fn allowance(&self, predictor: Predictor) -> u64 {
         match predictor {
-            Predictor::Announced => u64::MAX,
+            // These have their own bounds, and their files may be read much later.
+            Predictor::Announced | Predictor::Siblings => u64::MAX,
             _ => u64::MAX - self.lanes[predictor as usize].withheld.load(SeqCst),
         }
     }

@@ -81,6 +81,12 @@ impl UnreadBytes {
         bytes.overlaps(content, range)
     }
 
+    /// Returns the predictor that has fetched unread pages of a range, if any.
+    pub(crate) fn predictor(&self, content: ContentId, range: ByteRange) -> Option<Predictor> {
+        let (_, pages) = &*self.ranges.read().unwrap_or_else(PoisonError::into_inner);
+        pages.0.iter().find_map(|ranges| Some(last_in(ranges, content, range)?.1))
+    }
+
     /// Marks a range as read and returns its previously unread subranges, in no particular order.
     pub(crate) fn claim(&self, content: ContentId, range: ByteRange) -> Vec<ByteRange> {
         if !self.overlaps(content, range) {

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -51,6 +51,8 @@ pub struct OpenedMount {
 
 #[derive(Debug)]
 pub(crate) struct Mount {
+    /// How many of its trees are being loaded for their readers.
+    pub(crate) tree_loads: AtomicUsize,
     pub(crate) record: MountRecord,
     pub(crate) storage: MountedStore,
     /// What happened to the mount's files. It outlives a change of the mount's settings.
@@ -193,6 +195,7 @@ impl Mount {
             record,
             storage,
             history,
+            tree_loads: AtomicUsize::new(0),
             first_change: OnceCell::new(),
             cost: StoreCost::new(),
             streams,
@@ -280,6 +283,10 @@ impl Mount {
     /// Expires everything that was requested before `now`, because any file may have changed.
     pub(crate) fn distrust(&self, now: Timestamp) {
         self.history.distrusted_at.fetch_max(now.0, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_loading_trees(&self) -> bool {
+        self.tree_loads.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn distrusted_at(&self) -> Timestamp {

@@ -7,7 +7,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use larder_core::{
-    Clock, Error, ErrorKind, FileStatus, Freshness, Path, Result,
+    Clock, Error, ErrorKind, FileStatus, Freshness, MissingAttributes, Path, Result,
     table_layout::CommitFile::CatalogTarget,
 };
 use larder_meta::PathState;
@@ -110,6 +110,17 @@ impl Opener {
             }
         }
         Err(Error::internal(format!("the store returned no attributes for {path}")))
+    }
+
+    /// Waits for a request for the file that is in flight, because its response may bring the data.
+    pub(crate) async fn wait_for_open(self: &Arc<Self>, mount: &Arc<Mount>, path: &Path) {
+        let key = (path.clone(), None, mount.history.generation.load(Ordering::SeqCst));
+        if self.open_flights.contains(&key) {
+            let intent =
+                OpenIntent { attributes: Some(MissingAttributes::All), ..OpenIntent::STAT };
+            // After an error the read makes its own request.
+            _ = self.open_file(mount, path, intent).await;
+        }
     }
 
     /// Returns the result from the metadata cache, if the entry is fresh and satisfies the request.

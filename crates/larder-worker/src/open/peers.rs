@@ -103,10 +103,10 @@ impl Opener {
         (is_fresh && intent.is_satisfied_by(&status)).then_some((status, age))
     }
 
-    /// Returns the owner's metadata of a Delta log entry, or of an object that a read-only mount
-    /// checks for being a link, if this node's recent listing confirms its version. A listing lacks
-    /// attributes, and delegating the open would cost a request to the store, because the owner has
-    /// not seen the listing.
+    /// Returns the owner's metadata of a file if this node's recent listing confirms its version. A
+    /// listing lacks attributes, and delegating the open would cost a request to the store, because
+    /// the owner has not seen the listing. That is worth a message for a Delta log entry, an object
+    /// that is checked for being a link, and a file that its owner may have loaded with its tree.
     async fn attributes_at_owner(
         &self,
         mount: &Mount,
@@ -114,16 +114,27 @@ impl Opener {
         intent: OpenIntent,
     ) -> Option<(FileStatus, Duration)> {
         let is_log_entry = self.rules.commit_file(mount, path) == Some(CommitFile::LogEntry);
-        let wants_type =
-            intent.attributes == Some(MissingAttributes::All) && !mount.record.is_writable;
-        if !is_log_entry && !wants_type {
+        let is_lookup = intent.attributes == Some(MissingAttributes::All);
+        let may_be_loaded = intent.span.is_some() && (is_lookup || mount.is_loading_trees());
+        let wants_type = is_lookup && !mount.record.is_writable;
+        if !is_log_entry && !wants_type && !may_be_loaded {
             return None;
         }
         let listed =
             self.open_from_cache(mount, path, OpenIntent { attributes: None, ..intent })?;
-        let listed = listed.ok().filter(|it| is_log_entry || it.status.length <= TARGET_MAX)?;
-        let age = self.clock.steady().since(listed.checked);
-        let (status, _) = Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
+        let listed = listed.ok()?;
+        let has_fixed_attributes =
+            is_log_entry || (wants_type && listed.status.length <= TARGET_MAX);
+        if !has_fixed_attributes && !may_be_loaded {
+            return None;
+        }
+        let mut age = self.clock.steady().since(listed.checked);
+        let (status, age_at_owner) =
+            Box::pin(self.router.status_cached_by_owner(mount, path)).await?;
+        if !has_fixed_attributes {
+            age = age.max(age_at_owner);
+            self.rules.lifetime(mount, path, age)?;
+        }
         let is_same_write =
             (&status.version, status.modified) == (&listed.status.version, listed.status.modified);
         (is_same_write && intent.is_satisfied_by(&status)).then_some((status, age))

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use larder_core::{
-    ByteRange, Clock, Error, Extent, FileStatus, MissingAttributes, RangeSpec, Result,
-    SEGMENT_SIZE, page::SMALL_FILE_MAX,
+    ByteRange, Clock, Error, Extent, FileContent, FileStatus, MissingAttributes, Path, RangeSpec,
+    Result, SEGMENT_SIZE, page::SMALL_FILE_MAX,
 };
 use larder_pages::{PageStore, SegmentRead};
 use larder_protocol::wire::message::{
@@ -23,6 +23,18 @@ use crate::{
     open::{OpenIntent, Opener},
     resources::Resources,
 };
+
+/// Is told of the reads of clients and peers.
+pub(crate) trait ReadListener {
+    /// Called before `range` is read, and so while its prefetched bytes still count as unread.
+    fn on_read(
+        &self,
+        file: (&Arc<Mount>, &Path),
+        content: FileContent,
+        range: ByteRange,
+        outcome: CacheOutcome,
+    );
+}
 
 /// Serves and counts the reads of clients.
 #[derive(Debug)]
@@ -54,10 +66,19 @@ impl Reader {
         })
     }
 
-    pub(crate) async fn handle_read(&self, request: ReadRequest) -> Result<ReadReply> {
+    pub(crate) async fn handle_read(
+        &self,
+        request: ReadRequest,
+        listener: &impl ReadListener,
+    ) -> Result<ReadReply> {
         let mount = self.mounts.get(&request.path.mount)?;
         let opened = match &request.pinned {
-            Some(status) => self.opener.open_pinned(&request.path, status),
+            Some(status) => {
+                if mount.is_loading_trees() {
+                    Box::pin(self.opener.wait_for_open(&mount, &request.path)).await;
+                }
+                self.opener.open_pinned(&request.path, status)
+            }
             None => {
                 let is_range_read = request.span != RangeSpec::All;
                 self.fetcher.scheduler.stats.record_read(&request.path, request.span);
@@ -84,6 +105,7 @@ impl Reader {
         cursor.ahead = request.ahead.max(small);
         cursor.set_initial_fetch(opened.fetch);
         let outcome = cursor.outcome(opened.outcome);
+        listener.on_read((&mount, &request.path), cursor.content, rest, outcome);
         // A peer counts its own clients' reads.
         if !request.for_peer {
             let status = request.suspects.is_empty().then_some(opened.outcome);

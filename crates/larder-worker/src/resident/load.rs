@@ -102,7 +102,9 @@ impl Loader {
     ) -> Result<LoadReply> {
         let mount = self.mounts.get(&request.path.mount)?;
         let reads_ahead = request.predictor.is_some() && request.part.is_some();
-        if reads_ahead && self.metadata.is_recently_purged(&mount, &request.path) {
+        let is_unwanted = request.predictor == Some(Predictor::Siblings)
+            && !self.rules.may_prefetch(&request.path);
+        if is_unwanted || reads_ahead && self.metadata.is_recently_purged(&mount, &request.path) {
             return Ok(LoadReply::default());
         }
         let from_store = for_peer || request.revalidates;
@@ -111,6 +113,22 @@ impl Loader {
             None => self.open(&mount, &request.path, from_store, request.predictor).await?,
         };
         self.load_opened(&mount, request, opened, for_peer).await
+    }
+
+    /// Loads a file of a tree that is being read. It is opened as its reader would open it, so that
+    /// the two share a request.
+    pub(crate) async fn load_predicted(&self, mount: &Arc<Mount>, path: Path) -> Result<LoadReply> {
+        let (attributes, predictor) =
+            (Some(MissingAttributes::Checksums), Some(Predictor::Siblings));
+        let intent = OpenIntent { attributes, span: Some(RangeSpec::All), predictor, ..METADATA };
+        let opened = self.opener.open_file(mount, &path, intent).await?;
+        self.load_opened(
+            mount,
+            LoadRequest { predictor, ..LoadRequest::whole(path) },
+            opened,
+            false,
+        )
+        .await
     }
 
     /// Loads the first piece of a file's current version on this node, which owns it. Returns that

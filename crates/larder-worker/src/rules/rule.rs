@@ -122,6 +122,8 @@ pub struct Rule {
     pub path: RulePath,
     /// Whether the files are cached at all.
     pub cache: bool,
+    /// Whether a file may be loaded because others near it are read.
+    pub prefetch: bool,
     /// Number of bytes of this rule's files that are protected from eviction.
     pub pin: Option<ByteSize>,
     /// Eviction priority relative to other files.
@@ -143,6 +145,7 @@ impl Rule {
         Self {
             path,
             cache: true,
+            prefetch: true,
             pin: None,
             priority: Priority::default(),
             ttl: None,

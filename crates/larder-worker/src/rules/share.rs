@@ -36,6 +36,18 @@ impl RuleEngine {
         Some(key.to_string())
     }
 
+    /// Returns the quotas of bytes and of files that new pages of `path` count against.
+    pub(crate) fn quota_of(&self, path: &Path) -> (Option<u64>, Option<u64>) {
+        let (rules, decision) = (self.current(), self.cache_decision(path));
+        let rule = rules.by_length.iter().find(|it| CacheDecision::Cache(it.class()) == decision);
+        rule.map_or((None, None), |rule| (rule.quota.map(|it| it.0), rule.quota_files))
+    }
+
+    /// Returns whether a file may be loaded because others near it are read.
+    pub(crate) fn may_prefetch(&self, path: &Path) -> bool {
+        self.current().find_by_path(path).is_none_or(|rule| rule.cache && rule.prefetch)
+    }
+
     /// Returns how new pages of `path` are cached, considering path rules and key quotas.
     pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
         match self.active.current().cache_decision(path) {

@@ -38,7 +38,7 @@ use crate::{peers::Candidates, rules::PinnedFiles};
 impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.catch_up.wait().await;
-        self.reader.handle_read(request).await
+        self.reader.handle_read(request, &self.trees).await
     }
 
     fn record_reads(&self, reads: RepeatedReads) {
@@ -121,7 +121,7 @@ impl LoadService for Worker {
     }
 
     async fn prefetch(&self, request: PrefetchRequest) -> Result<Option<Prefetched>> {
-        self.prefetcher.handle_prefetch(request).await
+        self.loader.handle_prefetch(request).await
     }
 
     fn is_unread(&self, fetched: Prefetched) -> bool {

@@ -238,6 +238,9 @@ settings! {
         /// Whether to cache these files. If `false`, reads go to the store and cached data is
         /// dropped. On the FUSE mount, the kernel still caches them.
         cache: bool = true,
+        /// Whether to [load these files ahead](mount.md#the-first-epoch) of programs that read
+        /// others in the same tree.
+        prefetch: bool = true,
         /// Amount of data to protect from eviction on each node, unless the cache has to shrink.
         /// Data beyond this amount is evicted normally.
         pin: Option<ByteSize>,
