@@ -72,10 +72,10 @@ impl KernelChannel {
         self.send(FUSE_NOTIFY_RESEND, &[])
     }
 
-    fn notify(&self, code: u32, body: &[u8]) {
-        if let Err(error) = self.send(code, body) {
-            tracing::debug!(code, %error, "kernel rejected a FUSE notification");
-        }
+    fn notify(&self, code: u32, body: &[u8]) -> bool {
+        let log =
+            |error: &io::Error| tracing::debug!(code, %error, "kernel rejected a notification");
+        self.send(code, body).inspect_err(log).is_ok()
     }
 
     fn send(&self, code: u32, body: &[u8]) -> io::Result<()> {
@@ -106,10 +106,10 @@ impl Kernel for KernelChannel {
         self.notify(FUSE_NOTIFY_PRUNE, &body);
     }
 
-    fn expire_attributes(&self, number: u64) {
+    fn expire_attributes(&self, number: u64) -> bool {
         // `struct fuse_notify_inval_inode_out`. A negative offset leaves the page cache alone.
         let body = [number.to_ne_bytes(), (-1_i64).to_ne_bytes(), [0; 8]].concat();
-        self.notify(FUSE_NOTIFY_INVAL_INODE, &body);
+        self.notify(FUSE_NOTIFY_INVAL_INODE, &body)
     }
 
     fn supports_passthrough(&self) -> bool {

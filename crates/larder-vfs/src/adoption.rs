@@ -84,6 +84,7 @@ impl Vfs {
         drafts.iter().for_each(|draft| self.reattach(draft));
         // Before any request is served, so that none reaches a store that a mount points to now.
         self.refresh_mounts();
+        self.revoke_inherited_leases();
         let recover = self.drafts.as_ref();
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;

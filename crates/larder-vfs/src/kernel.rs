@@ -11,8 +11,9 @@ pub trait Kernel: Debug + Send + Sync {
     /// Asks the kernel to evict these inodes. It keeps those in use and soon forgets the others.
     fn prune(&self, inodes: &[u64]);
 
-    /// Invalidates the cached attributes of an inode.
-    fn expire_attributes(&self, inode: u64);
+    /// Invalidates the cached attributes of an inode, also those in a reply that is on its way.
+    /// Returns whether the kernel knows the inode.
+    fn expire_attributes(&self, inode: u64) -> bool;
 
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;

@@ -22,7 +22,7 @@
 //!   After the last close, the inode refers to the new version.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
-//!   caches no files, and directories for a second, because it prunes no name that is in use.
+//!   caches directories for a second, and files under a lease that a change revokes.
 //! - Stores have no directory timestamps; `directories/` derives and saves them.
 //! - The `user.larder.*` extended attributes expose a file's cache state.
 //!
@@ -31,12 +31,13 @@
 //! |---|---|
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
 //! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
-//! | for read-only mounts | `link_discovery` |
+//! | for read-only mounts; for writable ones | `link_discovery`; `cached_names/` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
 mod adoption;
 mod authorization;
+mod cached_names;
 mod changes;
 mod directories;
 mod handles;

@@ -3,7 +3,6 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use larder_client::ChangeListener;
 use larder_core::{Error, FileStatus, Path, Result};
 
 use crate::{
@@ -23,6 +22,7 @@ impl Vfs {
             return Err(too_long());
         }
         let _paths = self.lock_paths(Intent::Read, &[name.parent]).await;
+        let began = self.elapsed();
         let resolve = pin!(async {
             let resolved = match self.is_retrying(request) {
                 true => Box::pin(self.lookup_in_retry(request, name)).await?,
@@ -38,12 +38,14 @@ impl Vfs {
             Ok(resolved)
         });
         let ResolvedEntry { inode, ttl } = self.serve(request, resolve).await?;
-        Ok(Entry { stat: self.remember(request, &inode), ttl })
+        let entry = Entry { stat: self.remember(request, &inode), ttl };
+        Ok(self.lease_name(request, &inode, entry, began))
     }
 
     /// Drops `count` of the kernel's references to an inode.
     pub fn forget(&self, number: u64, count: u64) {
         self.inodes.forget(number, count);
+        self.end_lease(number);
     }
 
     /// Returns the attributes of an inode. `is_open` says whether they are requested for a handle.
@@ -53,6 +55,9 @@ impl Vfs {
         number: u64,
         is_open: bool,
     ) -> Result<Stat> {
+        if !is_open {
+            self.check_name(request, number).await?;
+        }
         let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
@@ -82,7 +87,7 @@ impl Vfs {
             }
             _ => {}
         }
-        Ok(self.stat_of(request, number, &inode))
+        Ok(self.uncached_if_revoked(self.stat_of(request, number, &inode)))
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
@@ -175,17 +180,5 @@ impl Vfs {
             stat.uid = request.user;
         }
         stat
-    }
-}
-
-impl ChangeListener for Vfs {
-    /// Asks the kernel to prune the inode of a replaced file version, so that the next access looks
-    /// the name up again. If a program has the file open, the name stays cached until its TTL
-    /// expires, which on a writable mount is zero.
-    fn on_replaced(&self, path: &Path, previous: &FileStatus) {
-        let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
-        if self.inodes.get(number).is_some() {
-            self.kernel.prune(&[number]);
-        }
     }
 }

@@ -17,7 +17,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use larder_client::{MountChange, MountListener, MountRecord, directory};
+use larder_client::{ChangeListener, MountChange, MountListener, MountRecord, directory};
 use larder_core::{MountName, Result};
 use larder_staging::{
     journal_field,
@@ -28,9 +28,6 @@ use crate::{
     inodes::{Inode, Link},
     vfs::Vfs,
 };
-
-/// Maximum number of inodes in one prune notification.
-const PRUNE_BATCH: usize = 512;
 
 /// The mounts as the kernel may have cached them, including removed ones that it still refers to.
 #[derive(Debug, Default)]
@@ -110,8 +107,9 @@ impl Vfs {
                 drafts.below(&root).iter().for_each(|(_, draft)| drafts.displace(draft));
             }
         }
-        numbers.iter().for_each(|number| self.kernel.expire_attributes(*number));
-        numbers.chunks(PRUNE_BATCH).for_each(|batch| self.kernel.prune(batch));
+        self.on_changed(&directory::root(mount.clone()));
+        numbers.iter().for_each(|number| _ = self.kernel.expire_attributes(*number));
+        self.prune(&numbers);
         self.write_probe.known.forget(mount);
         !numbers.is_empty()
     }

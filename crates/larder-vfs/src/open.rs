@@ -126,6 +126,7 @@ impl Vfs {
         number: u64,
         flags: OFlags,
     ) -> Result<Opened> {
+        self.check_opener(request, number)?;
         let pin = self.finish_retry(request, number);
         if !is_read_only(flags) {
             let grant = self.authorize_open(request, number, flags)?;

@@ -22,6 +22,8 @@ use std::{
 
 use rustix::{fs::OFlags, io::Errno};
 
+/// Timeout for inspecting /proc, which blocks while the process is in execve(2).
+pub(crate) const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The `SIGKILL` bit in a kernel signal set. The kernel converts every signal that terminates a
 /// process without a core dump into a `SIGKILL` for each of its threads.
 const KILL: u64 = 1 << (9 - 1);
@@ -56,11 +58,16 @@ pub(crate) enum ThreadState {
 impl ProcessTask {
     /// Returns what this thread is doing. Requires permission to trace it.
     pub(crate) fn state(self) -> ThreadState {
-        match self.read("syscall").split_ascii_whitespace().next() {
+        match self.system_call().split_ascii_whitespace().next() {
             Some("running") => ThreadState::Running,
             Some("-1") => ThreadState::InPageFault,
             _ => ThreadState::Other,
         }
+    }
+
+    /// Returns the system call of this thread, or an empty string without permission to trace it.
+    pub(crate) fn system_call(self) -> String {
+        self.read("syscall")
     }
 
     /// Returns the CPU time that this thread has used, or zero if the kernel does not show it.

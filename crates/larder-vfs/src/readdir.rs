@@ -132,6 +132,7 @@ impl ReaddirPage {
             let is_dot = next_position <= DOTS;
             let stat =
                 if is_dot { self.stat(&inode) } else { self.vfs.remember(self.request, &inode) };
+            let ttl = self.vfs.remaining_lease(stat.inode).unwrap_or(ttl);
             if add(&name, next_position, &Entry { stat, ttl }) {
                 return self.vfs.forget(stat.inode, (!is_dot).into());
             }

@@ -5,8 +5,8 @@ use std::{
     ffi::OsString,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, Mutex, atomic::Ordering},
-    time::SystemTime,
+    sync::{Arc, Mutex, Weak, atomic::Ordering},
+    time::{Duration, SystemTime},
 };
 
 use larder_client::Filesystem;
@@ -16,6 +16,7 @@ use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
 
 use crate::{
+    cached_names::{NameLeases, TraceableThreads},
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
     inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
@@ -32,10 +33,13 @@ use crate::{
 
 /// Maximum length of a file name on Linux.
 pub const NAME_LENGTH_MAX: usize = 255;
+/// Maximum number of inodes in one prune notification.
+const PRUNE_BATCH: usize = 512;
 
 /// All state of the mounted file system.
 #[derive(Debug)]
 pub struct Vfs {
+    pub(crate) this: Weak<Self>,
     pub(crate) namespace: Arc<Namespace>,
     pub(crate) callers: Callers,
     pub(crate) journal: MountJournal,
@@ -52,6 +56,8 @@ pub struct Vfs {
     pub(crate) defaults: AttributeDefaults,
     pub(crate) inodes: Arc<InodeTable>,
     pub(crate) cached_mounts: CachedMounts,
+    pub(crate) name_leases: Mutex<NameLeases>,
+    pub(crate) traceable: TraceableThreads,
     pub(crate) kernel: Arc<dyn Kernel>,
     pub(crate) files: Arc<OpenFiles>,
     pub(crate) open_retries: OpenRetries,
@@ -151,7 +157,10 @@ impl Vfs {
             &journal,
             defaults.mounted,
         ));
-        Ok(Arc::new(Self {
+        Ok(Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            name_leases: Default::default(),
+            traceable: Default::default(),
             namespace,
             device: parts.device,
             is_adopted: mounted.is_some(),
@@ -210,7 +219,7 @@ impl Vfs {
     pub fn set_mounted_writable(&self) {
         self.defaults.is_writable.store(true, Ordering::Relaxed);
         let numbers = self.inodes.find(|_| true).into_iter().map(|(number, _)| number);
-        numbers.chain([ROOT]).for_each(|number| self.kernel.expire_attributes(number));
+        numbers.chain([ROOT]).for_each(|number| _ = self.kernel.expire_attributes(number));
     }
 
     /// Returns the space on the staging disk, if the file system is writable. A store's capacity is
@@ -222,6 +231,16 @@ impl Vfs {
     /// Records that the kernel has the reply to a mutation, and will not resend it.
     pub fn answered(&self, request: Request) {
         self.requests.end(request.id);
+    }
+
+    /// Returns the monotonic time.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.namespace.filesystem().clock().elapsed()
+    }
+
+    /// Asks the kernel to evict these inodes, unless they are in use.
+    pub(crate) fn prune(&self, numbers: &[u64]) {
+        numbers.chunks(PRUNE_BATCH).for_each(|batch| self.kernel.prune(batch));
     }
 
     /// Runs `work` with the rights of the calling user.

@@ -342,7 +342,9 @@ impl Kernel for PlainKernel {
 
     fn prune(&self, _inodes: &[u64]) {}
 
-    fn expire_attributes(&self, _inode: u64) {}
+    fn expire_attributes(&self, _inode: u64) -> bool {
+        true
+    }
 
     fn supports_passthrough(&self) -> bool {
         false

@@ -6,6 +6,7 @@
 
 use std::{fmt::Debug, path::PathBuf, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Extent, FileContent, FileStatus, Key, MountName, Path, RangeSpec, Result,
@@ -35,6 +36,13 @@ use super::{
 pub trait ChangeListener: Send + Sync {
     /// Called with the file's previous metadata. Implementations must not block.
     fn on_replaced(&self, path: &Path, previous: &FileStatus);
+
+    /// Called after a change through any node has been applied to this node's caches. The root of a
+    /// mount stands for all of its files. Implementations must not block.
+    fn on_changed(&self, path: &Path);
+
+    /// Returns what is left to do before the changes reported so far may be acknowledged.
+    fn settled(&self) -> Option<BoxFuture<'static, ()>>;
 }
 
 /// A worker's services, of which each component of a client holds those that it calls.

@@ -27,13 +27,10 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     handles::{DraftHandle, DraftHold},
-    process::ProcessTask,
+    process::{INSPECTION_TIMEOUT, ProcessTask},
     request::{Request, with_grant},
     vfs::Vfs,
 };
-
-/// Timeout for inspecting /proc, which blocks while the closing process is in execve(2).
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Vfs {
     /// Handles the close of a descriptor, which usually uploads the file.

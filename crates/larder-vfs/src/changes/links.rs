@@ -51,6 +51,7 @@ impl Vfs {
         number: u64,
         name: &EntryName,
     ) -> Result<Entry> {
+        self.check_name(request, number).await?;
         let _paths = self.lock_paths(Intent::Change, &[number, name.parent]).await;
         let create = pin!(self.make_hard_link(number, name, request.user));
         let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;

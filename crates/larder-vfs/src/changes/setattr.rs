@@ -51,6 +51,10 @@ impl Vfs {
         number: u64,
         changes: AttributeChanges,
     ) -> Result<Stat> {
+        // A truncation revalidates the file itself.
+        if changes.length.is_none() {
+            self.check_name(request, number).await?;
+        }
         let _paths = self.lock_paths(Intent::Change, &[number]).await;
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
@@ -60,7 +64,8 @@ impl Vfs {
             None => error,
         })?;
         self.touch_ctime(number);
-        Ok(Stat { ttl: DRAFT_TTL, ..self.stat_of(request, number, &*self.inode(number)?) })
+        let stat = self.stat_of(request, number, &*self.inode(number)?);
+        Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL, ..stat }))
     }
 
     async fn apply(

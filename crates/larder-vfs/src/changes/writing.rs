@@ -15,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{FileHandle, Grant};
+use larder_client::{ChangeListener, FileHandle, Grant};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
 use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::FallocateFlags;
@@ -142,6 +142,8 @@ impl Vfs {
             )));
         };
         let draft = inserted.ok_or_else(|| Error::stale(format!("{path} has just changed")))?;
+        // A draft can lose its name without a change at the store.
+        self.on_changed(&path);
         files.share(self, &draft);
         Ok(DraftHold::own(self, draft, OpenMode::Read))
     }

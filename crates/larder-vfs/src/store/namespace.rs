@@ -20,7 +20,7 @@ use larder_client::{FileHandle, Filesystem, Node, directory, message::StatReques
 use larder_core::{Error, ErrorKind, FileStatus, Freshness, MountName, Path, Result, StoreKind};
 
 use crate::{
-    inodes::{Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
+    inodes::{ENTRY_TTL_MAX, Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
     request::current_grant,
 };
 
@@ -107,7 +107,7 @@ impl Namespace {
                 (Inode::File(path, status), age)
             }
         };
-        let ttl = self.ttl(&inode, age);
+        let ttl = self.ttl(&inode, age, ENTRY_TTL_MAX);
         Ok(ResolvedEntry { inode, ttl })
     }
 
@@ -172,17 +172,22 @@ impl Namespace {
     pub(crate) fn listed_ttl(&self, inode: &Inode, age: Duration) -> Duration {
         match inode {
             Inode::File(path, _) if self.lock().contains(path) => Duration::ZERO,
-            _ => self.ttl(inode, age),
+            _ => self.ttl(inode, age, Duration::ZERO),
         }
     }
 
-    fn ttl(&self, inode: &Inode, age: Duration) -> Duration {
+    /// Returns whether any node may change a file, so that its name is cached only under a lease.
+    pub(crate) fn may_change(&self, path: &Path) -> bool {
+        self.filesystem.is_writable(&path.mount)
+            && self.filesystem.lifetime(path, Duration::ZERO) < Duration::MAX
+    }
+
+    fn ttl(&self, inode: &Inode, age: Duration, lease_max: Duration) -> Duration {
         let (path, ttl_if_writable) = match inode {
             Inode::Directory(path) => (path, WRITABLE_DIRECTORY_TTL),
-            Inode::File(path, _) => (path, Duration::ZERO),
+            Inode::File(path, _) => (path, lease_max),
             Inode::Root | Inode::Draft(_) => return Duration::ZERO,
         };
-        // Any node may change a writable mount, and the kernel prunes no name that is in use.
         match self.filesystem.lifetime(path, age) {
             lifetime if lifetime < Duration::MAX && self.filesystem.is_writable(&path.mount) => {
                 lifetime.min(ttl_if_writable)

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use larder_core::{Clock, FileStatus, Listeners, Path};
 use larder_meta::PathState;
 use larder_pages::PageStore;
@@ -98,6 +99,18 @@ impl ReplacedVersions {
 
     pub(crate) fn add_listener(&self, listener: &Arc<dyn ChangeListener>) {
         self.listeners.add(listener);
+    }
+
+    /// Notifies the listeners of a change that was made through Larder.
+    pub(crate) fn notify_changed(&self, path: &Path) {
+        self.listeners.for_each(|listener| listener.on_changed(path));
+    }
+
+    /// Waits until the listeners have applied all changes.
+    pub(crate) async fn settled(&self) {
+        let mut pending = Vec::new();
+        self.listeners.for_each(|listener| pending.extend(listener.settled()));
+        join_all(pending).await;
     }
 
     /// Notifies the listeners that a file's metadata `previous` is stale.

@@ -151,8 +151,8 @@ impl CatchUp {
                     shared.iter().filter(|it| it.record.freshness != Freshness::Immutable);
                 // Peers that were not asked take this node for silent until they repeat a change.
                 let ahead = if is_too_soon { UNASKED_NANOS } else { 0 };
-                mutable
-                    .for_each(|mount| mount.distrust(Timestamp(self.clock.timestamp().0 + ahead)));
+                let until = Timestamp(self.clock.timestamp().0 + ahead);
+                mutable.for_each(|mount| self.publisher.distrust(mount, until));
                 continue;
             };
             for file in files {

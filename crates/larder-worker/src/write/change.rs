@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use larder_core::{Clock, Key, Path, UnixMillis};
+use larder_core::{Clock, Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::peer::PeerOperation;
 
@@ -26,6 +26,7 @@ use crate::{
     interest::{Need, Touched},
     invalidation::{Invalidator, NewFileState},
     mount::Mount,
+    replaced::ReplacedVersions,
     resources::Resources,
 };
 
@@ -41,6 +42,7 @@ pub(crate) struct ChangePublisher {
     meta: Arc<MetaStore>,
     clock: Clock,
     invalidator: Arc<Invalidator>,
+    replaced: Arc<ReplacedVersions>,
     pub(crate) notifier: Arc<Notifier>,
     /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
     expired_by_peer_at: AtomicI64,
@@ -52,6 +54,7 @@ impl ChangePublisher {
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
             invalidator: Arc::clone(&foundation.invalidator),
+            replaced: Arc::clone(&foundation.replaced),
             notifier: Notifier::new(resources, &foundation.interests),
             expired_by_peer_at: AtomicI64::new(0),
         })
@@ -71,7 +74,7 @@ impl ChangePublisher {
         for (key, now) in files {
             self.apply_change_locally(mount, key, now.clone());
         }
-        self.persist_change_marker(mount).await;
+        self.finish_locally(mount).await;
         let keys = files.iter().map(|(key, _)| key.clone()).collect();
         self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await;
     }
@@ -96,7 +99,7 @@ impl ChangePublisher {
             self.invalidator.record_peer_write(mount, key);
             self.apply_change_locally(mount, key, NewFileState::Unknown);
         }
-        self.persist_change_marker(mount).await;
+        self.finish_locally(mount).await;
     }
 
     pub(crate) async fn expire_for_peer(&self, mount: &Mount, keys: &[Key]) {
@@ -112,16 +115,30 @@ impl ChangePublisher {
         for key in keys {
             self.apply_change_locally(mount, key, NewFileState::AttributesChanged);
         }
-        self.persist_change_marker(mount).await;
+        self.finish_locally(mount).await;
     }
 
     /// Applies a file change to the cached state of this node only.
     pub(crate) fn apply_change_locally(&self, mount: &Mount, key: &Key, now: NewFileState) {
         if key.is_root() {
-            return mount.distrust(self.clock.timestamp());
+            return self.distrust(mount, self.clock.timestamp());
         }
         let path = Path::new(mount.record.name.clone(), key.clone());
         self.invalidator.apply_change(mount, &path, now);
+        self.replaced.notify_changed(&path);
+    }
+
+    /// Expires all that this node has requested of `mount` before the time `until`.
+    pub(super) fn distrust(&self, mount: &Mount, until: Timestamp) {
+        mount.distrust(until);
+        let root = Key::new("").expect("the empty key is valid");
+        self.replaced.notify_changed(&Path::new(mount.record.name.clone(), root));
+    }
+
+    /// Waits until the changes that were applied hold in the front ends, and after a crash.
+    async fn finish_locally(&self, mount: &Mount) {
+        self.replaced.settled().await;
+        self.persist_change_marker(mount).await;
     }
 
     /// Persists a marker that this mount was modified in this run, so that its cached metadata is

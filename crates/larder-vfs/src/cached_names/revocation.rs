@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Grants and revokes the leases of names, and turns away the calls that use a revoked one.
+//!
+//! Locking: one mutex guards the leases, and is taken before those of the inode table. It is held
+//! while attributes expire, so that a lease that is seen as revoked has no effect any more.
+
+use std::{
+    collections::HashSet,
+    sync::{Arc, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use larder_client::{ChangeListener, message::StatRequest};
+use larder_core::{Error, FileStatus, Path, Result};
+
+use super::{NameLeases, leases::LeaseState, system_call::SystemCall};
+use crate::{
+    Entry, Request, Stat, Vfs,
+    inodes::{ENTRY_TTL_MAX, Inode},
+};
+
+/// How often and at which interval a revocation is repeated while the kernel does not know the
+/// inode. By then it has applied the reply or forgotten the inode.
+const CONFIRMATIONS_MAX: u32 = 250;
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(1);
+
+impl Vfs {
+    /// Returns the `entry` of a lookup that `began` at that time, with the TTLs that are safe.
+    pub(crate) fn lease_name(
+        &self,
+        request: Request,
+        inode: &Inode,
+        entry: Entry,
+        began: Duration,
+    ) -> Entry {
+        let Some(path) = inode.file_path().filter(|it| self.namespace.may_change(it)) else {
+            return entry;
+        };
+        let (number, now) = (entry.stat.inode, self.elapsed());
+        // A path walk does not ask for the attributes of a link. An open file can't be pruned.
+        let is_eligible = !entry.ttl.is_zero()
+            && matches!(inode, Inode::File(_, status) if !status.is_link())
+            && self.may_lease(&path)
+            && self.files.io_modes.is_undecided(number)
+            && self.may_trace(request);
+        if is_eligible && self.leases().grant(number, &path, began, now..now + entry.ttl) {
+            return entry;
+        }
+        self.leases().deny(number, request.thread, now);
+        Entry { stat: self.uncached_if_revoked(entry.stat), ttl: Duration::ZERO }
+    }
+
+    /// Returns the rest of a valid lease, which a listing would otherwise end.
+    pub(crate) fn remaining_lease(&self, number: u64) -> Option<Duration> {
+        self.leases().remaining(number, self.elapsed())
+    }
+
+    /// Keeps the kernel from caching attributes that an outdated name may lead to.
+    pub(crate) fn uncached_if_revoked(&self, stat: Stat) -> Stat {
+        let is_revoked = self.leases().is_revoked(stat.inode, self.elapsed());
+        Stat { ttl: if is_revoked { Duration::ZERO } else { stat.ttl }, ..stat }
+    }
+
+    /// Checks that a call has not reached the inode `number` through a name that has changed.
+    ///
+    /// # Errors
+    /// `Stale`, once for each thread. Its next call follows a lookup, or uses a path that needs
+    /// none, such as one in /proc or a bind mount.
+    pub(crate) async fn check_name(self: &Arc<Self>, request: Request, number: u64) -> Result<()> {
+        let state = self.leases().used_by(number, request.thread, self.elapsed());
+        match state {
+            None | Some(LeaseState::Valid(_)) => Ok(()),
+            Some(state) => Box::pin(self.check_revoked(request, number, state)).await,
+        }
+    }
+
+    /// Checks that a program that can't be traced does not open a file whose name is cached.
+    ///
+    /// # Errors
+    /// `Stale`. The lookup of the kernel's retry then ends the caching.
+    pub(crate) fn check_opener(&self, request: Request, number: u64) -> Result<()> {
+        let state = self.leases().used_by(number, request.thread, self.elapsed());
+        match state {
+            Some(LeaseState::Valid(_)) if !self.may_trace(request) => {
+                Err(self.turn_away(request, number))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the lease of an inode that the kernel has forgotten.
+    pub(crate) fn end_lease(&self, number: u64) {
+        let mut leases = self.leases();
+        if self.inodes.get(number).is_none() {
+            leases.remove(number);
+        }
+    }
+
+    /// Revokes the leases that a previous process may have granted.
+    pub(crate) fn revoke_inherited_leases(&self) {
+        let may_have_lease = |it: &Path| self.may_lease(it) && self.namespace.may_change(it);
+        let mut inodes = self.inodes.find(|_| true);
+        inodes.retain(|(_, inode)| inode.file_path().as_ref().is_some_and(may_have_lease));
+        for (number, _) in inodes {
+            self.leases().inherit(number, self.elapsed() + ENTRY_TTL_MAX);
+            self.kernel.expire_attributes(number);
+        }
+    }
+
+    /// Returns whether Larder can see in /proc what the caller of a lookup or an open does.
+    pub(crate) fn may_trace(&self, request: Request) -> bool {
+        self.traceable.contains(request.task(), self.elapsed())
+    }
+
+    async fn check_revoked(
+        self: &Arc<Self>,
+        request: Request,
+        number: u64,
+        state: LeaseState,
+    ) -> Result<()> {
+        match SystemCall::of(request.task(), self.namespace.filesystem().clock()).await {
+            Some(SystemCall::Open(flags)) => {
+                Err(self.retry_if_stale(self.turn_away(request, number), request, (number, flags)))
+            }
+            Some(SystemCall::ByPath) => Err(self.turn_away(request, number)),
+            None if state == LeaseState::Revoked && self.has_lost_name(number).await => {
+                Err(self.turn_away(request, number))
+            }
+            Some(SystemCall::Other) | None => Ok(()),
+        }
+    }
+
+    /// Returns whether another writer has replaced or removed the file of an inode.
+    async fn has_lost_name(&self, number: u64) -> bool {
+        let (path, version) = match self.inodes.get(number).as_deref() {
+            Some(Inode::File(path, status)) if !self.is_removed(number) => {
+                (path.clone(), Some(status.clone()))
+            }
+            Some(Inode::Draft(draft)) if draft.is_linked() => (draft.path(), draft.saved_version()),
+            _ => return false,
+        };
+        let Some(version) = version else { return false };
+        self.namespace.is_replaced(StatRequest::new(path), &version, true).await.unwrap_or(false)
+    }
+
+    fn turn_away(&self, request: Request, number: u64) -> Error {
+        self.leases().inform(number, request.thread);
+        // The kernel retries only once, so that lookup must get no lease that could be revoked.
+        self.inodes.get(number).and_then(|it| it.file_path()).inspect(|it| self.on_changed(it));
+        Error::stale("the name that the kernel has cached may lead to another file by now")
+    }
+
+    /// Only a kernel that checks permissions asks for attributes in every call. In a directory or
+    /// on HDFS, a file can change through another name.
+    fn may_lease(&self, path: &Path) -> bool {
+        self.kernel.supports_prune()
+            && !self.callers.ignores_modes()
+            && self.namespace.is_object_store(path)
+    }
+
+    /// Repeats the revocations that came too early, and returns whether none is left.
+    fn confirm_revocations(&self) -> bool {
+        let unconfirmed = &mut self.leases().unconfirmed;
+        unconfirmed
+            .retain(|it| self.inodes.get(*it).is_some() && !self.kernel.expire_attributes(*it));
+        unconfirmed.is_empty()
+    }
+
+    fn leases(&self) -> MutexGuard<'_, NameLeases> {
+        self.name_leases.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ChangeListener for Vfs {
+    /// Also prunes a name that has no lease, as on a read-only mount. If a program has the file
+    /// open, such a name stays cached until its TTL expires.
+    fn on_replaced(&self, path: &Path, previous: &FileStatus) {
+        self.on_changed(path);
+        let number = self.inodes.number(&Inode::File(path.clone(), previous.clone()));
+        if self.inodes.get(number).is_some() {
+            self.kernel.prune(&[number]);
+        }
+    }
+
+    fn on_changed(&self, path: &Path) {
+        let (mut leases, now) = (self.leases(), self.elapsed());
+        let revoked =
+            if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };
+        let before = leases.unconfirmed.len();
+        leases.unconfirmed.extend(revoked.iter().filter(|it| !self.kernel.expire_attributes(**it)));
+        let is_confirmed = leases.unconfirmed.len() == before;
+        drop(leases);
+        self.prune(&revoked);
+        if !is_confirmed {
+            self.settled().map(|it| self.runtime.spawn(it));
+        }
+    }
+
+    fn settled(&self) -> Option<BoxFuture<'static, ()>> {
+        let vfs = self.this.upgrade().filter(|_| !self.confirm_revocations())?;
+        let pending: HashSet<u64> = self.leases().unconfirmed.iter().copied().collect();
+        Some(Box::pin(async move {
+            for _ in (0..CONFIRMATIONS_MAX).take_while(|_| !vfs.confirm_revocations()) {
+                vfs.namespace.filesystem().clock().sleep(CONFIRMATION_PAUSE).await;
+            }
+            // After a crash the table can hold inodes that the kernel never forgets.
+            vfs.leases().unconfirmed.retain(|it| !pending.contains(it));
+        }))
+    }
+}

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells from /proc whether the system call behind a request has named its file by a path.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use larder_core::Clock;
+use rustix::fs::OFlags;
+use tokio::task::spawn_blocking;
+
+use crate::process::{INSPECTION_TIMEOUT, ProcessTask};
+
+/// For how long it is known whether a thread may be traced. Ids are reused, and credentials change.
+const TRACEABLE_TTL: Duration = Duration::from_secs(1);
+/// The pause while a thread has sent its request, but is not waiting yet.
+const RUNNING_PAUSE: Duration = Duration::from_millis(1);
+/// The number of fchmodat2(2) on all architectures.
+const FCHMODAT2: i64 = 452;
+
+/// How a system call has reached its file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SystemCall {
+    /// It opens a path with these flags.
+    Open(OFlags),
+    /// It uses a path in another way. The kernel repeats both kinds after `ESTALE`.
+    ByPath,
+    /// It uses a descriptor, or is not known to use a path.
+    Other,
+}
+
+/// Which of the recent callers Larder may trace, and when that expires.
+#[derive(Debug, Default)]
+pub(crate) struct TraceableThreads(Mutex<(HashMap<u32, bool>, Duration)>);
+
+impl TraceableThreads {
+    /// Returns whether Larder may trace a thread that waits for a lookup or an open. Its process
+    /// then does not hold the lock of execve(2), so this does not block.
+    pub(crate) fn contains(&self, thread: ProcessTask, now: Duration) -> bool {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock();
+        if now >= known.1 {
+            *known = (HashMap::new(), now + TRACEABLE_TTL);
+        }
+        if let Some(is_traceable) = known.0.get(&thread.0) {
+            return *is_traceable;
+        }
+        drop(known);
+        let is_traceable = !thread.system_call().is_empty();
+        lock().0.insert(thread.0, is_traceable);
+        is_traceable
+    }
+}
+
+impl SystemCall {
+    /// Returns the call in which `thread` waits, or `None` if /proc does not tell.
+    pub(super) async fn of(thread: ProcessTask, clock: &Clock) -> Option<Self> {
+        let inspect = async {
+            loop {
+                match spawn_blocking(move || thread.system_call()).await.ok()?.trim() {
+                    "running" => clock.sleep(RUNNING_PAUSE).await,
+                    line => return Self::parse(line),
+                }
+            }
+        };
+        tokio::select! {
+            call = inspect => call,
+            () = clock.sleep(INSPECTION_TIMEOUT) => None,
+        }
+    }
+
+    /// Parses the call's number in decimal, followed by its arguments in hexadecimal.
+    fn parse(line: &str) -> Option<Self> {
+        let mut fields = line.split(' ');
+        let number: i64 = fields.next()?.parse().ok()?;
+        let mut argument = |at| u64::from_str_radix(fields.nth(at)?.strip_prefix("0x")?, 16).ok();
+        let open = |flags: u64| Self::Open(OFlags::from_bits_retain(flags as u32));
+        let by_path_if = |has_path| if has_path { Self::ByPath } else { Self::Other };
+        let by_flags = |flags: u64| by_path_if(flags & libc::AT_EMPTY_PATH as u64 == 0);
+        Some(match number {
+            libc::SYS_openat => open(argument(2)?),
+            libc::SYS_execve => open(0),
+            libc::SYS_statx => by_flags(argument(2)?),
+            libc::SYS_newfstatat | libc::SYS_faccessat2 | FCHMODAT2 => by_flags(argument(3)?),
+            libc::SYS_linkat | libc::SYS_fchownat => by_flags(argument(4)?),
+            libc::SYS_utimensat => by_path_if(argument(1)? != 0),
+            libc::SYS_openat2
+            | libc::SYS_faccessat
+            | libc::SYS_fchmodat
+            | libc::SYS_getxattr
+            | libc::SYS_lgetxattr => Self::ByPath,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_open => open(argument(1)?),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_stat
+            | libc::SYS_lstat
+            | libc::SYS_access
+            | libc::SYS_chmod
+            | libc::SYS_link => Self::ByPath,
+            _ => Self::Other,
+        })
+    }
+}
