@@ -2,8 +2,8 @@
 //! Turns the results of the file system into FUSE replies.
 
 use fuser::{
-    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
+    Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, ReplyAttr, ReplyCreate,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyXattr,
 };
 use larder_core::PAGE_SIZE;
 use larder_vfs::{Entry, InodeKind, NAME_LENGTH_MAX, Opened, Stat};
@@ -43,10 +43,12 @@ pub(crate) fn file_type(kind: InodeKind) -> FileType {
     }
 }
 
-pub(crate) fn open_flags(opened: &Opened) -> FopenFlags {
+fn open_flags(opened: &Opened) -> FopenFlags {
     let mut flags = FopenFlags::empty();
     flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.needs_flush);
     flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keeps_cache);
+    // With both flags, writes still come here, and only mappings use the backing file.
+    flags.set(FopenFlags::FOPEN_DIRECT_IO, opened.needs_flush && opened.backing.is_some());
     flags
 }
 
@@ -58,6 +60,19 @@ pub(crate) fn reply_opened(reply: ReplyOpen, opened: &Opened) {
     let id = unsafe { reply.wrap_backing(id) };
     reply.opened_passthrough(handle, flags, &id);
     // Dropping the wrapper would close the id.
+    id.into_raw();
+}
+
+pub(crate) fn reply_created(reply: ReplyCreate, entry: &Entry, opened: &Opened) {
+    let (attr, handle, flags) =
+        (file_attr(&entry.stat), FileHandle(opened.handle), open_flags(opened));
+    let Some(id) = opened.backing else {
+        return reply.created(&entry.ttl, &attr, Generation(0), handle, flags);
+    };
+    #[expect(unsafe_code, reason = "the FUSE library has no safe way to use a known id")]
+    // SAFETY: as in `reply_opened`.
+    let id = unsafe { reply.wrap_backing(id) };
+    reply.created_passthrough(&entry.ttl, &attr, Generation(0), handle, flags, &id);
     id.into_raw();
 }
 

@@ -29,7 +29,7 @@ use crate::{
     negotiate,
     prefault::{PREFAULT_INODE, Prefault},
     reply::{
-        file_attr, file_type, open_flags, reply_empty, reply_entry, reply_opened, reply_stat,
+        file_attr, file_type, reply_created, reply_empty, reply_entry, reply_opened, reply_stat,
         reply_statfs, reply_xattr,
     },
 };
@@ -425,10 +425,7 @@ impl Filesystem for FuseServer {
         let (call, vfs) = (FuseOperation("create").by(request), Arc::clone(&self.vfs));
         self.executor.run(call, Duration::MAX, work, move |result| {
             match result {
-                Ok((entry, opened)) => {
-                    let (attr, handle) = (file_attr(&entry.stat), FileHandle(opened.handle));
-                    reply.created(&entry.ttl, &attr, Generation(0), handle, open_flags(&opened));
-                }
+                Ok((entry, opened)) => reply_created(reply, &entry, &opened),
                 Err(code) => reply.error(code.errno),
             }
             vfs.answered(request);

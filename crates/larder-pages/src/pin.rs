@@ -21,6 +21,7 @@ use crate::{
     content::AccessKind,
     evict::LaneIndex,
     fill::FillQueue,
+    index::IndexKey,
     lock::lock,
     state::SharedState,
 };
@@ -123,5 +124,15 @@ impl Catalogue {
     /// the content.
     pub(crate) fn invalidate_readers(&self, content: ContentId) {
         self.generations.invalidate(content.0 as u64);
+    }
+}
+
+impl Catalogue {
+    /// Returns whether a reader has pinned any segment of `content`.
+    pub(crate) fn is_pinned(&self, content: ContentId) -> bool {
+        self.segments(content).into_iter().any(|(segment, _)| {
+            let slot = self.slot_of(IndexKey { content, segment });
+            slot.is_some_and(|slot| self.segments[slot as usize].pins > 0)
+        })
     }
 }

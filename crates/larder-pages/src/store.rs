@@ -196,6 +196,15 @@ impl PageStore {
         self.shared.remove_content(content)
     }
 
+    /// Removes the content of a file from [`Self::whole_file`], so that the caller may change that
+    /// file. Returns `false` while any extent refers to it, or if it was removed before.
+    ///
+    /// # Errors
+    /// Fails on a disk or index error.
+    pub fn give_up(&self, file: &std::fs::File) -> Result<bool> {
+        whole_file::give_up(&self.shared, file)
+    }
+
     /// Returns all contents that have a resident page, in ascending order.
     ///
     /// # Errors

@@ -12,10 +12,12 @@
 use std::{
     any::Any,
     collections::HashMap,
+    fs::{self, File},
+    os::fd::AsRawFd,
     sync::{Arc, Mutex},
 };
 
-use larder_core::{ByteRange, Extent, FileContent, OpenFile};
+use larder_core::{ByteRange, Extent, FileContent, OpenFile, Result};
 
 use crate::{
     RangePart, content::AccessKind, disks::backing, evict::LaneIndex, lock::lock, lookup, slab,
@@ -93,6 +95,22 @@ pub(crate) fn get(
     let whole = join(parts, length, share)?;
     shared.catalogue().mark_exposed(id);
     Some(whole)
+}
+
+/// Removes the content whose backing file is `file`, unless it is pinned. Returns whether it did.
+pub(crate) fn give_up(shared: &SharedState, file: &File) -> Result<bool> {
+    // The pages may have passed to another content since the file was opened.
+    let owner = || {
+        let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
+        backing::content_of(path.parent()?.file_name()?, path.file_name()?)
+    };
+    let Some(content) = owner() else { return Ok(false) };
+    let _guard = shared.content_locks.acquire(content);
+    let is_current = owner() == Some(content);
+    let mut catalogue = shared.catalogue();
+    let removed = (is_current && !catalogue.is_pinned(content)).then(|| catalogue.remove(content));
+    drop(catalogue);
+    removed.flatten().map_or(Ok(false), |it| shared.delete_removed(content, &it).map(|_| true))
 }
 
 /// Merges `parts` into one extent. Returns `None` unless they cover exactly one entire file.

@@ -23,6 +23,7 @@
 //! holds files that must not be uploaded, such as a `rewrite` whose writer was killed.
 //! `own_upload` recognizes an upload whose response never arrived. `streaming` sends the parts of
 //! a large draft while it is written, and `body` reads a staged file for an upload.
+//! `backing` lets a draft use the file that the kernel is reading directly.
 //!
 //! A mount can outlive its process. [`mount_journal`] holds the state that the next process needs,
 //! and `adoption` records and restores drafts in it.
@@ -36,6 +37,7 @@
 //! `backlog` reports what is staged and why, using each draft's `progress`.
 
 mod adoption;
+mod backing;
 mod backlog;
 mod body;
 mod cancellation;

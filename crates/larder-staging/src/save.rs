@@ -36,6 +36,9 @@ impl Draft {
     pub async fn save(self: &Arc<Self>, caller: &Caller, trigger: SaveTrigger) -> Result<()> {
         let path = self.path();
         request::note_path(path.mount.as_str(), &[path.key.name()]);
+        if trigger == SaveTrigger::Program {
+            self.detect_mapped_writes().await?;
+        }
         // Mark the file as complete before waiting for an upload in progress, so that the mark
         // survives if this process is killed.
         self.mark_complete(trigger).await;

@@ -27,13 +27,14 @@ use std::{
 };
 
 use larder_atomic_file::{AtomicFile, Durability, TEMPORARY_EXTENSION};
-use larder_client::Filesystem;
+use larder_client::{
+    Filesystem,
+    waiting::{WaitingFile, WaitingState},
+};
 use larder_core::{Attributes, Error, Path, Random, Result, Version};
 use rustix::fs::{StatVfs, statvfs};
 use serde::{Deserialize, Serialize};
 use tokio::runtime;
-
-use larder_client::waiting::{WaitingFile, WaitingState};
 
 use crate::mount_journal::MountJournal;
 
@@ -251,10 +252,13 @@ impl Staging {
             match (file, record) {
                 (Ok(file), Some(record)) => recovered.push((StagedFile::new(file, path), record)),
                 (Err(error), _) => return Err(failed(&path, error)),
-                (Ok(file), None) if record_of(&path).exists() => {
-                    StagedFile::new(file, path).keep_unknown();
+                (Ok(file), None) => {
+                    let staged = StagedFile::new(file, path);
+                    match record_of(&staged.path).exists() || staged.changed_digest()?.is_some() {
+                        true => staged.keep_unknown(),
+                        false => staged.remove(),
+                    }
                 }
-                (Ok(_), None) => remove(&path),
             }
         }
         Ok(recovered)

@@ -24,9 +24,10 @@ use rustix::fs::Access;
 use tokio::runtime;
 
 use crate::{
-    handles::{DraftHandle, DraftHandleRecord},
+    handles::{BackingFile, DraftHandle, DraftHandleRecord},
     inodes::{Inode, RestoredDrafts},
     listing::OpenDirectory,
+    process::Mappings,
     rename_locks::Intent,
     request::Request,
     vfs::Vfs,
@@ -68,9 +69,9 @@ impl Vfs {
         self.inodes.restore(records, &drafts)?;
         self.discover_snapshots(runtime);
         self.restore_mounts(records.take(RecordKind::Location))?;
-        self.files.restore(records)?;
+        let backings = self.files.restore(records)?;
         for record in records.take(RecordKind::DraftHandle) {
-            self.restore_draft_handle(record, &drafts)?;
+            self.restore_draft_handle(record, &drafts, &backings)?;
         }
         for record in records.take(RecordKind::OpenDirectory) {
             let number = record.key;
@@ -110,7 +111,12 @@ impl Vfs {
         records.into_iter().map(|record| Ok((record.key, restore(record)?))).collect()
     }
 
-    fn restore_draft_handle(&self, found: Record, drafts: &RestoredDrafts) -> Result<()> {
+    fn restore_draft_handle(
+        &self,
+        found: Record,
+        drafts: &RestoredDrafts,
+        backings: &[Arc<BackingFile>],
+    ) -> Result<()> {
         let record: DraftHandleRecord = found.read()?;
         let draft = drafts.get(&record.draft);
         let draft = draft.ok_or_else(|| Error::corrupt("its journal lacks an open file"))?;
@@ -125,6 +131,7 @@ impl Vfs {
         draft.restore_open(record.access);
         let mut handle = DraftHandle::from_record(found.key, Arc::clone(draft), &record, grant);
         handle.record = found.slot.into();
+        handle.backing = self.files.io_modes.join(draft, backings);
         self.draft_handles.insert(found.key, handle);
         Ok(())
     }
@@ -147,6 +154,8 @@ impl Vfs {
         if self.inodes.is_current(draft.number, &Inode::Draft(Arc::clone(draft))) {
             self.files.share(self, draft);
         }
+        self.hold_while_mapped(draft, Mappings::Shared);
+        self.hold_while_mapped(draft, Mappings::SharedWritable);
     }
 
     /// Mounts the snapshots that programs are using. Otherwise only a lookup in the root would.

@@ -68,7 +68,7 @@ impl Vfs {
     ) -> Result<(Entry, Opened)> {
         if let Some(handle) = self.repeated_draft_handle(request) {
             let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&handle.draft)));
-            return Ok((entry, opened_draft(handle.number, handle.access, false)));
+            return Ok((entry, opened_draft(&handle, false)));
         }
         let if_exists = match flags {
             flags if flags.contains(OFlags::EXCL) => IfExists::Fail,
@@ -80,12 +80,15 @@ impl Vfs {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {
                 let draft = self.create_draft(name, mode, if_exists).await?;
-                Ok((self.open_draft(&draft, OpenMode::Write, request, grant.clone())?, draft))
+                Ok((
+                    self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone())?,
+                    draft,
+                ))
             };
             with_grant(grant.clone(), Box::pin(self.retry_while_stale(attempt))).await
         });
         let (handle, draft) = self.serve(request, create).await?;
-        let opened = opened_draft(handle, OpenMode::Write, self.keeps_cache(draft.number));
+        let opened = opened_draft(&handle, self.keeps_cache(draft.number));
         let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&draft)));
         self.finish_retry(request, entry.stat.inode);
         Ok((entry, opened))
@@ -104,7 +107,7 @@ impl Vfs {
         let handle = request.id.is_resent().then(|| request.id.number())?;
         // The previous process may have decided against keeping the cache.
         if let Some(handle) = self.repeated_draft_handle(request) {
-            return Some(opened_draft(handle.number, handle.access, false));
+            return Some(opened_draft(&handle, false));
         }
         let backing = self.files.io_modes.backing(inode).map(|backing| backing.id);
         self.files.get(handle).is_ok().then_some(Opened {
@@ -131,8 +134,8 @@ impl Vfs {
         if !is_read_only(flags) {
             let grant = self.authorize_open(request, number, flags)?;
             let draft = Box::pin(with_grant(grant.clone(), self.draft_of(number, pin))).await?;
-            let handle = self.open_draft(&draft, OpenMode::Write, request, grant)?;
-            return Ok(opened_draft(handle, OpenMode::Write, self.keeps_cache(number)));
+            let handle = self.open_draft(&draft, OpenMode::Write, (request, flags), grant)?;
+            return Ok(opened_draft(&handle, self.keeps_cache(number)));
         }
         if let Inode::Draft(draft) = &*self.inode(number)? {
             let grant = self.authorize_open(request, number, flags)?;
@@ -140,8 +143,8 @@ impl Vfs {
                 Box::pin(self.check_not_replaced(draft)).await?;
             }
             if let Some(draft) = Box::pin(self.hold_to_read(draft)).await? {
-                let handle = self.open_draft(&draft, OpenMode::Read, request, grant)?;
-                return Ok(opened_draft(handle, OpenMode::Read, self.keeps_cache(number)));
+                let handle = self.open_draft(&draft, OpenMode::Read, (request, flags), grant)?;
+                return Ok(opened_draft(&handle, self.keeps_cache(number)));
             }
             self.release_inode(draft);
         }
@@ -177,14 +180,14 @@ impl Vfs {
             (_, Inode::File(path, status)) if self.is_removed(number) => {
                 let handle = filesystem.reopen(&current_grant(), path, status.clone())?;
                 let mut opening = self.files.begin_open(request, number, handle);
-                opening.choose_mode(None).await;
+                opening.choose_mode(None, |_| false).await;
                 self.files.share_copy(&opening.file);
                 opening
             }
             (_, inode) => {
                 let opening =
                     self.files.begin_open(request, number, self.namespace.open(inode).await?);
-                self.admit_reader(opening, inode, flags, start).await?
+                self.admit_reader(opening, inode, (request, flags), start).await?
             }
         };
         let (path, status) = (opening.stored.handle.path(), opening.stored.handle.status());
@@ -213,22 +216,21 @@ impl Vfs {
         &self,
         mut opening: PendingOpen,
         inode: &Inode,
-        flags: OFlags,
+        (request, flags): (Request, OFlags),
         start: ChangeCount,
     ) -> Result<PendingOpen> {
-        let path = opening.stored.handle.path();
+        let stored = Arc::clone(&opening.stored);
+        let path = stored.handle.path();
         let drafts = self.drafts.as_ref().filter(|_| self.namespace.is_writable(path));
-        // The kernel can't be redirected from a backing file to a draft.
-        let is_fixed = drafts.is_none() || self.namespace.is_immutable(path);
+
         let medium =
             if flags.contains(OFlags::DIRECT) { ReadMedium::Disk } else { ReadMedium::Memory };
-        let medium = (is_fixed && self.kernel.supports_passthrough()).then_some(medium);
-        let is_passthrough = opening.choose_mode(medium).await;
+        let medium = self.kernel.supports_passthrough().then_some(medium);
+        let is_passthrough =
+            opening.choose_mode(medium, |file| self.may_expose(request, path, file)).await;
         let Some(drafts) = drafts else { return Ok(opening) };
         // A later writer finds this reader in the table. An earlier one is found here.
-        if drafts.get(opening.stored.handle.path()).is_some()
-            || !self.inodes.is_current(opening.file.inode, inode)
-        {
+        if drafts.get(path).is_some() || !self.inodes.is_current(opening.file.inode, inode) {
             return Err(Error::stale("the file was written since its name was looked up"));
         }
         if !is_passthrough && !self.files.preserve_if_changing(&opening, start).await? {
@@ -238,6 +240,8 @@ impl Vfs {
     }
 }
 
-fn opened_draft(handle: u64, access: OpenMode, keeps_cache: bool) -> Opened {
-    Opened { handle, needs_flush: access == OpenMode::Write, keeps_cache, backing: None }
+fn opened_draft(handle: &DraftHandle, keeps_cache: bool) -> Opened {
+    let DraftHandle { number: handle, access, backing, .. } = *handle;
+    let keeps_cache = keeps_cache && backing.is_none();
+    Opened { handle, needs_flush: access == OpenMode::Write, keeps_cache, backing }
 }

@@ -288,7 +288,7 @@ impl Vfs {
         let reference = self.inodes.reference(&inode);
         let opening = self.files.begin_open(request, reference.number, handle);
         bytes.into_iter().for_each(|bytes| self.files.hold(&opening.file, bytes));
-        let opening = self.admit_reader(opening, &inode, flags, changes).await?;
+        let opening = self.admit_reader(opening, &inode, (request, flags), changes).await?;
         Ok((inode, Pin::Version(opening, reference)))
     }
 

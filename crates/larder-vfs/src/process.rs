@@ -45,6 +45,13 @@ const CHILDREN_MAX: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProcessTask(pub(crate) u32);
 
+/// A kind of memory mappings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mappings {
+    Shared,
+    SharedWritable,
+}
+
 /// What a thread is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ThreadState {
@@ -140,9 +147,13 @@ impl ProcessTask {
     /// Returns whether this task has a shared, writable mapping of the file with this name and
     /// inode.
     pub(crate) fn has_mapping(self, name: &str, inode: u64) -> bool {
-        let Ok(maps) = fs::File::open(format!("/proc/{}/maps", self.0)) else { return false };
-        let mut lines = BufReader::new(maps).split(b'\n').map_while(Result::ok).take(MAPPINGS_MAX);
-        lines.any(|line| is_writable_mapping(&String::from_utf8_lossy(&line), name, inode))
+        self.mappings().any(|line| is_writable_mapping(&line, name, inode))
+    }
+
+    fn mappings(self) -> impl Iterator<Item = String> {
+        let maps = fs::File::open(format!("/proc/{}/maps", self.0)).into_iter();
+        let lines = maps.flat_map(|it| BufReader::new(it).split(b'\n')).map_while(Result::ok);
+        lines.take(MAPPINGS_MAX).map(|line| String::from_utf8_lossy(&line).into_owned())
     }
 
     /// Returns the child processes of this thread.
@@ -171,6 +182,13 @@ impl ProcessTask {
     }
 }
 
+/// Returns whether any visible process has such a mapping of the file with this inode. Blocks.
+pub(crate) fn is_mapped(inode: u64, kind: Mappings) -> bool {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    ids.flat_map(|id| ProcessTask(id).mappings()).any(|line| is_mapping(&line, inode, kind))
+}
+
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
@@ -196,13 +214,18 @@ fn is_open_for_writing(info: &str, inode: u64) -> bool {
     access != OFlags::RDONLY && field(info, "ino:").and_then(|ino| ino.parse().ok()) == Some(inode)
 }
 
-/// Returns whether a line of `maps` is a shared, writable mapping of the file. The fields are
-/// addresses, permissions, offset, device, inode and path.
 fn is_writable_mapping(line: &str, name: &str, inode: u64) -> bool {
+    is_mapping(line, inode, Mappings::SharedWritable) && ends_with_name(line, name)
+}
+
+/// Returns whether a line of `maps` is such a mapping of the file. The fields are addresses,
+/// permissions, offset, device, inode and path.
+fn is_mapping(line: &str, inode: u64, kind: Mappings) -> bool {
     let mut fields = line.split_ascii_whitespace();
-    fields.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s'))
+    fields
+        .nth(1)
+        .is_some_and(|mode| mode.ends_with('s') && (kind == Mappings::Shared || mode.contains('w')))
         && fields.nth(2).and_then(|ino| ino.parse().ok()) == Some(inode)
-        && ends_with_name(line, name)
 }
 
 /// Returns whether a path in /proc has this file name. The kernel marks the path as deleted once

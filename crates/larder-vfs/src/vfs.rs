@@ -65,6 +65,8 @@ pub struct Vfs {
     /// Files that are being written; `None` if no mount is writable.
     pub(crate) drafts: Option<Arc<Drafts>>,
     pub(crate) draft_handles: OpenTable<DraftHandle>,
+    /// Held by a writer from the takeover of a backing file until it has its draft.
+    pub(crate) takeover: tokio::sync::Mutex<()>,
     pub(crate) runtime: runtime::Handle,
     pub(crate) open_links: OpenLinks,
     pub(crate) write_probe: Arc<WriteProbe>,
@@ -176,6 +178,7 @@ impl Vfs {
             listings: Default::default(),
             drafts,
             draft_handles: Default::default(),
+            takeover: Default::default(),
             open_links: OpenLinks::new(journal.clone()),
             write_probe: WriteProbe::new(Arc::clone(&filesystem)),
             prefetcher: MetadataPrefetcher::new(filesystem, Arc::clone(&directories)),

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The methods of [`Filesystem`] that look up, read and change files.
 
-use std::{sync::Arc, time::Duration};
+use std::{fs::File, sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, FileStatus, MountName, Path, RangeSpec, Result};
+use larder_core::{ByteRange, FileStatus, MountName, OpenFile, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
+        WholeFileRequest,
     },
     service::ChangeListener,
     write::{Removal, WriteRequest},
@@ -270,13 +271,30 @@ impl Filesystem {
     }
 
     /// Returns the version of `handle` as a verified local file for direct reads, if this machine
-    /// has one. Never contacts the store. The first poll may take about 0.1 ms.
+    /// has one that the caller `accepts`. Never contacts the store. The first poll may take about
+    /// 0.1 ms.
     pub fn local_file(
         &self,
         handle: &FileHandle,
         medium: ReadMedium,
+        accepts: impl FnOnce(&File) -> bool,
     ) -> impl Future<Output = Option<LocalFile>> {
-        self.local.local_file(handle, medium)
+        self.local.local_file(handle, medium, accepts)
+    }
+
+    /// Returns the file that [`Filesystem::local_file`] would verify.
+    pub async fn unverified_local_file(&self, handle: &FileHandle) -> Option<Arc<OpenFile>> {
+        let (path, status) = (handle.path().clone(), handle.status().clone());
+        Some(self.worker.reads.whole_file(WholeFileRequest { path, status }).await.ok()??.file)
+    }
+
+    /// Takes a local file out of the cache, so that the caller may change it. Returns `false` if
+    /// it is held, or another reader may be using it. Blocks.
+    ///
+    /// # Errors
+    /// If the cache's disk fails.
+    pub fn give_up_local_file(&self, file: &File) -> Result<bool> {
+        self.worker.admin.give_up_file(file)
     }
 
     /// Records that `handle` is read through this process, although a local file was wanted. If a

@@ -184,11 +184,12 @@ impl LocalFiles {
         &self,
         handle: &FileHandle,
         medium: ReadMedium,
+        accepts: impl FnOnce(&File) -> bool,
     ) -> Option<LocalFile> {
         if !may_read_directly(handle) {
             return None;
         }
-        match self.find_local(handle, medium).await {
+        match self.find_local(handle, medium, accepts).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::debug!(
@@ -225,11 +226,13 @@ impl LocalFiles {
         &self,
         handle: &FileHandle,
         medium: ReadMedium,
+        accepts: impl FnOnce(&File) -> bool,
     ) -> Result<Option<LocalFile>> {
         let (path, status) = (handle.path().clone(), handle.status().clone());
         let length = status.length;
         let whole = self.worker.whole_file(WholeFileRequest { path, status });
-        let Some(extent) = self.worker.with_timeout(whole).await? else { return Ok(None) };
+        let whole = self.worker.with_timeout(whole).await?;
+        let Some(extent) = whole.filter(|it| accepts(&it.file)) else { return Ok(None) };
         let Some(identity) = LocalFileIdentity::of(&extent, length, self.clock.now())? else {
             return Ok(None);
         };

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of verified local files for passthrough.
 
-use larder_client::Caller;
 use std::{os::unix::fs::FileExt, sync::Arc};
+
+use larder_client::Caller;
 
 use crate::mock_worker::{MockWorker, PAGE, filesystem, noise, path};
 
@@ -16,20 +17,28 @@ async fn local_file_is_returned_only_while_intact() {
         let handle = filesystem.open(&Caller::larder(), &path("a")).await.unwrap();
         *worker.whole.lock().unwrap() = false;
         assert!(
-            filesystem.local_file(&handle, larder_client::ReadMedium::Memory).await.is_none(),
+            filesystem
+                .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
+                .await
+                .is_none(),
             "the file is not completely cached"
         );
         *worker.whole.lock().unwrap() = true;
         for _ in 0..3 {
-            let found =
-                filesystem.local_file(&handle, larder_client::ReadMedium::Memory).await.unwrap();
+            let found = filesystem
+                .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
+                .await
+                .unwrap();
             assert_eq!(found.file.metadata().unwrap().len(), length as u64);
         }
         let (at, mut byte) = (length as u64 - 1, [0]);
         local.read_exact_at(&mut byte, at).unwrap();
         local.write_all_at(&[!byte[0]], at).unwrap();
         assert!(
-            filesystem.local_file(&handle, larder_client::ReadMedium::Memory).await.is_none(),
+            filesystem
+                .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
+                .await
+                .is_none(),
             "a byte is wrong"
         );
         let reported = worker.reads.lock().unwrap().last().unwrap().suspects.clone();
@@ -37,12 +46,18 @@ async fn local_file_is_returned_only_while_intact() {
         assert_eq!(reported[0].0 as usize, (length - 1) / PAGE);
         local.write_all_at(&byte, at).unwrap();
         assert!(
-            filesystem.local_file(&handle, larder_client::ReadMedium::Memory).await.is_some(),
+            filesystem
+                .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
+                .await
+                .is_some(),
             "the byte was restored"
         );
         local.set_len(length as u64 + 1).unwrap();
         assert!(
-            filesystem.local_file(&handle, larder_client::ReadMedium::Memory).await.is_none(),
+            filesystem
+                .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
+                .await
+                .is_none(),
             "not an exact copy"
         );
     }

@@ -123,5 +123,7 @@ implement!(AdminService [
 ] {
     fn locate(&self, _: &Path, _: u64) -> Vec<String> { Vec::new() }
     fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> { unsupported() }
-    fn cache_directories(&self) -> Vec<PathBuf> { Vec::new() }
+    fn give_up_file(&self, _: &std::fs::File) -> Result<bool> { Ok(false) }
+
+fn cache_directories(&self) -> Vec<PathBuf> { Vec::new() }
 });

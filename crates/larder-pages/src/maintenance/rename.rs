@@ -55,10 +55,7 @@ pub(crate) fn rename(shared: &SharedState, old: ContentId, content: FileContent)
     }
     let (removed, is_read) = {
         let mut catalogue = shared.catalogue();
-        let is_read = records.iter().any(|(segment, _)| {
-            let slot = catalogue.slot_of(IndexKey { content: old, segment: *segment });
-            slot.is_some_and(|slot| catalogue.segments[slot as usize].pins > 0)
-        });
+        let is_read = catalogue.is_pinned(old);
         let Some(removed) = catalogue.remove(old) else { return Ok(false) };
         (removed, is_read)
     };

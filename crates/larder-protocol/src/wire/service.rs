@@ -4,7 +4,7 @@
 //! All calls are cancel-safe: dropping one does not affect others. No method has a default, so an
 //! implementation cannot omit one unnoticed.
 
-use std::{fmt::Debug, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Debug, fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use larder_async_trait::async_trait;
@@ -233,6 +233,10 @@ pub trait StoreService: Send + Sync + Debug {
 pub trait AdminService: Send + Sync + Debug {
     /// Evicts a file or a prefix from the cache.
     async fn free(&self, request: FreeRequest) -> Result<FreeReply>;
+    /// Evicts a file from [`ReadService::whole_file`], so that the caller may change it. Returns
+    /// `false` if another reader may be using it. Blocks on the disk.
+    fn give_up_file(&self, file: &File) -> Result<bool>;
+
     /// Returns everything known about one file, without querying the store.
     async fn explain(&self, request: StatRequest) -> Result<Explanation>;
     /// The same, but asks only the file's owners what they have cached, and not every node.

@@ -9,6 +9,7 @@
 //! `placeholders` reserves the names of temporary files that machines could share.
 //! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
+//! `takeover` lets a writer share a file that the kernel reads directly.
 
 mod closing;
 mod copied_links;
@@ -22,6 +23,7 @@ mod remove;
 mod rename;
 mod repeats;
 mod setattr;
+mod takeover;
 mod writing;
 
 pub(crate) use names::IfExists;

@@ -6,7 +6,7 @@
 //! which has the same data.
 //!
 //! The programs that have the inode open for reading switch to the draft too, and keep it until
-//! they close it. If the kernel reads the inode directly, it can't be written.
+//! they close it. If the kernel reads the inode directly, the draft uses that file (`takeover`).
 
 use std::{
     ops::Range,
@@ -16,22 +16,20 @@ use std::{
 };
 
 use larder_client::{ChangeListener, FileHandle, Grant};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, SMALL_FILE_MAX};
 use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, OFlags};
 
+use super::takeover::busy;
 use crate::{
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
     inodes::{Inode, UsePosixMetadata},
     open_retry::{Pin, is_outdated},
+    process::Mappings,
     refusal::{Refusal, read_only, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
 };
-
-/// How often a writer checks whether the kernel has stopped reading a file directly. The release of
-/// a file that was just closed may still be on its way. The pause grows by a millisecond each time.
-const RELEASE_CHECKS_MAX: u64 = 45;
 
 /// A write request.
 #[derive(Debug, Clone, Copy)]
@@ -50,19 +48,29 @@ impl Vfs {
         self.namespace.filesystem().clock().now().to_system_time()
     }
 
-    /// Opens a draft and returns the handle number.
+    /// Opens a draft and returns the handle.
     pub(crate) fn open_draft(
         &self,
         draft: &Arc<Draft>,
         access: OpenMode,
-        opener: Request,
+        (opener, flags): (Request, OFlags),
         grant: Grant,
-    ) -> Result<u64> {
-        draft.open(access)?;
-        let handle = DraftHandle::new(&self.journal, (Arc::clone(draft), access), opener, grant);
-        let number = handle.number;
-        self.draft_handles.insert(number, handle);
-        Ok(number)
+    ) -> Result<Arc<DraftHandle>> {
+        let backing = self.files.io_modes.join(draft, &[]);
+        // What it writes to a mapping after its close would go unnoticed.
+        let is_hidden =
+            backing.is_some() && flags.contains(OFlags::RDWR) && !self.may_trace(opener);
+        let opened = if is_hidden { Err(busy(&draft.path())) } else { draft.open(access) };
+        if opened.is_err() && backing.is_some() {
+            self.files.io_modes.release(draft.number);
+        }
+        opened?;
+        let mut handle =
+            DraftHandle::new(&self.journal, (Arc::clone(draft), access), opener, grant);
+        handle.backing = backing;
+        let handle = Arc::new(handle);
+        self.draft_handles.insert(handle.number, Arc::clone(&handle));
+        Ok(handle)
     }
 
     /// Turns the inode `number` into a draft, if it is not one that is being written.
@@ -120,28 +128,40 @@ impl Vfs {
     ) -> Result<DraftHold> {
         let (path, files) = (handle.path().clone(), &self.files);
         let drafts = self.drafts_of(&path)?;
+        let changed = || Error::stale(format!("{path} has just changed"));
         let inode = self.inodes.reference(&Inode::File(path.clone(), status.clone()));
-        for pause in
-            (0..RELEASE_CHECKS_MAX).take_while(|_| files.io_modes.backing(inode.number).is_some())
+        let (mut taken, mut _lock) = (None, None);
+        let was_passthrough = files.io_modes.backing(inode.number).is_some();
+        if self.kernel.supports_passthrough()
+            && status.length > SMALL_FILE_MAX
+            && self.inodes.is_exposed(inode.number)
         {
-            self.namespace.filesystem().clock().sleep(Duration::from_millis(pause)).await;
+            _lock = Some(self.takeover.lock().await);
+            if drafts.get(&path).is_some() {
+                return Err(changed());
+            }
+            taken = Box::pin(self.take_over(inode.number, &handle)).await;
         }
+        let (backing, on_disk) = taken.unzip();
         let (stat, file) =
             (self.defaults.stat(&status, UsePosixMetadata::Yes), files.stored_file(handle));
         let insert = || {
-            let draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);
+            let mut draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);
+            if let Some(backing) = backing {
+                draft = draft.with_backing(backing);
+            }
             let (draft, None) = drafts.get_or_insert(draft) else { return None };
             self.inodes.rebind(inode.number, Inode::Draft(Arc::clone(&draft)));
             Some(draft)
         };
         let insert = || files.changes.unless_changed(&path, start, insert).flatten();
-        let Some(inserted) = files.io_modes.unless_passthrough(inode.number, insert) else {
-            return Err(Refusal::Busy.error(format!(
-                "cannot write to {path} while the kernel reads it directly for another program; \
-                 replace it with a rename, or set fuse.passthrough = \"off\""
-            )));
+        let draft = match files.io_modes.unless_passthrough(inode.number, on_disk, insert) {
+            Some(inserted) => inserted.ok_or_else(changed)?,
+            None if was_passthrough => return Err(busy(&path)),
+            None => return Err(changed()),
         };
-        let draft = inserted.ok_or_else(|| Error::stale(format!("{path} has just changed")))?;
+        self.inodes.set_exposed(inode.number, on_disk.is_some());
+        self.hold_while_mapped(&draft, Mappings::Shared);
         // A draft can lose its name without a change at the store.
         self.on_changed(&path);
         files.share(self, &draft);
@@ -313,6 +333,12 @@ impl Vfs {
         let Some(handle) = self.draft_handles.remove(number) else { return };
         if handle.was_killed_while_mapped() {
             handle.draft.interrupt();
+        }
+        if handle.backing.is_some() {
+            self.files.io_modes.release(handle.draft.number);
+            if handle.access == OpenMode::Write {
+                self.hold_while_mapped(&handle.draft, Mappings::SharedWritable);
+            }
         }
         let needs_finalizing = self.close_draft(&handle.draft, handle.access);
         handle.record.remove();

@@ -28,6 +28,8 @@ pub(crate) struct DraftHandle {
     user: u32,
     pub(crate) draft: Arc<Draft>,
     pub(crate) access: OpenMode,
+    /// The backing id, if the kernel reads the staged file directly.
+    pub(crate) backing: Option<u32>,
     /// The grant obtained at open. It applies to every user of the descriptor.
     pub(crate) grant: Grant,
     pub(crate) opening_thread: ProcessTask,
@@ -99,6 +101,7 @@ impl DraftHandle {
             user: record.user,
             draft,
             access: record.access,
+            backing: None,
             grant,
             opening_thread: ProcessTask(record.opening_thread),
             opener: ProcessTask(record.opener),

@@ -10,19 +10,23 @@
 //! that overlap with it. This module counts an open from before its reply is sent until its
 //! release. By the time of the release, the kernel has stopped using the mode for that open.
 //!
-//! A backing file can't be exchanged, so an inode that has one can't be written.
+//! A backing file can't be exchanged, so a writer has to share it (`changes/takeover`).
 //!
 //! Locking: one mutex guards the table of open inodes. It is held for a single lookup or update,
 //! while a backing file is registered with the kernel, and while an inode becomes a draft.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
+    os::unix::fs::MetadataExt,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
 };
 
 use larder_client::{LocalFile, LocalHold, ReadMedium};
-use larder_core::page::SMALL_FILE_MAX;
-use larder_staging::mount_journal::{MountJournal, Record, RecordKind, Slot};
+use larder_core::{OpenFile, page::SMALL_FILE_MAX};
+use larder_staging::{
+    Draft,
+    mount_journal::{MountJournal, Record, RecordKind, Slot},
+};
 
 use crate::kernel::Kernel;
 
@@ -49,9 +53,21 @@ pub(crate) struct BackingFile {
     kernel: Arc<dyn Kernel>,
     /// Lets the next process close the id if this one does not.
     _slot: Slot,
+    /// The file's inode number on disk, which is the record's counter; 0 in earlier releases.
+    on_disk: u64,
+    /// `None` after an adoption.
+    file: Option<Arc<OpenFile>>,
     /// `None` after an adoption. The file stays intact anyway, because the page store never punches
     /// holes in a file that it has exposed.
-    _hold: Option<LocalHold>,
+    hold: Mutex<Option<LocalHold>>,
+}
+
+impl BackingFile {
+    /// Lets the cache evict the file, and returns it if this process has it open.
+    pub(crate) fn unpin(&self) -> Option<Arc<OpenFile>> {
+        self.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.file.clone()
+    }
 }
 
 impl Drop for BackingFile {
@@ -73,12 +89,17 @@ impl IoModes {
         Self { kernel, journal, open: Mutex::default() }
     }
 
-    /// Restores the `opens` of a previous process, each an inode and its backing id, and closes the
-    /// ids that none of them uses.
-    pub(crate) fn restore(&self, opens: Vec<(u64, Option<u32>)>, backings: Vec<Record>) {
+    /// Restores the `opens` of a previous process, each an inode and its backing id. Returns
+    /// all backing files; dropping them closes the ids that no handle uses.
+    pub(crate) fn restore(
+        &self,
+        opens: Vec<(u64, Option<u32>)>,
+        backings: Vec<Record>,
+    ) -> Vec<Arc<BackingFile>> {
         let restore = |Record { key, slot }| {
             let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
-            Some((id, Arc::new(BackingFile { id, kernel, _slot: slot, _hold: None })))
+            let (on_disk, file, hold) = (slot.counter(), None, Mutex::default());
+            Some((id, Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, hold })))
         };
         let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
         for (inode, id) in opens {
@@ -91,6 +112,7 @@ impl IoModes {
         {
             last.store(next.into(), Ordering::Relaxed);
         }
+        backings.into_values().collect()
     }
 
     /// Returns whether the next open of `inode` would decide its I/O mode.
@@ -109,22 +131,47 @@ impl IoModes {
         self.lock().acquire(inode, || self.register(local?))
     }
 
-    /// Registers a backing file. Its descriptor can then be closed, because the kernel holds its
-    /// own reference.
+    /// Registers an open of `draft` and returns its backing id, if the kernel is reading its staged
+    /// file directly. That file may be one of those that were just `restored`.
+    pub(crate) fn join(&self, draft: &Draft, restored: &[Arc<BackingFile>]) -> Option<u32> {
+        let (on_disk, mut open) = (draft.backing_number()?, self.lock());
+        let current = open.modes.get(&draft.number).and_then(|it| it.1.clone());
+        let backing = current.iter().chain(restored).find(|it| it.on_disk == on_disk)?;
+        open.acquire(draft.number, || Some(Arc::clone(backing))).map(|it| it.id)
+    }
+
+    /// Returns whether the file `on_disk` backs no other inode, and `inode` has no other.
+    pub(crate) fn is_exclusive(&self, inode: u64, on_disk: u64) -> bool {
+        self.lock().modes.iter().all(|(number, (_, backing))| match backing {
+            Some(backing) if *number == inode => backing.on_disk == on_disk,
+            Some(backing) => ![0, on_disk].contains(&backing.on_disk),
+            None => true,
+        })
+    }
+
     fn register(&self, local: LocalFile) -> Option<Arc<BackingFile>> {
+        let on_disk = local.file.metadata().ok()?.ino();
         let id = self.kernel.open_backing(&local.file)?;
-        let slot = self.journal.put((RecordKind::Backing, id.into()), 0, |_| ());
+        let slot = self.journal.put((RecordKind::Backing, id.into()), on_disk, |_| ());
         if let Some(last) = self.journal.last_backing_id() {
             last.store(id.into(), Ordering::Relaxed);
         }
         let kernel = Arc::clone(&self.kernel);
-        Some(Arc::new(BackingFile { id, kernel, _slot: slot, _hold: Some(local.hold) }))
+        let (file, hold) = (Some(local.file), Mutex::new(Some(local.hold)));
+        Some(Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, hold }))
     }
 
-    /// Runs `work` unless `inode` has a backing file. It gets none meanwhile.
-    pub(crate) fn unless_passthrough<T>(&self, inode: u64, work: impl FnOnce() -> T) -> Option<T> {
+    /// Runs `work` unless `inode` has another backing file than the one that was `taken` over. It
+    /// gets none meanwhile.
+    pub(crate) fn unless_passthrough<T>(
+        &self,
+        inode: u64,
+        taken: Option<u64>,
+        work: impl FnOnce() -> T,
+    ) -> Option<T> {
         let open = self.lock();
-        open.modes.get(&inode).is_none_or(|(_, backing)| backing.is_none()).then(work)
+        let backing = open.modes.get(&inode).and_then(|it| it.1.as_ref());
+        backing.is_none_or(|it| Some(it.on_disk) == taken).then(work)
     }
 
     /// Unregisters one open of `inode`. The last one releases the backing file.

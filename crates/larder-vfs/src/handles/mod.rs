@@ -5,8 +5,9 @@
 //! them: `io_modes` for passthrough, `small_files` in memory, `readers` while their version is
 //! replaced, and `reopen` after a restart. `faults` declines the read-around of page faults.
 //! Every other handle is a `draft_handle`, and `open_links` has the names that were linked to
-//! those.
+//! those. `backing_owner` says which mount may write to a backing file.
 
+mod backing_owner;
 mod draft_handle;
 mod draft_hold;
 mod faults;
@@ -21,9 +22,11 @@ mod reopen;
 mod small_files;
 mod table;
 
+pub(crate) use backing_owner::BackingOwner;
 pub(crate) use draft_handle::{DRAFT_HANDLE_BASE, DraftHandle, DraftHandleRecord};
 pub(crate) use draft_hold::{DraftCloser, DraftHold};
 pub(crate) use faults::ReadDecision;
+pub(crate) use io_modes::BackingFile;
 pub(crate) use open_file::OpenFile;
 pub(crate) use open_files::{OpenFiles, PendingOpen};
 pub(crate) use open_links::{OpenLink, OpenLinks};

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The table of the stored versions that are open for reading.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    fs::File,
+    sync::{Arc, atomic::Ordering},
+};
 
 use larder_client::{FileHandle, Filesystem, ReadMedium};
 use larder_core::Result;
@@ -144,18 +147,27 @@ impl OpenFiles {
 impl PendingOpen {
     /// Joins the I/O mode of the inode, and returns whether that is passthrough. If this open
     /// decides it, `medium` says where the kernel would read from, or is `None` if it must not.
-    pub(crate) async fn choose_mode(&mut self, medium: Option<ReadMedium>) -> bool {
+    pub(crate) async fn choose_mode(
+        &mut self,
+        medium: Option<ReadMedium>,
+        accepts: impl Fn(&File) -> bool,
+    ) -> bool {
         let (filesystem, modes) = (self.files.filesystem(), &self.files.io_modes);
         let (handle, inode) = (&self.stored.handle, self.file.inode);
         let medium = medium.filter(|it| io_modes::pays_off(handle.status().length, *it));
-        let mut local = None;
+        let (mut local, mut is_wanted) = (None, medium.is_some());
         if let Some(medium) = medium.filter(|_| modes.is_undecided(inode)) {
-            local = Box::pin(filesystem.local_file(handle, medium)).await;
+            let accepts = |file: &File| {
+                is_wanted = accepts(file);
+                is_wanted
+            };
+            local = Box::pin(filesystem.local_file(handle, medium, accepts)).await;
+            local.as_ref().inspect(|_| self.files.inodes.set_exposed(inode, true));
         }
         let is_passthrough = self.mode.insert(modes.acquire(inode, local)).is_some();
         if is_passthrough {
             filesystem.count_local(handle).await;
-        } else if medium.is_some() {
+        } else if is_wanted {
             filesystem.record_regular_open(handle);
         }
         is_passthrough

@@ -16,6 +16,7 @@ use larder_staging::{
 };
 
 use super::{
+    BackingFile,
     open_file::{FileRecord, OpenFile},
     open_files::OpenFiles,
 };
@@ -25,7 +26,8 @@ use crate::{
 };
 
 impl OpenFiles {
-    pub(crate) fn restore(&self, records: &mut Records) -> Result<()> {
+    /// Restores the open files, and returns all backing files.
+    pub(crate) fn restore(&self, records: &mut Records) -> Result<Vec<Arc<BackingFile>>> {
         let (mut copies, mut opens) = (HashMap::new(), Vec::new());
         for found in records.take(RecordKind::OpenFile) {
             let record: FileRecord = found.read()?;
@@ -46,8 +48,7 @@ impl OpenFiles {
                 (copy.map_or_else(OnceLock::new, OnceLock::from), found.slot.into());
             self.table.insert(found.key, file);
         }
-        self.io_modes.restore(opens, records.take(RecordKind::Backing));
-        Ok(())
+        Ok(self.io_modes.restore(opens, records.take(RecordKind::Backing)))
     }
 
     /// Makes `file` read the version that its inode refers to, and returns that.

@@ -87,6 +87,8 @@ struct InodeEntry {
     inserted: u32,
     /// Whether the kernel has read all of the file into its page cache.
     has_pages: bool,
+    /// Whether it may have had a backing file, which may still be mapped.
+    is_exposed: bool,
     /// Boxed because few inodes have any.
     state: Option<Box<InodeState>>,
 }
@@ -173,7 +175,15 @@ impl InodeTable {
                 retired.push((number, inode.clone()));
             }
             let (lookups, inode) = (slot.counter(), Arc::new(inode));
-            let entry = InodeEntry { slot, inode, lookups, inserted: 0, has_pages: false, state };
+            let entry = InodeEntry {
+                slot,
+                inode,
+                lookups,
+                inserted: 0,
+                has_pages: false,
+                is_exposed: true,
+                state,
+            };
             self.shard(number).insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);
             self.insertions.fetch_add(1, Ordering::Relaxed);
@@ -323,6 +333,14 @@ impl InodeTable {
         }
     }
 
+    pub(crate) fn is_exposed(&self, number: u64) -> bool {
+        self.shard(number).get(&number).is_some_and(|entry| entry.is_exposed)
+    }
+
+    pub(crate) fn set_exposed(&self, number: u64, is_exposed: bool) {
+        self.shard(number).entry(number).and_modify(|entry| entry.is_exposed = is_exposed);
+    }
+
     pub(crate) fn state(&self, number: u64) -> InodeState {
         let shard = self.shard(number);
         shard.get(&number).and_then(|entry| entry.state.as_deref().copied()).unwrap_or_default()
@@ -367,8 +385,15 @@ impl InodeTable {
         let Some(entry) = shard.get_mut(&number) else {
             let (slot, inode) = (Slot::default(), Arc::new(inode.clone()));
             let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
-            let mut entry =
-                InodeEntry { slot, inode, lookups: 1, inserted, has_pages: false, state: None };
+            let mut entry = InodeEntry {
+                slot,
+                inode,
+                lookups: 1,
+                inserted,
+                has_pages: false,
+                is_exposed: false,
+                state: None,
+            };
             entry.write(&self.journal, number);
             shard.insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Dispatches client requests to the worker's components.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::{
@@ -238,6 +238,10 @@ impl StoreService for Worker {
 impl AdminService for Worker {
     async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
         self.evictor.handle_free(request).await
+    }
+
+    fn give_up_file(&self, file: &File) -> Result<bool> {
+        self.pages.give_up(file)
     }
 
     async fn explain(&self, request: StatRequest) -> Result<Explanation> {

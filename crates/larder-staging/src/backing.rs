@@ -1,0 +1,129 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Drafts whose staged file is a *backing file*: one that the kernel reads and maps directly.
+//!
+//! Such a file comes from the cache, by a hard link. Writes through a shared mapping reach it
+//! without a request, so each save compares its digest with that of the last save. The digest is
+//! an extended attribute of the file, where the next process finds it too.
+
+use std::{
+    fs::File,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
+    sync::Arc,
+};
+
+use larder_core::Result;
+use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, fgetxattr, fsetxattr, linkat, statx};
+use tokio::task::spawn_blocking;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::{
+    DataSource, Draft, StagedFile, Staging,
+    staging::{CHUNK, failed, join_error},
+};
+
+const DIGEST: &str = "user.larder.digest";
+
+type Digest = [u8; 16];
+
+impl Staging {
+    /// Returns the staging directory.
+    #[must_use]
+    pub fn directory(&self) -> &std::path::Path {
+        &self.directory
+    }
+
+    /// Returns whether `file` is on the same mounted file system, so that it can be linked.
+    #[must_use]
+    pub fn can_link(&self, file: &File) -> bool {
+        let own = statx(CWD, &self.directory, AtFlags::empty(), StatxFlags::MNT_ID);
+        let other = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
+        // The subvolumes of one btrfs mount differ in their device.
+        let [own, other] = [own, other].map(|it| it.map(|it| (it.stx_mnt_id, it.stx_dev_minor)));
+        own.is_ok() && own == other
+    }
+
+    /// Links a backing file into the staging directory, until it is dropped or given to
+    /// [`Draft::with_backing`]. Blocks, and reads all of it.
+    ///
+    /// # Errors
+    /// If the file has been deleted, or the disk fails.
+    pub fn link(&self, file: &File) -> Result<StagedFile> {
+        let (source, path) = (format!("/proc/self/fd/{}", file.as_raw_fd()), self.new_path());
+        let writable = File::options().read(true).write(true).open(&source);
+        let mut staged = StagedFile::new(writable.map_err(|it| failed(&path, it))?, path);
+        staged.is_temporary = true;
+        let linked = linkat(CWD, &source, CWD, &staged.path, AtFlags::SYMLINK_FOLLOW);
+        linked.map_err(|errno| staged.failed(errno.into()))?;
+        staged.record_digest(staged.digest()?).map(|()| staged)
+    }
+}
+
+impl Draft {
+    /// Gives a new draft the backing file that has the data of its stored version.
+    #[must_use]
+    pub fn with_backing(self, mut file: StagedFile) -> Self {
+        file.is_temporary = false;
+        self.lock().source = DataSource::Staged(Arc::new(file));
+        self
+    }
+
+    /// Returns the inode number of the staged file on its disk, if it is a backing file.
+    pub fn backing_number(&self) -> Option<u64> {
+        Some(self.backing()?.file.metadata().ok()?.ino())
+    }
+
+    /// Counts the writes through mappings of a backing file as a change.
+    ///
+    /// # Errors
+    /// If the staging disk fails.
+    pub async fn detect_mapped_writes(self: &Arc<Self>) -> Result<()> {
+        let Some(staged) = self.backing() else { return Ok(()) };
+        let (_lock, draft) = (self.operation_lock.lock().await, Arc::clone(self));
+        let detect = move || {
+            let Some(digest) = staged.changed_digest()? else { return Ok(()) };
+            let mut state = draft.lock();
+            let all = 0..state.stat.length;
+            state.streaming.invalidate(&all);
+            if state.bytes.are_saved() {
+                draft.prepare_write(&mut state, all)?;
+                state.bytes.made += 1;
+                state.stat.modified = draft.staging.now();
+            }
+            drop(state);
+            staged.record_digest(digest)
+        };
+        spawn_blocking(detect).await.map_err(join_error)?
+    }
+
+    fn backing(&self) -> Option<Arc<StagedFile>> {
+        let DataSource::Staged(staged) = self.source() else { return None };
+        staged.recorded_digest().map(|_| staged)
+    }
+}
+
+impl StagedFile {
+    /// Returns the digest of a backing file, if it differs from the recorded one. Blocks.
+    pub(crate) fn changed_digest(&self) -> Result<Option<Digest>> {
+        let Some(recorded) = self.recorded_digest() else { return Ok(None) };
+        Ok(Some(self.digest()?).filter(|it| *it != recorded))
+    }
+
+    fn digest(&self) -> Result<Digest> {
+        let (mut hasher, mut chunk, mut offset) = (Xxh3::new(), vec![0; CHUNK], 0);
+        while let count @ 1.. = self.read(&mut chunk, offset)? {
+            hasher.update(&chunk[..count]);
+            offset += count as u64;
+        }
+        Ok(hasher.digest128().to_le_bytes())
+    }
+
+    fn recorded_digest(&self) -> Option<Digest> {
+        let mut digest = Digest::default();
+        fgetxattr(&self.file, DIGEST, &mut digest).ok().map(|_| digest)
+    }
+
+    fn record_digest(&self, digest: Digest) -> Result<()> {
+        fsetxattr(&self.file, DIGEST, &digest, XattrFlags::empty())
+            .map_err(|errno| self.failed(errno.into()))
+    }
+}
