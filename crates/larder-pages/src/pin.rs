@@ -12,7 +12,6 @@ use std::{
 use larder_core::{ContentId, GenerationStamp, page::EXTENT_PAGES};
 
 use crate::{
-    IndexKey,
     catalogue::{
         Catalogue,
         class::ClassNumber,
