@@ -15,7 +15,7 @@
 //! A draft that has refused a write is abandoned too, and its close fails. So does a close that
 //! can't tell which row applies: doubt never uploads a rewrite.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc};
 
 use larder_client::{
     Caller,
