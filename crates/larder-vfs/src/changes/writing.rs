@@ -8,15 +8,10 @@
 //! The programs that have the inode open for reading switch to the draft too, and keep it until
 //! they close it. If the kernel reads the inode directly, the draft uses that file (`takeover`).
 
-use std::{
-    ops::Range,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{ops::Range, pin::pin, sync::Arc, time::SystemTime};
 
 use larder_client::{ChangeListener, FileHandle, Grant};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result, SMALL_FILE_MAX};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX};
 use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::{FallocateFlags, OFlags};
 
@@ -26,7 +21,7 @@ use crate::{
     inodes::{Inode, UsePosixMetadata},
     open_retry::{Pin, is_outdated},
     process::Mappings,
-    refusal::{Refusal, read_only, record_refusal},
+    refusal::{read_only, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
 };
