@@ -3,7 +3,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use larder_core::{Error, FileStatus, Path, Result};
+use larder_core::{Error, Result};
 
 use crate::{
     inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
