@@ -34,7 +34,7 @@ pub enum ClaimState {
     Overwrite,
     /// The name must not exist (`O_EXCL`).
     Exclusive,
-    /// The name must not exist, and the program chose it at random.
+    /// The name must not exist, and nobody else is likely to use it.
     RandomName,
     /// The upload requires that the name does not exist, although the program did not use `O_EXCL`
     /// and would have opened an existing file.

@@ -30,8 +30,8 @@ task_local! {
     static GRANT: Grant;
     /// The cancellation state of the mutation that is being served.
     static CANCELLATION: Cancellation;
-    /// The id of the request that is being served.
-    static REQUEST: RequestId;
+    /// The request that is being served.
+    static REQUEST: Request;
 }
 
 /// A request of the kernel.
@@ -115,12 +115,12 @@ pub(crate) fn current_grant() -> Grant {
     GRANT.try_with(Grant::clone).unwrap_or_else(|_| Grant::internal())
 }
 
-/// Runs `work` on behalf of the request `id`.
+/// Runs `work` on behalf of `request`.
 pub(crate) fn with_request<T>(
-    id: RequestId,
+    request: Request,
     work: impl Future<Output = T>,
 ) -> impl Future<Output = T> {
-    REQUEST.scope(id, work)
+    REQUEST.scope(request, work)
 }
 
 /// Runs a mutation so that `cancellation` can keep it from changing a file's data.
@@ -133,7 +133,12 @@ pub fn with_cancellation<T>(
 
 /// Returns the id of the current request.
 pub(crate) fn current_request() -> RequestId {
-    REQUEST.try_with(RequestId::clone).unwrap_or_default()
+    current_caller().id
+}
+
+/// Returns the current request, or a stand-in in a background task.
+pub(crate) fn current_caller() -> Request {
+    REQUEST.try_with(Request::clone).unwrap_or(Request::as_user(HIDDEN_USER))
 }
 
 /// Returns the cancellation state of the current mutation. Outside a mutation, returns a state that

@@ -17,6 +17,7 @@ use tokio::{runtime, sync::SetOnce};
 
 use crate::{
     cached_names::{NameLeases, TraceableThreads},
+    changes::BulkChanges,
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
     inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
@@ -68,6 +69,7 @@ pub struct Vfs {
     /// Held by a writer from the takeover of a backing file until it has its draft.
     pub(crate) takeover: tokio::sync::Mutex<()>,
     pub(crate) runtime: runtime::Handle,
+    pub(crate) bulk: BulkChanges,
     pub(crate) open_links: OpenLinks,
     pub(crate) write_probe: Arc<WriteProbe>,
     pub(crate) directories: Arc<Directories>,
@@ -179,6 +181,7 @@ impl Vfs {
             drafts,
             draft_handles: Default::default(),
             takeover: Default::default(),
+            bulk: Default::default(),
             open_links: OpenLinks::new(journal.clone()),
             write_probe: WriteProbe::new(Arc::clone(&filesystem)),
             prefetcher: MetadataPrefetcher::new(filesystem, Arc::clone(&directories)),
@@ -252,7 +255,7 @@ impl Vfs {
         request: Request,
         work: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
-        let work = with_request(request.id, with_grant(self.callers.grant(request.user), work));
+        let work = with_request(request, with_grant(self.callers.grant(request.user), work));
         match request.id.is_resent() {
             true => Box::pin(self.requests.supervise(request.id, work)).await,
             false => work.await,

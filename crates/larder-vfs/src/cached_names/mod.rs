@@ -20,4 +20,4 @@ mod revocation;
 mod system_call;
 
 pub(crate) use leases::NameLeases;
-pub(crate) use system_call::TraceableThreads;
+pub(crate) use system_call::{SystemCall, TraceableThreads};

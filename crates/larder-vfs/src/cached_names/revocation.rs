@@ -127,7 +127,7 @@ impl Vfs {
             None if state == LeaseState::Revoked && self.has_lost_name(number).await => {
                 Err(self.turn_away(request, number))
             }
-            Some(SystemCall::Other) | None => Ok(()),
+            Some(SystemCall::RemoveEntry | SystemCall::Other) | None => Ok(()),
         }
     }
 

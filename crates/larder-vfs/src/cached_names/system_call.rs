@@ -22,11 +22,13 @@ const FCHMODAT2: i64 = 452;
 
 /// How a system call has reached its file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SystemCall {
+pub(crate) enum SystemCall {
     /// It opens a path with these flags.
     Open(OFlags),
     /// It uses a path in another way. The kernel repeats both kinds after `ESTALE`.
     ByPath,
+    /// It removes an entry of an open directory.
+    RemoveEntry,
     /// It uses a descriptor, or is not known to use a path.
     Other,
 }
@@ -56,7 +58,7 @@ impl TraceableThreads {
 
 impl SystemCall {
     /// Returns the call in which `thread` waits, or `None` if /proc does not tell.
-    pub(super) async fn of(thread: ProcessTask, clock: &Clock) -> Option<Self> {
+    pub(crate) async fn of(thread: ProcessTask, clock: &Clock) -> Option<Self> {
         let inspect = async {
             loop {
                 match spawn_blocking(move || thread.system_call()).await.ok()?.trim() {
@@ -85,6 +87,7 @@ impl SystemCall {
             libc::SYS_statx => by_flags(argument(2)?),
             libc::SYS_newfstatat | libc::SYS_faccessat2 | FCHMODAT2 => by_flags(argument(3)?),
             libc::SYS_linkat | libc::SYS_fchownat => by_flags(argument(4)?),
+            libc::SYS_unlinkat if argument(0)? as i32 != libc::AT_FDCWD => Self::RemoveEntry,
             libc::SYS_utimensat => by_path_if(argument(1)? != 0),
             libc::SYS_openat2
             | libc::SYS_faccessat

@@ -10,7 +10,9 @@
 //! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
 //! `takeover` lets a writer share a file that the kernel reads directly.
+//! `bulk` saves requests while a tree is unpacked or removed.
 
+mod bulk;
 mod closing;
 mod copied_links;
 mod displace;
@@ -26,6 +28,7 @@ mod setattr;
 mod takeover;
 mod writing;
 
+pub(crate) use bulk::BulkChanges;
 pub(crate) use names::IfExists;
 pub use setattr::AttributeChanges;
 pub use writing::WriteArgs;

@@ -20,7 +20,7 @@ use crate::{
     inodes::{Entry, Inode, ROOT, child_path},
     refusal::{Refusal, read_only, too_long},
     rename_locks::Intent,
-    request::{Request, current_grant, with_grant},
+    request::{Request, current_caller, current_grant, with_grant},
     store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
@@ -113,6 +113,9 @@ impl Vfs {
             return Ok(draft_entry(&retired));
         }
         let resolved = self.resolve_stored(&location).await?;
+        if self.is_about_to_be_removed(&resolved.inode).await {
+            return Ok(ResolvedEntry { ttl: Duration::ZERO, ..resolved });
+        }
         self.prefetcher.fill_metadata(&location.directory, &location.name, resolved).await
     }
 
@@ -146,7 +149,14 @@ impl Vfs {
                 Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
                 opened => return opened,
             },
-            IfExists::Fail if is_temporary_name(&location.name, permissions) => {
+            IfExists::Fail
+                if is_temporary_name(&location.name, permissions)
+                    || self.bulk.record_file(
+                        current_caller(),
+                        &location.directory,
+                        self.elapsed(),
+                    ) =>
+            {
                 ClaimState::RandomName
             }
             IfExists::Fail => {
@@ -282,6 +292,7 @@ impl Vfs {
             put => put?,
         }
         self.directories.on_added(&location.directory);
+        self.bulk.record_directory(current_caller(), &path);
         Ok(Inode::Directory(path))
     }
 

@@ -36,6 +36,7 @@ impl Vfs {
     ) -> Result<()> {
         let only_if = (!replaces).then_some(Precondition::Absent);
         let _paths = self.lock_paths(Intent::Change, &[old.parent, new.parent]).await;
+        self.bulk.record_removal(request);
         let rename = pin!(async {
             let grant = self.authorize_rename(old, new).await?;
             with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await

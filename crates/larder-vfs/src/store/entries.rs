@@ -24,7 +24,7 @@ use crate::{
 /// Maximum size of an object that is checked for being a symlink during a listing. Programs trust
 /// the file types in a listing, but object stores do not report types, so each small object is
 /// checked individually. A larger symlink is listed as a file, but `stat` reports it as a link.
-const LISTED_TARGET_MAX: u64 = 255;
+pub(crate) const LISTED_TARGET_MAX: u64 = 255;
 /// Concurrency and overall timeout of the symlink checks for one page.
 const CONCURRENCY: usize = 64;
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
