@@ -4,6 +4,7 @@
 import concurrent.futures
 import os
 import random
+import subprocess
 import time
 
 import pytest
@@ -64,3 +65,26 @@ def test_a_file_that_cannot_be_read_has_metadata(site):
     assert (lake / "train/007").stat().st_mode == 0o100640
     with pytest.raises(PermissionError):
         (lake / "train/007").read_bytes()
+
+
+def test_a_tree_is_unpacked_with_one_request_for_each_file(site):
+    (tree := site.node().fuse / "lake/tree").mkdir()
+    for at in range(80):
+        if at == 20:
+            site.proxy.reset()
+        with open(tree / str(at), "xb") as file:
+            file.write(b"ours")
+    # The directory's time is saved once a second.
+    assert site.proxy.requests() < 1.6 * 60
+    site.put("tree/taken", b"theirs")
+    with pytest.raises(FileExistsError), open(tree / "taken", "xb") as file:
+        file.write(b"ours")
+    assert site.content("tree/taken") == b"theirs"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="Larder must be allowed to trace rm")
+def test_a_cold_tree_is_removed_with_one_request_for_each_file(site):
+    lake = site.node().fuse / "lake"
+    site.proxy.reset()
+    subprocess.run(["rm", "-rf", lake / "train"], check=True)
+    assert site.keys() == [] and site.proxy.requests() < 1.6 * len(FILES)

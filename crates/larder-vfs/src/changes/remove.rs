@@ -26,6 +26,7 @@ impl Vfs {
     /// Removes a file.
     pub async fn unlink(self: &Arc<Self>, request: Request, name: &EntryName) -> Result<()> {
         let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
+        self.bulk.record_removal(request);
         self.change_entry(request, (EntryAction::Remove, name), pin!(self.remove_file(name))).await
     }
 
