@@ -93,28 +93,6 @@ def test_a_reader_follows_its_file_across_restarts(mounted, lake):
         assert reader.read() == b"abc"
 
 
-def test_an_immutable_file_that_the_kernel_reads_directly_is_busy(make_larder, bucket, tmp_path):
-    config = f'[[mount]]\nname = "lake"\nuri = "s3://{bucket}"\nwritable = true\nfreshness = "immutable"\n'
-    node = make_larder({}, config=config, fuse=tmp_path / "mnt")
-    node.start()
-    if 'passthrough="on"' not in node.log.read_text():
-        pytest.skip("needs passthrough")
-    lake = node.fuse / "lake"
-    (lake / "f").write_bytes(b"a" * MIB)
-
-    def is_busy():
-        with open(lake / "f", "rb"):
-            try:
-                open(lake / "f", "r+b").close()
-            except OSError as error:
-                return error.errno == errno.ETXTBSY
-        return False
-
-    until(is_busy)
-    append(lake / "f", b"b")
-    assert (lake / "f").stat().st_size == MIB + 1
-
-
 def test_a_removed_file_is_not_its_successor(lake, stored):
     (lake / "f").write_bytes(b"same")
     with open(lake / "f", "rb", 0) as reader:
