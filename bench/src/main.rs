@@ -10,11 +10,11 @@ use clap::{Parser, Subcommand};
 use larder_bench::{
     load::signing::S3Credentials,
     measure::{
-        access_log, amplification, baseline, cluster, fast_link, fuse_read, growth, jobs, memory,
-        miss, mount, noise, pages, parquet,
+        access_log, amplification, baseline, cluster, fast_link, first_epoch, fuse_read, growth,
+        jobs, memory, miss, mount, noise, pages, parquet,
         plan::{Effort, Plan, RealOrigin},
-        restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy, streams,
-        tables, training, trees, walk, warm_mount, write,
+        programs, restart, rights, s3_get, scale, small_files, snapshot, stat, steps, store_proxy,
+        streams, tables, training, trees, walk, warm_mount, write,
     },
     policy,
     process::larder::Store,
@@ -30,9 +30,9 @@ struct Arguments {
     /// Path of the `larder` binary to measure.
     #[arg(long, global = true, default_value = "target/release/larder")]
     larder: PathBuf,
-    /// Path of the `larder` binary that `baseline` compares it with.
+    /// Another `larder` binary to compare with. `programs` and `first-epoch` take several.
     #[arg(long, global = true)]
-    baseline: Option<PathBuf>,
+    baseline: Vec<PathBuf>,
     /// Also write the results of every round to this JSON file.
     #[arg(long, global = true)]
     json: Option<PathBuf>,
@@ -84,6 +84,10 @@ enum Benchmark {
     FuseRead,
     /// Small operations on the mount, compared with s3fs.
     Mount,
+    /// Unchanged programs on a writable mount, compared with a local disk and JuiceFS.
+    Programs,
+    /// A shuffled epoch and the imports of Python on a cold mount.
+    FirstEpoch,
     /// Repeated reads on the mount, compared with local files and other mounts.
     WarmMount,
     /// The longest pause that clients see when Larder is killed or restarted.
@@ -168,7 +172,7 @@ fn main() -> ExitCode {
 }
 
 /// The benchmarks in the order that `all` runs them, starting with those of the harness itself.
-const BENCHES: [(Benchmark, Measure); 31] = [
+const BENCHES: [(Benchmark, Measure); 33] = [
     (Benchmark::Noise, noise::measure),
     (Benchmark::StoreProxy, store_proxy::measure),
     (Benchmark::Stat, stat::measure),
@@ -182,6 +186,8 @@ const BENCHES: [(Benchmark, Measure); 31] = [
     (Benchmark::Snapshot, snapshot::measure),
     (Benchmark::FuseRead, fuse_read::measure),
     (Benchmark::Mount, mount::measure),
+    (Benchmark::Programs, programs::measure),
+    (Benchmark::FirstEpoch, first_epoch::measure),
     (Benchmark::WarmMount, warm_mount::measure),
     (Benchmark::Restart, restart::measure),
     (Benchmark::Miss, miss::measure),

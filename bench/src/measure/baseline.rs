@@ -54,7 +54,7 @@ enum MountRead {
 
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
-    let baseline = plan.baseline.as_deref().context("name the other build with --baseline")?;
+    let baseline = plan.baseline.first().context("name the other build with --baseline")?;
     let folder = plan.scratch_folder()?;
     let files = folder.path().join("files");
     SETS.iter().try_for_each(|set| set.write(&files))?;

@@ -63,7 +63,9 @@ impl Peer {
                 let options = ["--vfs-cache-mode=full", "--attr-timeout=1h", "--dir-cache-time=1h"];
                 rclone::mount(&store.endpoint(), BUCKET, folder.path(), &options)?
             }
-            Self::JuiceFs(volume) => volume.mount(&store.endpoint(), folder.path())?,
+            Self::JuiceFs(volume) => {
+                volume.mount(&store.endpoint(), folder.path(), &juicefs::READ_ONLY)?
+            }
         };
         Ok(PeerMount { server, root: folder.path().join(self.name()), _folder: folder })
     }

@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings shared by all benchmarks: run length, binary, scratch space and order of rounds.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Result;
 
@@ -32,8 +35,8 @@ pub struct Plan {
     pub effort: Effort,
     /// Path of the `larder` binary to measure.
     pub larder: PathBuf,
-    /// Path of the binary that the `baseline` benchmark compares it with.
-    pub baseline: Option<PathBuf>,
+    /// Paths of the binaries that it is compared with.
+    pub baseline: Vec<PathBuf>,
     /// Parent of the scratch directories. It should be on a real disk, like Larder's cache.
     pub scratch: PathBuf,
     /// A real store for the `miss` benchmark.
@@ -67,6 +70,27 @@ impl Plan {
     #[must_use]
     pub fn warm_time(&self) -> Duration {
         self.load_time() / 5
+    }
+
+    /// Returns the name and the path of the measured binary, and then of each baseline.
+    pub(super) fn builds(&self) -> impl Iterator<Item = (String, &Path)> {
+        let paths = [&self.larder].into_iter().chain(&self.baseline);
+        paths.map(|it| (it.file_name().unwrap_or_default().display().to_string(), &**it))
+    }
+
+    /// Returns each side's result of each round. Which goes first rotates.
+    pub(super) fn take_turns<S>(
+        &self,
+        sides: &[S],
+        measure: impl Fn(&S, usize) -> Result<f64>,
+    ) -> Result<Vec<Vec<f64>>> {
+        let mut results = vec![Vec::new(); sides.len()];
+        for round in 0..self.rounds() {
+            for at in (0..sides.len()).map(|turn| (round + turn) % sides.len()) {
+                results[at].push(measure(&sides[at], round)?);
+            }
+        }
+        Ok(results)
     }
 
     /// Creates a scratch directory that is removed on drop.

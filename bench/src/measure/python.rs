@@ -15,6 +15,13 @@ use crate::{
     process::larder::{Store, isolate},
 };
 
+/// The environment of the system tests, for the scripts in `bench/` itself.
+pub(super) const CLIENTS: Python = Python {
+    interpreter: ".tools/clients/bin/python",
+    install: "./check --only tools",
+    scripts: "bench",
+};
+
 /// A Python environment and the scripts that run in it. Paths are relative to the project root.
 pub(super) struct Python {
     pub(super) interpreter: &'static str,

@@ -14,7 +14,7 @@ use super::plan::Plan;
 use crate::{
     load::signing::Signer,
     process::{
-        larder::{Larder, Settings, Store},
+        larder::{Larder, LaunchOptions, Settings, Store},
         store_proxy::StoreProxy,
     },
     proxy::control::Throttle,
@@ -26,6 +26,8 @@ pub const BUCKET: &str = "bench";
 pub const MOUNT: &str = "far";
 /// Network conditions of a remote store: 20 ms and 2 Gbit/s.
 pub const REMOTE: Throttle = Throttle { delay_ms: Some(20.0), bytes_per_s: Some(250_000_000) };
+/// A store that is 20 ms away, on a link without a bandwidth limit.
+pub const DISTANT: Throttle = Throttle { delay_ms: Some(20.0), bytes_per_s: Some(0) };
 /// No added latency and no bandwidth limit.
 pub const LOOPBACK: Throttle = Throttle { delay_ms: Some(0.0), bytes_per_s: Some(0) };
 
@@ -89,16 +91,27 @@ impl RemoteStore {
         Store { address: self.direct.address, keys: self.direct.keys.clone() }
     }
 
-    /// Starts a Larder with an empty cache in front of this store.
+    /// Starts a Larder with an empty cache and a writable mount in front of this store.
     pub fn start_cache(&self, plan: &Plan, options: CacheOptions) -> Result<Larder> {
+        self.start_build(&plan.larder, options, &LaunchOptions::writable(MOUNT))
+    }
+
+    /// Starts any build of Larder with an empty cache in front of this store.
+    pub fn start_build(
+        &self,
+        program: &Path,
+        options: CacheOptions,
+        launch: &LaunchOptions,
+    ) -> Result<Larder> {
         fs::create_dir_all(&options.folder)?;
-        Larder::start(&Settings {
-            program: &plan.larder,
+        let settings = Settings {
+            program,
             folder: options.folder,
             mount: (MOUNT, format!("s3://{BUCKET}")),
             store: Some(self.endpoint()),
             fuse: options.fuse,
             memory_group: options.memory_group,
-        })
+        };
+        Larder::start_with(&settings, launch)
     }
 }

@@ -51,9 +51,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
         fuse: Some(folder.join("mount")),
         memory_group: None,
     };
-    let arguments = vec!["--writable=ours".to_owned()];
-    let _larder =
-        Larder::start_with(&settings, &LaunchOptions { arguments, ..LaunchOptions::default() })?;
+    let _larder = Larder::start_with(&settings, &LaunchOptions::writable("ours"))?;
     let mut rows = Vec::new();
     for (name, script, copy) in JOBS {
         let run = |mount: &str, bucket: &Path| {

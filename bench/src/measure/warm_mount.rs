@@ -12,7 +12,7 @@ use super::{
     data::{FileSet, write_random},
     peers::Peer,
     plan::Plan,
-    python::Python,
+    python::CLIENTS,
     remote_store::{BUCKET, CacheOptions, RemoteStore},
 };
 use crate::{
@@ -27,11 +27,7 @@ const SMALL: [(FileSet, f64); 2] = [
 ];
 /// How long a round fills the caches of another mount. It then reads only the files that it got.
 const PEER_WARM_UP_SECONDS: &str = "2";
-const PYTHON: Python = Python {
-    interpreter: ".tools/clients/bin/python",
-    install: "./check --only tools",
-    scripts: "bench",
-};
+
 /// A mount as for training. With the default freshness, some rounds would measure revalidations.
 const IMMUTABLE: &str = "data";
 const LARGE: &str = "large";
@@ -56,7 +52,7 @@ enum Kind {
 
 /// Runs the benchmark.
 pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
-    PYTHON.ensure_installed()?;
+    CLIENTS.ensure_installed()?;
     let folder = plan.scratch_folder()?;
     let (files, mount) = (folder.path().join("files"), folder.path().join("mount"));
     SMALL.iter().try_for_each(|(set, _)| set.write(&files))?;
@@ -103,12 +99,7 @@ fn compare(
     (case, figure, goal): (&str, &'static str, f64),
     measure: impl Fn(Side<'_>) -> Result<f64>,
 ) -> Result<Vec<Row>> {
-    let mut times = vec![Vec::new(); sides.len()];
-    for round in 0..plan.rounds() {
-        for at in (0..sides.len()).map(|turn| (round + turn) % sides.len()) {
-            times[at].push(measure(sides[at])?);
-        }
-    }
+    let times = plan.take_turns(sides, |side, _| measure(*side))?;
     let rows = sides.iter().zip(&times).skip(1).map(|(side, reference)| Row {
         bench: "warm-mount",
         case: format!("{case}, against {}", side.name),
@@ -126,7 +117,7 @@ fn read_small(side: Side<'_>, set: FileSet) -> Result<f64> {
     let limit = if side.kind == Kind::Peer { PEER_WARM_UP_SECONDS } else { "inf" };
     let (count, size) = (set.count.to_string(), set.size.to_string());
     rustix::fs::sync();
-    PYTHON.run("shuffled.py", &[&side.root.join(set.name()), &count, &size, &limit], None)
+    CLIENTS.run("shuffled.py", &[&side.root.join(set.name()), &count, &size, &limit], None)
 }
 
 /// Returns the microseconds for each MiB of the start of the large file, once the caches have

@@ -64,10 +64,7 @@ impl Setup {
         for directory in [&files, &home, &near] {
             fs::create_dir_all(directory)?;
         }
-        let writable = |name: &str| LaunchOptions {
-            arguments: vec!["--writable".into(), name.into()],
-            ..LaunchOptions::default()
-        };
+        let writable = LaunchOptions::writable;
         let settings = |folder, mount, store, fuse| Settings {
             program: &plan.larder,
             folder,

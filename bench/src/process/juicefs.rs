@@ -16,8 +16,13 @@ use super::{
 pub const VOLUME: &str = "juicefs";
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The kernel and the client cache metadata for an hour, as on an immutable mount of Larder.
-const CACHING: [&str; 4] =
-    ["--attr-cache=3600", "--entry-cache=3600", "--dir-entry-cache=3600", "--open-cache=3600"];
+pub const READ_ONLY: [&str; 5] = [
+    "--read-only",
+    "--attr-cache=3600",
+    "--entry-cache=3600",
+    "--dir-entry-cache=3600",
+    "--open-cache=3600",
+];
 
 /// A copy of files in JuiceFS's own format. Its Redis is stopped on drop.
 #[derive(Debug)]
@@ -37,36 +42,52 @@ impl Volume {
     /// Copies `files`. The blocks are written below that directory, and read from `bucket`, which
     /// must serve it.
     pub fn import(files: &Path, (store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
+        let (volume, source) = (Self::start_redis(folder)?, format!("{}/", files.display()));
+        let (url, run) = (&volume.url, |arguments: &[&str]| volume.run(store, arguments));
+        run(&["format", "--storage=file", "--bucket", &source, url, VOLUME])?;
+        run(&["sync", &format!("--exclude=/{VOLUME}/"), &source, &format!("jfs://{VOLUME}/")])?;
+        run(&["config", "--force", "--storage=s3", &bucket_option(store, bucket), url])?;
+        Ok(volume)
+    }
+
+    /// Creates an empty volume in `bucket`.
+    pub fn create((store, bucket): (&Store, &str), folder: TempDir) -> Result<Self> {
+        let (volume, bucket) = (Self::start_redis(folder)?, bucket_option(store, bucket));
+        volume.run(store, &["format", "--storage=s3", &bucket, &volume.url, VOLUME])?;
+        Ok(volume)
+    }
+
+    fn run(&self, store: &Store, arguments: &[&str]) -> Result<()> {
+        let done = juicefs(store).args(arguments).env(VOLUME, &self.url).output()?;
+        ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        Ok(())
+    }
+
+    fn start_redis(folder: TempDir) -> Result<Self> {
         let address = free_address()?;
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
         let mut redis = Server::start("redis", &mut command, folder.path())?;
         redis.wait_listening(address, START_TIMEOUT)?;
-        let (url, source) = (format!("redis://{address}/0"), format!("{}/", files.display()));
-        let run = |arguments: &[&str]| {
-            let done = juicefs(store).args(arguments).env(VOLUME, &url).output()?;
-            ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-            Ok(())
-        };
-        run(&["format", "--storage=file", "--bucket", &source, &url, VOLUME])?;
-        run(&["sync", &format!("--exclude=/{VOLUME}/"), &source, &format!("jfs://{VOLUME}/")])?;
-        let bucket = format!("--bucket=http://{}/{bucket}", store.address);
-        run(&["config", "--force", "--storage=s3", &bucket, &url])?;
-        Ok(Self { url, _redis: redis, _folder: folder })
+        Ok(Self { url: format!("redis://{address}/0"), _redis: redis, _folder: folder })
     }
 
     /// Mounts the volume at `folder/JuiceFS`. Its cache and log are created in `folder`.
-    pub fn mount(&self, store: &Store, folder: &Path) -> Result<Server> {
+    pub fn mount(&self, store: &Store, folder: &Path, options: &[&str]) -> Result<Server> {
         let (mut command, mount) = (juicefs(store), folder.join("JuiceFS"));
         fs::create_dir_all(&mount)?;
         // Without a supervisor, the process that is started does the work.
         command.env("JFS_SUPERVISOR", "test");
-        command.args(["mount", "--read-only", "--no-usage-report", "--metrics=127.0.0.1:0"]);
-        command.args(CACHING).arg("--cache-dir").arg(folder.join("cache"));
+        command.args(["mount", "--no-usage-report", "--metrics=127.0.0.1:0"]);
+        command.args(options).arg("--cache-dir").arg(folder.join("cache"));
         let mut server = Server::start("juicefs", command.arg(&self.url).arg(&mount), folder)?;
         server.wait(START_TIMEOUT, || is_mounted(&mount).then_some(()))?;
         Ok(server)
     }
+}
+
+fn bucket_option(store: &Store, bucket: &str) -> String {
+    format!("--bucket=http://{}/{bucket}", store.address)
 }
 
 fn juicefs(store: &Store) -> Command {

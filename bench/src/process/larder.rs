@@ -70,6 +70,12 @@ impl Default for LaunchOptions {
 }
 
 impl LaunchOptions {
+    /// Returns the default options, with `mount` writable.
+    #[must_use]
+    pub fn writable(mount: &str) -> Self {
+        Self { arguments: vec![format!("--writable={mount}")], ..Self::default() }
+    }
+
     /// Returns a listen address: a free loopback port, or the default port in a separate network
     /// namespace.
     fn listen_address(&self, default_port: u16) -> Result<SocketAddr> {

@@ -135,7 +135,7 @@ pub(super) fn utilization(plan: &Plan) -> Result<Vec<Row>> {
     let samples = Samples::create(plan, 24_000)?;
     let short = |spec| Spec { samples: 6 * RESNET_BATCH, ..spec };
     let package = |spec| samples.by_s3(&samples.start_node()?, "larder", spec);
-    let mount = |spec| samples.on_mount(&samples.start_node()?, short(spec));
+    let mount = |spec| samples.on_mount(&samples.start_node()?, spec);
     let s3fs = |spec| {
         let folder = plan.scratch_folder()?;
         let s3fs = S3fs::start(&samples.store.direct, BUCKET, folder.path())?;

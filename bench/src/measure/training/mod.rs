@@ -11,11 +11,11 @@ mod script;
 
 use anyhow::{Result, bail};
 
-use super::plan::{Plan, alternate};
-use crate::{proxy::control::Throttle, report::row::Row};
-
-/// A store that is 20 ms away, on a link without a bandwidth limit.
-const DISTANT: Throttle = Throttle { delay_ms: Some(20.0), bytes_per_s: Some(0) };
+use super::{
+    plan::{Plan, alternate},
+    remote_store::DISTANT,
+};
+use crate::report::row::Row;
 
 type Measure = fn(&Plan) -> Result<Vec<Row>>;
 

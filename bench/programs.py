@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What unchanged programs do to a directory: `programs.py WORKLOAD DIRECTORY [ARGUMENT...]`.
+
+Prints the seconds that the workload has taken.
+"""
+
+import os
+import random
+import shutil
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from multiprocessing import Pool
+from pathlib import Path
+
+PACKAGES = ["boto3", "botocore", "dateutil", "jmespath", "pip", "s3transfer", "urllib3"]
+MIB, LARGE_MIB = 1 << 20, 512
+
+
+@contextmanager
+def timed() -> Iterator[None]:
+    start = time.perf_counter()
+    yield
+    print(time.perf_counter() - start)
+
+
+def files_below(top: Path) -> list[str]:
+    files = [f"{directory}/{name}" for directory, _, names in os.walk(top) for name in names]
+    assert files, f"{top} is empty"
+    return files
+
+
+def read_file(path: str) -> int:
+    with open(path, "rb") as file:
+        return len(file.read())
+
+
+def make_tree(top: Path) -> None:
+    """Copies boto3, pip and their dependencies. As after an upload, the bytecode is outdated."""
+    installed = Path(sysconfig.get_path("purelib"))
+    with timed():
+        for name in PACKAGES:
+            ignore = shutil.ignore_patterns("data")
+            shutil.copytree(installed / name, top / name, ignore=ignore, copy_function=shutil.copyfile)
+        shutil.copyfile(installed / "six.py", top / "six.py")
+
+
+def unpack(top: Path, archive: str) -> None:
+    top.mkdir()
+    with timed():
+        subprocess.run(["tar", "-xf", archive, "-C", top], check=True)
+
+
+def stat_tree(top: Path) -> None:
+    files = files_below(top)
+    assert sum(map(os.path.getsize, files)) > 0
+    with timed():
+        for path in files * 5:
+            os.stat(path)
+
+
+def read_tree(top: Path) -> None:
+    files = files_below(top)
+    length = sum(map(read_file, files))
+    with timed():
+        assert sum(map(read_file, files)) == length
+
+
+def save(path: Path) -> None:
+    block = os.urandom(MIB)
+    with timed(), open(path, "wb", 0) as file:
+        for _ in range(LARGE_MIB):
+            file.write(block)
+
+
+def read_large(path: Path, order: str, place: str) -> None:
+    """Reads a file that is in memory, but not in the pages of a mount."""
+    buffer = bytearray(MIB)
+    for _ in range(3):
+        with open(path, "rb", 0) as file:
+            while file.readinto(buffer):
+                pass
+            if place == "mount":
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        # Larder verifies a large file in the background.
+        time.sleep(0.2)
+    offsets = [4096 * it for it in random.Random(7).sample(range(LARGE_MIB * 256), 20_000)]
+    with timed(), open(path, "rb", 0) as file:
+        if order == "random":
+            assert all(len(os.pread(file.fileno(), 4096, it)) == 4096 for it in offsets)
+        else:
+            assert all(file.readinto(buffer) == MIB for _ in range(LARGE_MIB))
+
+
+def epoch(top: Path, limit: str) -> None:
+    """Prints the files per second of a shuffled epoch, or of its first `limit` seconds."""
+    with Pool(4) as pool:
+        start, count, files = time.perf_counter(), 0, files_below(top)
+        random.Random(7).shuffle(files)
+        for length in pool.imap_unordered(read_file, files, chunksize=32):
+            assert length == 4096
+            count += 1
+            if time.perf_counter() > start + float(limit):
+                break
+        print(count / (time.perf_counter() - start))
+
+
+def import_tree(top: Path) -> None:
+    command = [sys.executable, "-BS", "-c", "import boto3, pip._internal.commands.install"]
+    with timed():
+        subprocess.run(command, env={"PYTHONPATH": str(top)}, check=True)
+
+
+if __name__ == "__main__":
+    workloads: list[Callable[..., None]] = [make_tree, unpack, stat_tree, read_tree, save, read_large, epoch, import_tree]
+    {it.__name__: it for it in workloads}[sys.argv[1]](Path(sys.argv[2]), *sys.argv[3:])

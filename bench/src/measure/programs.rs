@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Unchanged programs on a writable mount over MinIO on loopback, compared with a local disk,
+//! JuiceFS and other builds of Larder.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Result, ensure};
+
+use super::{plan::Plan, python::CLIENTS};
+use crate::{
+    process::{
+        juicefs::{self, Volume},
+        larder::{Larder, LaunchOptions, Settings, Store},
+        minio::Minio,
+    },
+    report::row::{Bound, Row},
+};
+
+const BUCKET: &str = "programs";
+const LOCAL: &str = "a local disk";
+const JUICEFS: &str = "JuiceFS";
+
+#[derive(Debug, Clone, Copy)]
+enum Workload {
+    Unpack,
+    Stat,
+    Open,
+    Save,
+    Read(&'static str),
+}
+
+/// The goal and the floor, as multiples of the local time.
+type Limits = (f64, f64);
+
+/// The workloads. Each uses the files of an earlier one.
+const CASES: [(&str, Workload, Option<Limits>); 6] = [
+    ("unpack a tree", Workload::Unpack, None),
+    ("stat its files five times", Workload::Stat, Some((2.0, 4.0))),
+    ("open and read them", Workload::Open, Some((4.0, 7.0))),
+    ("save 512 MiB", Workload::Save, None),
+    ("read it, cached", Workload::Read("sequential"), Some((1.25, 2.5))),
+    ("read 4 KiB of it at random", Workload::Read("random"), Some((1.25, 4.0))),
+];
+
+/// Runs the benchmark.
+pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
+    CLIENTS.ensure_installed()?;
+    let scratch = plan.scratch_folder()?;
+    let (folder, archive) = (scratch.path(), scratch.path().join("tree.tar"));
+    CLIENTS.run::<f64>("programs.py", &[&"make_tree", &folder.join("tree")], None)?;
+    let packed =
+        Command::new("tar").args(["-cf", "tree.tar", "tree"]).current_dir(folder).status()?;
+    ensure!(packed.success(), "tar failed");
+    let minio = Minio::start(&folder.join("store"), BUCKET)?;
+    let store = Store { address: minio.s3.address, keys: minio.s3.keys.clone() };
+    let (mut sides, mut nodes, mut peer) = (Vec::new(), Vec::new(), None);
+    for (at, (name, program)) in plan.builds().enumerate() {
+        let home = folder.join(at.to_string());
+        sides.push((name, home.join("mount/lake")));
+        let settings = Settings {
+            program,
+            fuse: Some(home.join("mount")),
+            folder: home,
+            mount: ("lake", format!("s3://{BUCKET}/{at}")),
+            store: Some(store.clone()),
+            memory_group: None,
+        };
+        nodes.push(Larder::start_with(&settings, &LaunchOptions::writable("lake"))?);
+    }
+    sides.push((LOCAL.into(), folder.to_owned()));
+    if juicefs::is_installed() {
+        let volume = Volume::create((&store, BUCKET), plan.scratch_folder()?)?;
+        peer = Some((volume.mount(&store, folder, &[])?, volume));
+        sides.push((JUICEFS.into(), folder.join(JUICEFS)));
+    }
+    let mut rows = Vec::new();
+    for (case, workload, limits) in CASES {
+        let times = plan.take_turns(&sides, |side, round| workload.run(side, round, &archive))?;
+        rows.extend(sides.iter().zip(&times).skip(1).map(|((name, _), reference)| {
+            let limits = limits.filter(|_| name == LOCAL);
+            Row {
+                bench: "programs",
+                case: format!("{case}, against {name}"),
+                figure: "ms",
+                larder: times[0].clone(),
+                reference: reference.clone(),
+                bound: limits.map(|(_, floor)| Bound::AtMost(floor)),
+                goal: limits
+                    .map(|(goal, _)| goal)
+                    .or((name == JUICEFS).then_some(1.0))
+                    .map(Bound::AtMost),
+            }
+        }));
+    }
+    // Shut down the clients before their store.
+    drop((nodes, peer));
+    Ok(rows)
+}
+
+impl Workload {
+    /// Returns the milliseconds of one round on one side.
+    fn run(self, (name, root): &(String, PathBuf), round: usize, archive: &Path) -> Result<f64> {
+        let (tree, large) = (root.join(format!("tree-{round}")), root.join("large"));
+        if matches!(self, Self::Save) && round > 0 {
+            fs::remove_file(&large)?;
+        }
+        rustix::fs::sync();
+        let place = if name == LOCAL { "disk" } else { "mount" };
+        let arguments: &[&dyn AsRef<OsStr>] = match &self {
+            Self::Unpack => &[&"unpack", &tree, &archive],
+            Self::Stat => &[&"stat_tree", &tree],
+            Self::Open => &[&"read_tree", &tree],
+            Self::Save => &[&"save", &large],
+            Self::Read(order) => &[&"read_large", &large, order, &place],
+        };
+        Ok(CLIENTS.run::<f64>("programs.py", arguments, None)? * 1e3)
+    }
+}
