@@ -19,6 +19,8 @@ import math
 ABSENT = "absent"
 # How long after a partition a node may still be catching up.
 CATCH_UP_S = 6
+# How long after a freeze a node may take to tell its kernel.
+WAKE_UP_S = 1.5
 
 
 @dataclasses.dataclass
@@ -81,7 +83,7 @@ class History:
         sources = [[it for it in by_value.get(read.saw, []) if it.begin < read.end] for read in reads]
         shown = []
         for read, candidates in zip(reads, sources, strict=True):
-            floor = (acknowledged if read.is_precondition else delivered).at(read.begin)
+            floor = (acknowledged if read.is_precondition else delivered).at(self.known_since(read))
             if current := [it for it in candidates if it.end >= floor]:
                 shown.append((read, current))
             elif not candidates:
@@ -92,6 +94,13 @@ class History:
         for read, current in shown:
             if all(it.end < answered.at(read.begin) for it in current):
                 yield "rule 3, older than an earlier answer", read
+
+    def known_since(self, read):
+        """The time whose state a read must show. The kernel answers `stat` while its node does not run."""
+        oldest = read.begin - self.freshness[read.key.partition("/")[0]]
+        stops = [it.begin for it in self.faults if it.kind != "partition" and read.node in it.nodes
+                 and read.name == "stat" and it.begin < read.begin < it.end + WAKE_UP_S]
+        return max(min(stops, default=read.begin), oldest)
 
     def due(self, write, node):
         """The time from which `node` must show a write."""
