@@ -50,7 +50,7 @@ impl Vfs {
             let may_go_on = draft.stored().is_none() && !draft.claim.is_exclusive();
             if may_go_on
                 && only_if.is_none()
-                && self.namespace.replaced_version(&to.file).await.is_some()
+                && self.namespace.replaced_version(&to.file).await?.is_some()
             {
                 return draft.upload_on_trial().await.map(|()| false);
             }

@@ -284,20 +284,19 @@ impl Vfs {
                 match self.namespace.copy(request).await {
                     // Another writer has replaced or removed the draft's base.
                     Err(error) if is_outdated(&error) && draft.has_unsaved_data() => {}
-                    copied => return copied.map(|receipt| Some(receipt.copy)),
+                    copied => return copied.map(|receipt| (Some(receipt.copy), None)),
                 }
             }
             if only_if.is_some() {
                 self.namespace.check_absent(&to.file).await?;
             }
-            Ok(None)
+            Ok((None, self.namespace.replaced_version(&to.file).await?))
         };
-        let stored = self.replacing(to, copy).await?;
+        let (stored, replaces) = self.replacing(to, copy).await?;
         if let Some((of, copy)) = draft.stored().zip(stored.as_ref()) {
             self.record_copy(draft.number, &of, &copy.version);
         }
-        let replaces =
-            if stored.is_none() { self.namespace.replaced_version(&to.file).await } else { None };
+
         from.drafts.remove(draft);
         draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
         draft.rename(&current_grant(), to.file.clone(), stored, replaces);
@@ -362,7 +361,12 @@ impl Vfs {
         location: &EntryLocation<'_>,
         change: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let change = async { change.await.inspect(|_| self.detach_file(&location.file)) };
+        let change = async {
+            change.await.inspect(|_| {
+                self.detach_file(&location.file);
+                self.open_links.remove_name(&location.file);
+            })
+        };
         let Some(replaced) = location.drafts.get(&location.file) else { return change.await };
         self.preserve_draft(&replaced).await?;
         let _lock = replaced.operation_lock.lock().await;

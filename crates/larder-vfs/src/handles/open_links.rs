@@ -114,6 +114,15 @@ impl OpenLinks {
         }
     }
 
+    /// Ends the links named `path`, over which another file was renamed.
+    pub(crate) fn remove_name(&self, path: &Path) {
+        for (draft, (links, slot)) in self.lock().iter_mut() {
+            if links.extract_if(.., |link| link.path == *path).count() > 0 {
+                *slot = self.record(*draft, &*links);
+            }
+        }
+    }
+
     pub(crate) fn remove(&self, draft: u64) {
         self.lock().remove(&draft);
     }

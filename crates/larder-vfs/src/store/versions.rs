@@ -64,10 +64,12 @@ impl Namespace {
         }
     }
 
-    /// Returns the version at `path` that a renamed draft will replace when it is saved, if known.
-    pub(crate) async fn replaced_version(&self, path: &Path) -> Option<Version> {
-        let found = self.filesystem.stat(&current_grant(), StatRequest::new(path.clone())).await;
-        found.ok().map(|reply| reply.status.version)
+    /// Returns the version at `path` that a renamed draft will replace when it is saved.
+    pub(crate) async fn replaced_version(&self, path: &Path) -> Result<Option<Version>> {
+        match self.filesystem.stat(&current_grant(), StatRequest::new(path.clone())).await {
+            Err(error) if error.is_transient() => Err(error),
+            found => Ok(found.ok().map(|reply| reply.status.version)),
+        }
     }
 
     /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
