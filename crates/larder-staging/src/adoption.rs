@@ -66,18 +66,19 @@ struct Additions {
     refusal: Option<WriteRefusal>,
     is_late: bool,
     is_displaced: bool,
-    /// Whether the draft was truncated, but not to zero, so that it is still an edit.
-    is_shortened: bool,
+    /// Whether the draft is an edit although stored data was cut off, or an overwrite although none
+    /// was.
+    is_exception: bool,
 }
 
 impl JournalField for Additions {
     fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
             (self.refusal, self.is_late).encode(out);
-            if self.is_displaced || self.is_shortened {
+            if self.is_displaced || self.is_exception {
                 self.is_displaced.encode(out);
             }
-            out.extend(self.is_shortened.then_some(1));
+            out.extend(self.is_exception.then_some(1));
         }
     }
 
@@ -87,7 +88,7 @@ impl JournalField for Additions {
         }
         let (refusal, is_late) = JournalField::decode(input)?;
         let mut flag = || bool::decode(input).unwrap_or(false);
-        Some(Self { refusal, is_late, is_displaced: flag(), is_shortened: flag() })
+        Some(Self { refusal, is_late, is_displaced: flag(), is_exception: flag() })
     }
 }
 
@@ -187,7 +188,7 @@ impl Drafts {
         (state.refusal, state.is_late) = (it.additions.refusal, it.additions.is_late);
         // If in doubt, an upload is an edit: it then fails rather than replace another's version.
         state.is_overwrite =
-            state.stored.is_none() || (state.is_truncated() && !it.additions.is_shortened);
+            state.stored.is_none() || state.is_truncated() != it.additions.is_exception;
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));
@@ -237,6 +238,20 @@ impl Draft {
         }
     }
 
+    /// If only a copy with new permissions or times has an unknown outcome, finds that out. The
+    /// caller holds the operation lock.
+    pub async fn resolve_metadata_attempt(&self) {
+        let attempt = {
+            let state = self.lock();
+            let is_due = state.is_stored_uncertain && state.bytes.are_saved();
+            state.attempt.or(state.inherited_attempt).filter(|_| is_due)
+        };
+        let Some(attempt) = attempt else { return };
+        let Ok(found) = self.find_upload(&self.path(), attempt).await else { return };
+        let mut state = self.lock();
+        (state.stored, state.is_stored_uncertain) = (found.or(state.stored.take()), false);
+    }
+
     fn snapshot(&self, state: &DraftState) -> DraftSnapshot {
         let PhaseRecord { abandoned, is_linked, is_retired, is_being_created, is_displaced } =
             state.phase.into();
@@ -270,7 +285,9 @@ impl Draft {
                 refusal: state.refusal,
                 is_late: state.is_late,
                 is_displaced,
-                is_shortened: state.is_truncated() && !state.is_overwrite,
+                is_exception: state.stored.is_some()
+                    && !state.bytes.are_saved()
+                    && state.is_truncated() != state.is_overwrite,
             },
         }
     }
@@ -353,11 +370,11 @@ mod tests {
 
     #[test]
     fn the_additions_of_every_release_keep_their_encoding() {
-        let of = |is_late, is_displaced, is_shortened| Additions {
+        let of = |is_late, is_displaced, is_exception| Additions {
             refusal: None,
             is_late,
             is_displaced,
-            is_shortened,
+            is_exception,
         };
         let examples: [(&[u8], _); 4] = [
             (&[], of(false, false, false)),

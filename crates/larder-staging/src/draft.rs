@@ -271,6 +271,11 @@ impl Draft {
         self.lock().phase.is_linked()
     }
 
+    /// Returns whether the draft's path resolves to the file of another writer.
+    pub fn is_displaced(&self) -> bool {
+        self.lock().phase == Phase::Displaced
+    }
+
     /// Returns the draft's current path.
     #[must_use]
     pub fn path(&self) -> Path {

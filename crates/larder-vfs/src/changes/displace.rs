@@ -20,21 +20,26 @@ impl Vfs {
     /// Returns the draft that `path` resolves to.
     pub(super) async fn current_draft(&self, drafts: &Drafts, path: &Path) -> Option<Arc<Draft>> {
         let draft = drafts.get(path)?;
-        let Some(saved) = draft.saved_version() else { return Some(draft) };
-        let check = self.namespace.is_replaced(
-            StatRequest::new(path.clone()),
-            &saved,
-            draft.has_no_writer(),
-        );
-        let is_replaced = tokio::select! {
+        tokio::select! {
             biased;
-            found = Box::pin(check) => found.unwrap_or(false),
-            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => false,
-        };
-        if is_replaced && let Ok(_idle) = draft.operation_lock.try_lock() {
-            displace_if_at(drafts, &draft, path, saved);
+            () = Box::pin(self.displace_if_replaced(drafts, &draft, path)) => {}
+            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => {}
         }
         drafts.get(path)
+    }
+
+    async fn displace_if_replaced(&self, drafts: &Drafts, draft: &Arc<Draft>, path: &Path) {
+        if draft.has_only_metadata_changes() && draft.saved_version().is_none() {
+            let _idle = draft.operation_lock.lock().await;
+            draft.resolve_metadata_attempt().await;
+        }
+        let Some(saved) = draft.saved_version() else { return };
+        let request = StatRequest::new(path.clone());
+        if self.namespace.is_replaced(request, &saved, draft.has_no_writer()).await.unwrap_or(false)
+        {
+            let _idle = draft.operation_lock.lock().await;
+            displace_if_at(drafts, draft, path, saved);
+        }
     }
 
     /// Checks that no other writer has taken the name of `draft` since it was looked up.
@@ -60,7 +65,7 @@ impl Vfs {
         drafts: &Drafts,
         path: &Path,
     ) -> Result<Option<Arc<Draft>>> {
-        if let Some(draft) = drafts.get(path).filter(|draft| !draft.is_active())
+        if let Some(draft) = drafts.get(path).filter(|draft| draft.has_no_writer())
             && let Some(saved) = draft.saved_version()
             && self.namespace.is_superseded(path, &saved, true).await?
         {
@@ -93,5 +98,7 @@ impl Vfs {
 fn displace_if_at(drafts: &Drafts, draft: &Arc<Draft>, path: &Path, saved: FileStatus) {
     if draft.saved_version() == Some(saved) && draft.path() == *path {
         drafts.displace(draft);
+        // Its permissions and times must not reach a later file with the same content.
+        draft.discard_metadata_changes();
     }
 }

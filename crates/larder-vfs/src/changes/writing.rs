@@ -18,7 +18,7 @@ use rustix::fs::{FallocateFlags, OFlags};
 use super::takeover::busy;
 use crate::{
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
-    inodes::{Inode, UsePosixMetadata},
+    inodes::{Inode, Link, UsePosixMetadata},
     open_retry::{Pin, is_outdated},
     process::Mappings,
     refusal::{read_only, record_refusal},
@@ -82,7 +82,7 @@ impl Vfs {
         }
         let inode = self.inode(number)?;
         if let Inode::Draft(draft) = &*inode
-            && (draft.is_active() || !draft.is_linked())
+            && (!draft.has_no_writer() || draft.has_unsaved_data() || !draft.is_linked())
             && let Some(hold) = DraftHold::new(self, draft)
         {
             return Ok(hold);
@@ -387,8 +387,13 @@ impl Vfs {
 
     /// Retires a draft that is closed and saved, and rebinds its inode to the stored version.
     pub(crate) fn retire(&self, draft: &Arc<Draft>) {
+        let is_displaced = draft.is_displaced();
         if draft.retire().is_none() {
             return;
+        }
+        // Its version may be current again, as another file with the same content.
+        if is_displaced {
+            self.inodes.detach(draft.number, Link::Removed);
         }
         self.release_inode(draft);
         if let Some(drafts) = &self.drafts {
