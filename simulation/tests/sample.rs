@@ -54,3 +54,10 @@ fn races_on_two_mounts_lose_no_acknowledged_write() {
 fn rare_races_and_sequences_on_the_mount_pass() {
     assert_mount_passes(&["--scripts"]);
 }
+
+#[test]
+fn sequences_that_have_found_faults_pass() {
+    for seed in [1545, 1731, 2564, 2931, 3695, 7458, 7555, 8947, 17_923] {
+        assert_mount_passes(&["--first", &seed.to_string(), "--count", "1"]);
+    }
+}

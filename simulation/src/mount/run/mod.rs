@@ -72,11 +72,15 @@ impl Run {
 
     fn call_with(&mut self, call: Call, fault: Option<Fault>) -> Checked {
         let mut fault = fault.filter(|fault| self.is_defined(call, *fault));
+        // This store has no retry layer, so one failed request stands for all of its attempts.
+        let is_failure = |it: &mut Fault| {
+            matches!(it, Fault::Outage(_) | Fault::Rejection(_) | Fault::LostResponse(_))
+        };
         let has_lost_name =
             |file: usize| self.model.files[file].is_superseded && self.model.has_writer(file);
         if call.has_path()
             && (0..self.model.files.len()).any(has_lost_name)
-            && fault.take_if(|it| matches!(it, Fault::Outage(_))).is_some()
+            && fault.take_if(is_failure).is_some()
         {
             self.look_up_in_outage()?;
         }
@@ -220,6 +224,10 @@ impl Run {
                 // start cleans up after the rename of a directory.
                 let is_affected =
                     |name: &str| [from, to].iter().any(|it| name == *it || is_below(name, it));
+                // The close of the file that was to be replaced may find the copy, and fail.
+                if let Some(replaced) = before.file_at(to) {
+                    self.give_up(replaced)?;
+                }
                 for (_, node) in before.names.iter().filter(|(name, _)| is_affected(name)) {
                     self.close_all(|file| *node == Node::File(file))?;
                 }
