@@ -5,6 +5,7 @@ import errno
 import os
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from io import FileIO
 
@@ -85,16 +86,15 @@ def test_a_rename_gives_up_on_a_marker_that_outlives_its_removal(lake, relay, la
     assert (lake.stored(), count(relay, "DELETE", "old/")) == ({"new/f": b"f"}, 1)
 
 
-def test_a_directory_is_moved_into_one_that_has_only_an_unsaved_file(minio, lake, larder, request):
+def test_a_directory_is_moved_into_one_that_has_only_an_unsaved_file(lake, larder):
     top = larder.fuse / "lake"
     lake.put("d/f", b"d"), lake.put("e/f", b"e")
-    # The descriptor spares a lookup, whose result would depend on what is still cached.
-    parent = os.open(top / "d", os.O_PATH)
-    request.addfinalizer(lambda: os.close(parent))
     with FileIO(top / "d/open", "w") as file:
         file.write(b"unsaved")
-        minio.s3.delete_object(Bucket=lake.bucket, Key="d/f")
-        os.rename(top / "e", "e", dst_dir_fd=parent)
+        larder.s3.delete_object(Bucket="lake", Key="d/f")
+        # The kernel caches a directory for a second.
+        time.sleep(1.1)
+        os.rename(top / "e", top / "d/e")
     assert lake.stored() == {"d/open": b"unsaved", "d/e/f": b"e"}
 
 

@@ -102,7 +102,7 @@ impl Vfs {
     }
 
     /// Returns whether `directory` exists on this mount even if the store lists nothing in it.
-    async fn has_local_entries(&self, directory: &Path) -> Result<bool> {
+    pub(super) async fn has_local_entries(&self, directory: &Path) -> Result<bool> {
         Ok(self.directories.emptied.contains_at_or_below(directory)
             || self.has_drafts_below(self.drafts_of(directory)?, directory).await)
     }

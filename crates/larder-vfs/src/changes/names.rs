@@ -119,13 +119,12 @@ impl Vfs {
         self.prefetcher.fill_metadata(&location.directory, &location.name, resolved).await
     }
 
-    /// Resolves a name in the store, including directories whose last file was just removed through
-    /// this mount.
+    /// Resolves a name in the store, including directories that exist only on this mount.
     async fn resolve_stored(&self, location: &EntryLocation<'_>) -> Result<ResolvedEntry> {
         let resolved = self.namespace.resolve_nofollow(&location.directory, &location.name).await;
         if resolved.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             let directory = location.as_directory()?;
-            if self.directories.emptied.contains_at_or_below(&directory) {
+            if Box::pin(self.has_local_entries(&directory)).await? {
                 let inode = Inode::Directory(directory);
                 return Ok(ResolvedEntry { inode, ttl: Duration::ZERO });
             }
