@@ -133,7 +133,10 @@ impl Draft {
         if state.stat != before {
             self.record_change(&mut state);
             state.metadata.made += 1;
-            self.update_record(&state);
+            // A partial file is never uploaded from its record.
+            if state.recorded != Some(Completeness::Part) {
+                self.update_record(&state);
+            }
         }
     }
 
