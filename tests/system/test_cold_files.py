@@ -88,3 +88,14 @@ def test_a_cold_tree_is_removed_with_one_request_for_each_file(site):
     site.proxy.reset()
     subprocess.run(["rm", "-rf", lake / "train"], check=True)
     assert site.keys() == [] and site.proxy.requests() < 1.6 * len(FILES)
+
+
+def test_a_small_file_that_is_opened_again_stays_readable_when_it_is_gone(site):
+    node = site.node()
+    site.put("small", b"old")
+    assert (node.fuse / "lake/small").read_bytes() == b"old"
+    with open(node.fuse / "lake/small", "rb") as file:
+        node.cli("free", "/lake/small")
+        node.s3.put_object(Bucket="lake", Key="small", Body=b"newer")
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert file.read() == b"old"

@@ -61,6 +61,7 @@ impl Vfs {
             DataSource::Stored(file) => file,
         };
         if let Some(open) = &open
+            && !open.has_reserve()
             && let Some((bytes, is_cached)) = open.read_held((offset, length), is_buffered)
         {
             if is_cached {
@@ -140,13 +141,21 @@ impl StoredRead {
         }
     }
 
+    fn read_reserve(&self, into: &mut [u8]) -> Option<usize> {
+        let open = self.vfs.files.get(self.handle).ok()?;
+        let (bytes, _) = open.read_held((self.offset, into.len()), false)?;
+        into[..bytes.len()].copy_from_slice(&bytes);
+        Some(bytes.len())
+    }
+
     /// Repeats a read that has failed with `error`, for as long as its data has moved.
     async fn read_moved(&self, into: &mut [u8], mut error: Error) -> Result<usize> {
         let mut file = Arc::clone(&self.file);
         loop {
-            file = match self.vfs.moved_source(self.handle, &file).await.ok_or(error)? {
-                DataSource::Staged(staged) => return staged.read(into, self.offset),
-                DataSource::Stored(moved) => moved,
+            file = match self.vfs.moved_source(self.handle, &file).await {
+                Some(DataSource::Staged(staged)) => return staged.read(into, self.offset),
+                Some(DataSource::Stored(moved)) => moved,
+                None => return self.read_reserve(into).ok_or(error),
             };
             match self.vfs.namespace.filesystem().read_into(&file.handle, self.offset, into).await {
                 Err(again) if is_outdated(&again) => error = again,

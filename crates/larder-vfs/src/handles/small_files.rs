@@ -5,6 +5,9 @@
 //! stale. An open can be retried and a read cannot, so a small file is read when it is opened. On a
 //! read-only mount that is skipped if the kernel has read it before, although the kernel may have
 //! evicted the pages. A draft is copied to the staging disk instead.
+//!
+//! On a writable mount the bytes stay for later opens, which hold them in *reserve*: the kernel
+//! rarely asks for them again, and they are used only if their version is gone by then.
 
 use std::{
     sync::{
@@ -17,11 +20,12 @@ use std::{
 use bytes::Bytes;
 use futures::poll;
 use larder_core::{
-    Error, MemoryBudget, Result,
+    ContentId, Error, MemoryBudget, Result,
     page::SMALL_FILE_MAX,
     request::{Wait, waiting},
 };
 use larder_staging::{DataSource, Draft};
+use quick_cache::{Weighter, sync::Cache};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
@@ -31,15 +35,33 @@ use super::{
 
 /// The bytes of all open files are limited to the memory budget divided by this.
 const BUDGET_DIVISOR: u64 = 4;
+/// The same for the bytes that stay after a close.
+const RECENT_DIVISOR: u64 = 16;
+/// The memory that an entry takes besides its bytes, and the usual number of those.
+const ENTRY_BYTES: u64 = 128;
+const USUAL_BYTES: u64 = 16 << 10;
 
 /// The memory for the bytes of open files. Beyond it, they are read like large files.
 #[derive(Debug)]
-pub(crate) struct SmallFileMemory(Arc<Semaphore>);
+pub(crate) struct SmallFileMemory {
+    open: Arc<Semaphore>,
+    recent: Cache<ContentId, Bytes, ByLength>,
+}
+
+#[derive(Debug, Clone)]
+struct ByLength;
+
+impl Weighter<ContentId, Bytes> for ByLength {
+    fn weight(&self, _: &ContentId, bytes: &Bytes) -> u64 {
+        ENTRY_BYTES + bytes.len() as u64
+    }
+}
 
 /// The content of an open file.
 #[derive(Debug)]
 pub(crate) struct HeldBytes {
     bytes: Bytes,
+    is_reserve: bool,
     /// How many of them the kernel has read into its page cache.
     cached: AtomicU64,
     _memory: OwnedSemaphorePermit,
@@ -48,7 +70,11 @@ pub(crate) struct HeldBytes {
 impl SmallFileMemory {
     pub(crate) fn new(budget: &MemoryBudget) -> Self {
         let bytes = usize::try_from(budget.total() / BUDGET_DIVISOR).unwrap_or(usize::MAX);
-        Self(Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))))
+        let capacity = budget.total() / RECENT_DIVISOR;
+        Self {
+            open: Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))),
+            recent: Cache::with_weighter((capacity / USUAL_BYTES) as usize, capacity, ByLength),
+        }
     }
 }
 
@@ -68,6 +94,11 @@ impl OpenFiles {
         if !is_small(length) || file.held.get().is_some() || file.copy.get().is_some() {
             return Ok(());
         }
+        let content = opening.stored.handle.content_id();
+        if let Some(bytes) = self.memory.recent.get(&content) {
+            self.set_held(file, bytes, true);
+            return Ok(());
+        }
         let (filesystem, stored) = (Arc::clone(self.filesystem()), Arc::clone(&opening.stored));
         let (permits, mut bytes) = (Arc::clone(&stored.read_permits), vec![0; length as usize]);
         // Cached data is served even while all permits wait for the store.
@@ -84,7 +115,7 @@ impl OpenFiles {
             filesystem.read_into(&stored.handle, 0, &mut bytes).await.map(|_| bytes)
         });
         // Every later poll may block on a disk.
-        let bytes = match poll!(&mut read) {
+        let bytes: Vec<u8> = match poll!(&mut read) {
             Poll::Ready(bytes) => bytes?,
             Poll::Pending => {
                 let runtime = self.runtime.clone();
@@ -93,20 +124,37 @@ impl OpenFiles {
                 waiting(Wait::Store, reading).await.map_err(join_error)??
             }
         };
-        self.hold(file, bytes.into());
+        let bytes = Bytes::from(bytes);
+        if self.filesystem().is_writable(&opening.stored.handle.path().mount) {
+            self.memory.recent.insert(content, bytes.clone());
+        }
+        self.hold(file, bytes);
         Ok(())
     }
 
     /// Keeps the content of `file` until it is closed.
     pub(crate) fn hold(&self, file: &OpenFile, bytes: Bytes) {
+        self.set_held(file, bytes, false);
+    }
+
+    fn set_held(&self, file: &OpenFile, bytes: Bytes, is_reserve: bool) {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        if let Ok(memory) = Arc::clone(&self.memory.0).try_acquire_many_owned(length) {
-            file.held.get_or_init(|| HeldBytes { bytes, cached: 0.into(), _memory: memory });
+        if let Ok(memory) = Arc::clone(&self.memory.open).try_acquire_many_owned(length) {
+            file.held.get_or_init(|| HeldBytes {
+                bytes,
+                is_reserve,
+                cached: 0.into(),
+                _memory: memory,
+            });
         }
     }
 }
 
 impl OpenFile {
+    pub(crate) fn has_reserve(&self) -> bool {
+        self.held.get().is_some_and(|it| it.is_reserve)
+    }
+
     /// Returns a range of the file if its content is held, and whether the kernel has now cached
     /// all of it. `is_buffered` says whether it will cache this range.
     pub(crate) fn read_held(
