@@ -132,11 +132,8 @@ impl Vfs {
         let drafts = staging.map(|it| Arc::new(Drafts::new(it)));
         let callers = Callers { filesystem: Arc::clone(&filesystem), key };
         let staging = drafts.as_ref().map(|drafts| Arc::clone(&drafts.staging));
-        let inodes = Arc::new(InodeTable::new(
-            filesystem.budget(),
-            journal.clone(),
-            kernel.supports_prune(),
-        ));
+        let inodes = InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune());
+        let inodes = Arc::new(inodes);
         let files = OpenFiles::new(
             callers.clone(),
             (Arc::clone(&kernel), Arc::clone(&inodes)),

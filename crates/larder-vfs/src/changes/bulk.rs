@@ -17,10 +17,7 @@ use std::{
 
 use larder_core::Path;
 
-use crate::{
-    Request, Vfs, cached_names::SystemCall, inodes::Inode, request::current_caller,
-    store::LISTED_TARGET_MAX,
-};
+use crate::Request;
 
 /// A program is unpacking after it has created this many files.
 const CREATED_MIN: u32 = 8;
@@ -70,24 +67,12 @@ impl BulkChanges {
     }
 
     /// Returns whether the caller has removed a file since this was last asked.
-    fn take_removing(&self, request: Request) -> bool {
+    pub(super) fn take_removing(&self, request: Request) -> bool {
         let mut activity = self.lock();
         activity.thread == request.thread && std::mem::take(&mut activity.is_removing)
     }
 
     fn lock(&self) -> MutexGuard<'_, Activity> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Vfs {
-    /// Returns whether `inode` is looked up only to be removed, and is no link as far as a listing
-    /// can tell.
-    pub(super) async fn is_about_to_be_removed(&self, inode: &Inode) -> bool {
-        let (request, clock) = (current_caller(), self.namespace.filesystem().clock());
-        matches!(inode, Inode::File(_, it) if it.attributes.is_none() && it.length > LISTED_TARGET_MAX)
-            && self.bulk.take_removing(request)
-            && self.may_trace(request)
-            && SystemCall::of(request.task(), clock).await == Some(SystemCall::RemoveEntry)
     }
 }

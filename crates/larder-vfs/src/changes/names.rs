@@ -15,13 +15,14 @@ use larder_staging::{
 
 use crate::{
     authorization::EntryAction,
+    cached_names::SystemCall,
     directories::first_two,
     handles::DraftHold,
     inodes::{Entry, Inode, ROOT, child_path},
     refusal::{Refusal, read_only, too_long},
     rename_locks::Intent,
     request::{Request, current_caller, current_grant, with_grant},
-    store::ResolvedEntry,
+    store::{LISTED_TARGET_MAX, ResolvedEntry},
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
 
@@ -117,6 +118,18 @@ impl Vfs {
             return Ok(ResolvedEntry { ttl: Duration::ZERO, ..resolved });
         }
         self.prefetcher.fill_metadata(&location.directory, &location.name, resolved).await
+    }
+
+    /// Returns whether `inode` is looked up only to be removed, and is no link as far as a listing
+    /// can tell.
+    async fn is_about_to_be_removed(&self, inode: &Inode) -> bool {
+        let (request, clock) = (current_caller(), self.namespace.filesystem().clock());
+        let Inode::File(_, status) = inode else { return false };
+        status.attributes.is_none()
+            && status.length > LISTED_TARGET_MAX
+            && self.bulk.take_removing(request)
+            && self.may_trace(request)
+            && SystemCall::of(request.task(), clock).await == Some(SystemCall::RemoveEntry)
     }
 
     /// Resolves a name in the store, including directories that exist only on this mount.
