@@ -72,8 +72,7 @@ def read_tree(top: Path) -> None:
 def save(path: Path) -> None:
     block = os.urandom(MIB)
     with timed(), open(path, "wb", 0) as file:
-        for _ in range(LARGE_MIB):
-            file.write(block)
+        file.writelines(block for _ in range(LARGE_MIB))
 
 
 def read_large(path: Path, order: str, place: str) -> None:
