@@ -6,7 +6,7 @@
 //! | sequential | forward reads of an open file; extends the read's own fetch | `sequential` |
 //! | stride | reads at a constant stride, backwards or with gaps | `stride` |
 //! | ranges | a stride in requests for ranges of a file that is not open | `ranges` |
-//! | siblings | reads of small files: in order; all over a tree | `siblings`; the worker's `trees/` |
+//! | siblings | small files read in order; all over a tree | `siblings`; the worker's `trees/` |
 //! | model | reads of the tensors of a model file | `model` |
 //! | announced | the caller's own list | `batch/announcer.rs` |
 //! | completion | a partly cached file that is read again and again | `handle/completion.rs` |
