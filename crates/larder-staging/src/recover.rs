@@ -219,8 +219,8 @@ impl Recovery {
             };
             match finish.await {
                 Ok(()) => {
-                    let outcome = if rename.is_copied { "completed" } else { "undone" };
-                    tracing::info!(%from, %to, outcome, "recovered an interrupted directory rename");
+                    let result = if rename.is_copied { "completed" } else { "undone" };
+                    tracing::info!(%from, %to, result, "recovered an interrupted directory rename");
                 }
                 Err(error) => {
                     tracing::warn!(
