@@ -220,19 +220,7 @@ impl Run {
                 return Ok(());
             }
             Call::Rename { from, to, is_by_writer, .. } if expected.is_ok() && from != to => {
-                // Both names may exist, so it is open which of them a descriptor has. The next
-                // start cleans up after the rename of a directory.
-                let is_affected =
-                    |name: &str| [from, to].iter().any(|it| name == *it || is_below(name, it));
-                // The close of the file that was to be replaced may find the copy, and fail.
-                if let Some(replaced) = before.file_at(to) {
-                    self.give_up(replaced)?;
-                }
-                for (_, node) in before.names.iter().filter(|(name, _)| is_affected(name)) {
-                    self.close_all(|file| *node == Node::File(file))?;
-                }
-                self.cluster.nodes[0].crash();
-                self.cluster.wait(RETRY_TIME);
+                self.settle_rename(&before, from, to)?;
                 // The close, or else the call below, replaces what another writer has left there.
                 if before.file_at(from).is_some_and(|it| before.files[it].rival.is_some()) {
                     self.model.replace(from, None, None);
@@ -265,6 +253,23 @@ impl Run {
             _ => None,
         };
         self.repeat(call, expected, done_already)
+    }
+
+    fn settle_rename(&mut self, before: &Model, from: Name, to: Name) -> Checked {
+        // Both names may exist, so it is open which of them a descriptor has. The next
+        // start cleans up after the rename of a directory.
+        let is_affected =
+            |name: &str| [from, to].iter().any(|it| name == *it || is_below(name, it));
+        // The close of the file that was to be replaced may find the copy, and fail.
+        if let Some(replaced) = before.file_at(to) {
+            self.give_up(replaced)?;
+        }
+        for (_, node) in before.names.iter().filter(|(name, _)| is_affected(name)) {
+            self.close_all(|file| *node == Node::File(file))?;
+        }
+        self.cluster.nodes[0].crash();
+        self.cluster.wait(RETRY_TIME);
+        Ok(())
     }
 
     fn repeat(
