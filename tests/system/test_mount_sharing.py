@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """On one machine, all descriptors of a file share it, whoever opened it first."""
 
-import errno
 import fcntl
 import mmap
 import os
