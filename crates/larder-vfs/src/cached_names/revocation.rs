@@ -71,6 +71,10 @@ impl Vfs {
         let state = self.leases().used_by(number, request.thread, self.elapsed());
         match state {
             None | Some(LeaseState::Valid(_)) => Ok(()),
+            // A previous process has admitted the call, or has used up its retry.
+            Some(LeaseState::Inherited) if request.id.is_resent() || self.is_retrying(request) => {
+                Ok(())
+            }
             Some(state) => Box::pin(self.check_revoked(request, number, state)).await,
         }
     }
