@@ -47,7 +47,9 @@ pub(super) struct Trees {
 pub(super) struct Tree {
     pub(super) read: Amount,
     /// The reads in the subdirectory that has the most.
-    busiest: Amount,
+    busiest: u64,
+    /// The bytes that runs have loaded below the directory.
+    loaded: u64,
     /// An estimate of the files that were read from the cache during the run.
     pub(super) hits: u64,
     pub(super) last_read: Duration,
@@ -71,20 +73,18 @@ impl Trees {
     /// Counts a first read of `file`, and returns the trees whose run must start now.
     pub(super) fn record_read(&mut self, file: &Path, read: Amount, now: Duration) -> Vec<Path> {
         self.make_room();
-        let (mut below, mut due) = (Amount::default(), Vec::new());
+        let (mut below, mut due) = (0, Vec::new());
         for root in ancestors(file) {
             let tree = self.by_root.entry(root.clone()).or_default();
             if tree.phase == Phase::Unstarted && now > tree.last_read + IDLE_TIME {
                 *tree = Tree::default();
             }
             tree.read += read;
-            if below.files >= tree.busiest.files {
-                tree.busiest = below;
-            }
-            (below, tree.last_read) = (tree.read, now);
+            tree.busiest = tree.busiest.max(below);
+            (below, tree.last_read) = (tree.read.files, now);
             tree.on_read.notify_waiters();
             match tree.phase {
-                Phase::Unstarted if tree.evidence().files >= READS_MIN => due.push(root),
+                Phase::Unstarted if tree.evidence() >= READS_MIN => due.push(root),
                 Phase::Loading => due.clear(),
                 _ => {}
             }
@@ -107,6 +107,18 @@ impl Trees {
         }
     }
 
+    /// Counts `bytes` as loaded below `root`, if the reads there and in all trees above it allow
+    /// them. Returns whether they do.
+    pub(super) fn take_bytes(&mut self, root: &Path, bytes: u64) -> bool {
+        let roots: Vec<_> = ancestors(root).chain([root.clone()]).collect();
+        let allows = |it: &Tree| it.loaded + bytes <= it.read.bytes.saturating_mul(TREE_PER_READ);
+        let is_allowed = roots.iter().filter_map(|it| self.get(it)).all(allows);
+        for root in roots.into_iter().filter(|_| is_allowed) {
+            self.by_root.entry(root).and_modify(|it| it.loaded += bytes);
+        }
+        is_allowed
+    }
+
     pub(super) fn get(&self, root: &Path) -> Option<&Tree> {
         self.by_root.get(root)
     }
@@ -125,7 +137,7 @@ impl Trees {
     pub(super) fn is_crowded_out(&self, root: &Path) -> bool {
         let own = self.get(root).map_or(0, |it| it.read.files);
         let mut above = ancestors(root).filter_map(|it| self.get(&it));
-        above.any(|it| it.phase == Phase::TooLarge && it.evidence().files > 2 * own)
+        above.any(|it| it.phase == Phase::TooLarge && it.evidence() > 2 * own)
     }
 
     /// Forgets the directories with the fewest reads, if there are too many.
@@ -141,26 +153,20 @@ impl Trees {
 impl Tree {
     /// Returns whether to list one more page, after `pages` that have shown `files`.
     pub(super) fn may_list(&self, pages: u64, files: u64) -> bool {
-        let reads = self.evidence().files;
+        let reads = self.evidence();
         files <= reads * TREE_PER_READ && pages < reads / READS_PER_PAGE
     }
 
     /// Returns whether the reads justify loading `total` of a tree that has `files`.
-    pub(super) fn may_load(&self, files: u64, total: Amount) -> bool {
-        let read = self.evidence();
-        let further = read.files.saturating_sub(READS_MIN.max(files / TREE_PER_READ));
-        total.files <= further * further.min(FILES_PER_READ_MAX)
-            && total.bytes <= read.bytes.saturating_mul(TREE_PER_READ)
+    pub(super) fn may_load(&self, files: u64, total: u64) -> bool {
+        let further = self.evidence().saturating_sub(READS_MIN.max(files / TREE_PER_READ));
+        total <= further * further.min(FILES_PER_READ_MAX)
     }
 
     /// Returns the reads that speak for the whole tree. Those of one subdirectory say nothing about
     /// its siblings.
-    fn evidence(&self) -> Amount {
-        let (all, one) = (self.read, self.busiest);
-        Amount {
-            files: all.files.saturating_sub(one.files),
-            bytes: all.bytes.saturating_sub(one.bytes),
-        }
+    fn evidence(&self) -> u64 {
+        self.read.files.saturating_sub(self.busiest)
     }
 }
 
@@ -204,10 +210,10 @@ mod tests {
         let (mut trees, mut cached, mut runs) =
             (Trees::default(), BTreeSet::new(), BTreeMap::new());
         let (mut fetched, mut misses) = (Vec::new(), 0);
-        let amount = |files| Amount { files, bytes: files * 4096 };
+        let one = Amount { files: 1, bytes: 4096 };
         for file in trace {
             misses += usize::from(cached.insert(file));
-            for root in trees.record_read(file, amount(1), Duration::ZERO) {
+            for root in trees.record_read(file, one, Duration::ZERO) {
                 assert!(!root.key.is_root(), "all reads are in one of its directories");
                 let rest = &files[files.partition_point(|it| *it < root)..];
                 let count =
@@ -216,7 +222,7 @@ mod tests {
             }
             for root in ancestors(file) {
                 while let Some((count, rest, loaded)) = runs.get_mut(&root)
-                    && trees.by_root[&root].may_load(*count, amount(*loaded + 1))
+                    && trees.by_root[&root].may_load(*count, *loaded + 1)
                     && let Some(next) = rest.next()
                 {
                     *loaded += u64::from(cached.insert(next));
@@ -237,6 +243,16 @@ mod tests {
                 assert!(fetched.iter().zip(1..).all(|(files, reads)| *files <= 22 * reads));
             }
         }
+    }
+
+    #[test]
+    fn nested_trees_share_the_bytes_that_a_read_allows() {
+        let (mut trees, file) = (Trees::default(), &tree(1, 1)[0]);
+        trees.record_read(file, Amount { files: 1, bytes: 10 }, Duration::ZERO);
+        let roots: Vec<_> = ancestors(file).collect();
+        let taken =
+            [(0, 100), (1, 221), (1, 220), (0, 1)].map(|it| trees.take_bytes(&roots[it.0], it.1));
+        assert_eq!(taken, [true, false, true, false]);
     }
 
     #[test]
