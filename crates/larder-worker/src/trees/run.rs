@@ -14,7 +14,7 @@ use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart
 use tokio::task::{JoinSet, yield_now};
 
 use super::{
-    evidence::{Amount, IDLE_TIME, Phase, Tree, ancestors},
+    evidence::{Amount, IDLE_TIME, Phase, Tree, Trees, ancestors},
     prefetcher::TreeResources,
     walk::Walk,
 };
@@ -61,7 +61,7 @@ struct Survey {
 struct Loads {
     /// Each returns its file, if that is cached now.
     running: JoinSet<Option<FileContent>>,
-    total: Amount,
+    total: u64,
     losses: u32,
     /// The first loaded files, which the cache is likely to evict first.
     watched: VecDeque<FileContent>,
@@ -90,10 +90,7 @@ impl TreeRun {
 
     pub(super) async fn run(self) {
         if let Some(survey) = self.survey().await
-            && self
-                .wait_for(|it| it.may_load(survey.own.files, Amount { files: 1, bytes: 0 }))
-                .await
-                .is_some()
+            && self.wait_for(|it| it.may_load(survey.own.files, 1)).await.is_some()
         {
             let (root, Amount { files, bytes }) = (&self.root, survey.own);
             tracing::debug!(%root, files, bytes, "prefetching a tree");
@@ -146,9 +143,9 @@ impl TreeRun {
                     if directory == neighbours.0 { neighbours.1 + 1 } else { 1 },
                 );
                 let directory = directory.filter(|_| neighbours.1 == LISTED_FILES_MIN);
-                loads.total +=
-                    Amount { files: 1 + u64::from(directory.is_some()), bytes: content.length };
+                loads.total += 1 + u64::from(directory.is_some());
                 self.wait_for(|it| it.may_load(files, loads.total)).await?;
+                self.wait_until(|trees| trees.take_bytes(&self.root, content.length)).await?;
                 self.make_room(loads).await?;
                 let permit = shared.fetcher.scheduler.admit(Predictor::Siblings).await;
                 self.wait_for(|_| true).await?;
@@ -224,15 +221,18 @@ impl TreeRun {
 
     /// Waits until the tree's reads are `enough`.
     async fn wait_for(&self, enough: impl Fn(&Tree) -> bool) -> Option<()> {
+        self.wait_until(|trees| trees.get(&self.root).is_some_and(&enough)).await
+    }
+
+    async fn wait_until(&self, is_done: impl Fn(&mut Trees) -> bool) -> Option<()> {
         let on_read = Arc::clone(&self.shared.trees().get(&self.root)?.on_read);
         while !self.mount.is_retired() && self.mount.freed_at() == self.freed_at {
             let read = on_read.notified();
-            let (is_enough, last_read) =
-                self.shared.trees().get(&self.root).map(|it| (enough(it), it.last_read))?;
+            let last_read = self.shared.trees().get(&self.root)?.last_read;
             let rest = (last_read + IDLE_TIME)
                 .checked_sub(self.shared.clock.elapsed())
                 .filter(|it| !it.is_zero())?;
-            if is_enough {
+            if is_done(&mut self.shared.trees()) {
                 return Some(());
             }
             tokio::select! {
