@@ -4,6 +4,7 @@
 import contextlib
 import ctypes
 import errno
+import io
 import mmap
 import os
 import random
@@ -96,8 +97,26 @@ def test_writes_to_a_mapping_are_saved(node, lake):
             os.fsync(writer.fileno())
             assert lake.stored()["f"] == whole(reader) == b"one" + OLD[3:]
         with mapped_and_closed(writer, mmap.PROT_READ | mmap.PROT_WRITE) as mapping:
-            mapping.raw = b"two"
+            for content in b"any", b"two":
+                mapping.raw = content
+                reader.close()
+                assert (node.fuse / "lake/f").read_bytes()[:3] == content
         until(lambda: lake.stored()["f"] == b"two" + OLD[3:])
+
+
+@pytest.mark.parametrize("is_filled_first", [True, False])
+def test_a_rewrite_through_a_mapping_is_uploaded_once_it_is_filled(node, lake, is_filled_first):
+    with read_directly(node), open(node.fuse / "lake/f", "w+b", 0) as writer:
+        writer.truncate(3)
+        with mapped_and_closed(io.FileIO(os.dup(writer.fileno())), mmap.PROT_READ | mmap.PROT_WRITE) as mapping:
+            if is_filled_first:
+                mapping.raw = b"new"
+            writer.close()
+            assert lake.stored()["f"] == (b"new" if is_filled_first else OLD)
+            node.cli("restart")
+            assert lake.stored()["f"] == (b"new" if is_filled_first else OLD)
+            mapping.raw = b"end"
+        until(lambda: lake.stored()["f"] == b"end")
 
 
 def test_a_mapping_whose_file_was_closed_sees_a_later_writer(node):
@@ -106,6 +125,14 @@ def test_a_mapping_whose_file_was_closed_sees_a_later_writer(node):
             with open(node.fuse / "lake/f", "r+b", 0) as writer:
                 writer.write(content)
             assert mapping.raw == content
+
+
+def test_a_writer_is_refused_if_a_mapping_would_miss_its_writes(node):
+    with read_directly(node) as reader, mapped_and_closed(reader, mmap.PROT_READ):
+        node.cli("free", "/lake/f")
+        with pytest.raises(OSError, match="Text file busy"):
+            (node.fuse / "lake/f").write_bytes(b"new")
+    (node.fuse / "lake/f").write_bytes(b"new")
 
 
 def test_a_writer_that_is_killed_or_writes_nothing_replaces_nothing(node, lake):

@@ -27,7 +27,6 @@ use crate::{
     handles::{BackingFile, DraftHandle, DraftHandleRecord},
     inodes::{Inode, RestoredDrafts},
     listing::OpenDirectory,
-    process::Mappings,
     rename_locks::Intent,
     request::Request,
     vfs::Vfs,
@@ -70,7 +69,9 @@ impl Vfs {
         self.discover_snapshots(runtime);
         self.restore_mounts(records.take(RecordKind::Location))?;
         let backings = self.files.restore(records)?;
+        let mut lingering = Vec::new();
         for record in records.take(RecordKind::DraftHandle) {
+            lingering.extend((record.slot.counter() > 0).then_some(record.key));
             self.restore_draft_handle(record, &drafts, &backings)?;
         }
         for record in records.take(RecordKind::OpenDirectory) {
@@ -97,6 +98,7 @@ impl Vfs {
                 runtime.spawn(Arc::clone(self).finalize(draft));
             }
         }
+        lingering.into_iter().for_each(|number| self.release_draft(number));
         let vfs = Arc::clone(self);
         runtime.spawn(async move {
             vfs.namespace.filesystem().clock().sleep(RESEND_WAIT).await;
@@ -132,6 +134,7 @@ impl Vfs {
         let mut handle = DraftHandle::from_record(found.key, Arc::clone(draft), &record, grant);
         handle.record = found.slot.into();
         handle.backing = self.files.io_modes.join(draft, backings);
+        handle.may_map_backing = handle.backing.is_some() && record.access == OpenMode::Write;
         self.draft_handles.insert(found.key, handle);
         Ok(())
     }
@@ -154,8 +157,7 @@ impl Vfs {
         if self.inodes.is_current(draft.number, &Inode::Draft(Arc::clone(draft))) {
             self.files.share(self, draft);
         }
-        self.hold_while_mapped(draft, Mappings::Shared);
-        self.hold_while_mapped(draft, Mappings::SharedWritable);
+        self.hold_while_mapped(draft);
     }
 
     /// Mounts the snapshots that programs are using. Otherwise only a lookup in the root would.

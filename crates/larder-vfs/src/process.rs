@@ -147,11 +147,17 @@ impl ProcessTask {
     /// Returns whether this task has a shared, writable mapping of the file with this name and
     /// inode.
     pub(crate) fn has_mapping(self, name: &str, inode: u64) -> bool {
-        self.mappings().any(|line| is_writable_mapping(&line, name, inode))
+        self.lines("maps").any(|line| is_writable_mapping(&line, name, inode))
     }
 
-    fn mappings(self) -> impl Iterator<Item = String> {
-        let maps = fs::File::open(format!("/proc/{}/maps", self.0)).into_iter();
+    /// Like [`Self::has_mapping`], for a mapping of which no page has been used yet.
+    pub(crate) fn has_untouched_mapping(self, name: &str, inode: u64) -> bool {
+        let mut lines = self.lines("smaps").skip_while(|it| !is_writable_mapping(it, name, inode));
+        lines.find_map(|line| Some(field(&line, "Rss:")? == "0 kB")).unwrap_or(false)
+    }
+
+    fn lines(self, name: &str) -> impl Iterator<Item = String> + use<> {
+        let maps = fs::File::open(format!("/proc/{}/{name}", self.0)).into_iter();
         let lines = maps.flat_map(|it| BufReader::new(it).split(b'\n')).map_while(Result::ok);
         lines.take(MAPPINGS_MAX).map(|line| String::from_utf8_lossy(&line).into_owned())
     }
@@ -182,11 +188,17 @@ impl ProcessTask {
     }
 }
 
-/// Returns whether any visible process has such a mapping of the file with this inode. Blocks.
-pub(crate) fn is_mapped(inode: u64, kind: Mappings) -> bool {
+/// Returns whether any visible process has such a mapping of the file with this inode and device.
+/// Blocks.
+pub(crate) fn is_mapped(inode: u64, device: &str, kind: Mappings) -> bool {
+    let is_on_device = |line: &str| {
+        let numbers = line.split_ascii_whitespace().nth(3).unwrap_or_default().split(':');
+        numbers.map(|it| u32::from_str_radix(it, 16)).eq(device.split(':').map(str::parse))
+    };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    ids.flat_map(|id| ProcessTask(id).mappings()).any(|line| is_mapping(&line, inode, kind))
+    ids.flat_map(|id| ProcessTask(id).lines("maps"))
+        .any(|line| is_mapping(&line, inode, kind) && is_on_device(&line))
 }
 
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {

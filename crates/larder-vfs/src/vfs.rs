@@ -66,8 +66,9 @@ pub struct Vfs {
     /// Files that are being written; `None` if no mount is writable.
     pub(crate) drafts: Option<Arc<Drafts>>,
     pub(crate) draft_handles: OpenTable<DraftHandle>,
-    /// Held by a writer from the takeover of a backing file until it has its draft.
-    pub(crate) takeover: tokio::sync::Mutex<()>,
+    /// Held by a writer from the takeover of a backing file until it has its draft. The inode
+    /// number selects one.
+    pub(crate) takeover: [tokio::sync::Mutex<()>; 32],
     pub(crate) runtime: runtime::Handle,
     pub(crate) bulk: BulkChanges,
     pub(crate) open_links: OpenLinks,
@@ -207,10 +208,11 @@ impl Vfs {
         self.drafts.as_ref()
     }
 
-    /// Returns whether permissions or times are waiting to be saved.
+    /// Returns whether permissions, times or writes to mappings are waiting to be saved.
     pub fn has_unsaved_metadata(&self) -> bool {
         self.drafts.as_ref().is_some_and(|it| it.has_unsaved_metadata())
             || self.directories.has_unsaved_changes()
+            || !self.draft_handles.find(DraftHandle::is_lingering).is_empty()
     }
 
     /// Returns whether the kernel's mount is `rw`.

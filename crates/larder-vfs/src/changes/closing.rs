@@ -66,6 +66,9 @@ impl Vfs {
         request: Request,
     ) -> Result<()> {
         let (draft, closer) = (&handle.draft, request.task());
+        if handle.backing.is_some() {
+            self.release_if_unmapped(draft).await;
+        }
         if draft.is_rewrite() {
             let is_killed = closer.is_killed().map_err(|error| {
                 draft.interrupt();
@@ -193,10 +196,13 @@ impl DraftHandle {
         }
         // The opener's mapping counts only if no pages have been written back yet. A flush writes
         // back dirty mapped pages first, so in that case the writes through the mapping are still
-        // to come.
+        // to come. A backing file is never written back, so its mapping counts while it is unused.
         others
             .iter()
             .any(|other| *other != self.opener && other.has_descriptor(name, inode, device))
-            || (!self.has_writeback() && self.opener.has_mapping(name, inode))
+            || match self.backing {
+                Some(_) => self.opener.has_untouched_mapping(name, inode),
+                None => !self.has_writeback() && self.opener.has_mapping(name, inode),
+            }
     }
 }

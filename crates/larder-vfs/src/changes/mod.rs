@@ -9,7 +9,8 @@
 //! `placeholders` reserves the names of temporary files that machines could share.
 //! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
-//! `takeover` lets a writer share a file that the kernel reads directly.
+//! `takeover` lets a writer share a file that the kernel reads directly, and `mappings` follows
+//! the mappings of that file.
 //! `bulk` saves requests while a tree is unpacked or removed.
 
 mod bulk;
@@ -17,6 +18,7 @@ mod closing;
 mod copied_links;
 mod displace;
 mod links;
+mod mappings;
 mod move_directory;
 mod names;
 mod placeholders;

@@ -257,6 +257,7 @@ impl Vfs {
         only_if: Option<Precondition>,
         renamer: ProcessTask,
     ) -> Result<()> {
+        draft.detect_mapped_writes().await?;
         let _lock = draft.operation_lock.lock().await;
         if let Some(saved) = draft.saved_version()
             && !self.is_just_saved(draft.number, &from.file)

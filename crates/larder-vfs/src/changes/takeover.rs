@@ -4,20 +4,17 @@
 //! The kernel can't be redirected from a backing file. So the cache gives that file up, and it
 //! becomes the draft's staged file, in which the readers see each write. Writes still pass through
 //! this process, except those to a mapping (`larder-staging/src/backing.rs`).
-//!
-//! A mapping of a backing file does not keep its handle open, so mappings are looked for in /proc.
 
 use std::{fs::File, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
 use larder_client::FileHandle;
-use larder_core::{Error, Path, RetryPolicy};
-use larder_staging::{Draft, StagedFile};
+use larder_core::{Error, Path, Result};
 use tokio::task::spawn_blocking;
 
 use crate::{
     Refusal, Request, Vfs,
-    handles::{BackingOwner, DraftHold},
-    process::{self, INSPECTION_TIMEOUT, Mappings},
+    handles::{BackingOwner, TakenFile},
+    process::Mappings,
 };
 
 /// How often a writer checks whether other readers have left the file, in about a second. The pause
@@ -25,9 +22,6 @@ use crate::{
 const CHECKS_MAX: u64 = 45;
 /// The checks before a takeover. The release of a file that was just closed may be on its way.
 const RELEASE_CHECKS: u64 = 5;
-/// The pauses between two searches for mappings.
-const MAPPING_POLL: RetryPolicy =
-    RetryPolicy::exponential(Duration::from_millis(250), Duration::from_secs(4));
 
 impl Vfs {
     /// Returns whether the kernel may read the cache `file` of `path` directly: it never changes,
@@ -37,58 +31,51 @@ impl Vfs {
             return BackingOwner::freeze(file);
         };
         let owner = BackingOwner::new(staging, &path.mount);
-        (self.may_trace(request) && staging.can_link(file) && owner.claim(file))
+        let can_take_over = self.may_trace(request)
+            && staging.can_link(file)
+            && self.files.io_modes.knows_all_files();
+        (can_take_over && owner.claim(file))
             || (self.namespace.is_immutable(path) && BackingOwner::freeze(file))
     }
 
-    /// Takes the backing file of the inode `number` from the cache, if a program uses it and no
-    /// other reader does. Returns it with its inode number on disk.
+    /// Takes the backing file of the inode `number` from the cache, if a program uses it.
+    ///
+    /// # Errors
+    /// If that program stays, and the file is gone from the cache or has other readers.
     pub(super) async fn take_over(
         &self,
         number: u64,
         handle: &FileHandle,
-    ) -> Option<(StagedFile, u64)> {
+    ) -> Result<Option<TakenFile>> {
         self.wait_for_release(number, RELEASE_CHECKS).await;
-        if self.files.io_modes.backing(number).is_none()
-            && !self.is_mapped(number, Mappings::Shared).await
-        {
-            return None;
+        if !self.is_read_directly(number).await {
+            return Ok(None);
         }
-        let taken = self.take_from_cache(number, handle).await;
+        let earlier = self.files.io_modes.backing(number).and_then(|it| it.replace_taken(None));
+        let taken = match earlier {
+            None => self.take_from_cache(number, handle).await,
+            earlier => earlier,
+        };
         if taken.is_none() {
             self.wait_for_release(number, CHECKS_MAX).await;
+            if self.is_read_directly(number).await {
+                return Err(busy(handle.path()));
+            }
         }
-        taken
+        Ok(taken)
     }
 
-    /// Keeps a draft with a backing file until `mappings` of it are gone, and then saves what was
-    /// written to them.
-    pub(crate) fn hold_while_mapped(self: &Arc<Self>, draft: &Arc<Draft>, mappings: Mappings) {
-        let Some(draft) = draft.backing_number().and_then(|_| DraftHold::new(self, draft)) else {
-            return;
-        };
-        let (vfs, clock) = (Arc::downgrade(self), self.namespace.filesystem().clock().clone());
-        self.runtime.spawn(async move {
-            for searches in 0.. {
-                clock.sleep(MAPPING_POLL.base_delay(searches)).await;
-                let Some(vfs) = vfs.upgrade() else { return };
-                // An open handle can still be mapped.
-                let is_open = mappings == Mappings::Shared
-                    && vfs.files.io_modes.backing(draft.number).is_some();
-                if !is_open && !vfs.is_mapped(draft.number, mappings).await {
-                    break;
-                }
-            }
-            if let Err(error) = draft.detect_mapped_writes().await {
-                let path = draft.path();
-                tracing::warn!(%path, %error, "cannot check a mapped file for changes");
-            }
-        });
+    /// A mapping of a file that has no handle is one of a backing file.
+    async fn is_read_directly(&self, number: u64) -> bool {
+        let modes = &self.files.io_modes;
+        modes.backing(number).is_some()
+            || (modes.is_undecided(number)
+                && self.is_mapped(number, Mappings::Shared).await == Some(true))
     }
 
-    async fn take_from_cache(&self, number: u64, handle: &FileHandle) -> Option<(StagedFile, u64)> {
+    async fn take_from_cache(&self, number: u64, handle: &FileHandle) -> Option<TakenFile> {
         let (filesystem, modes) = (self.namespace.filesystem(), &self.files.io_modes);
-        let file = match modes.backing(number).and_then(|it| it.unpin()) {
+        let file = match modes.backing(number).and_then(|it| it.file.clone()) {
             Some(file) => file,
             None => filesystem.unverified_local_file(handle).await?,
         };
@@ -99,8 +86,7 @@ impl Vfs {
         let linked = is_exclusive().then(|| Arc::clone(&file))?;
         let staged = spawn_blocking(move || staging.link(&linked)).await.ok()?.ok()?;
         for pause in (0..CHECKS_MAX).map(Duration::from_millis) {
-            // The readers may have closed the file and opened it again.
-            modes.backing(number).map(|it| it.unpin());
+            modes.backing(number).inspect(|it| it.unpin());
             let (cache, cached) = (Arc::clone(filesystem), Arc::clone(&file));
             if spawn_blocking(move || cache.give_up_local_file(&cached)).await.ok()?.ok()? {
                 return is_exclusive().then_some((staged, on_disk));
@@ -113,15 +99,6 @@ impl Vfs {
     async fn wait_for_release(&self, number: u64, checks: u64) {
         for pause in (0..checks).take_while(|_| self.files.io_modes.backing(number).is_some()) {
             self.namespace.filesystem().clock().sleep(Duration::from_millis(pause)).await;
-        }
-    }
-
-    /// Returns whether any program may have such a mapping of the inode `number`.
-    async fn is_mapped(&self, number: u64, mappings: Mappings) -> bool {
-        let search = spawn_blocking(move || process::is_mapped(number, mappings));
-        tokio::select! {
-            found = search => found.unwrap_or(true),
-            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => true,
         }
     }
 }

@@ -20,7 +20,6 @@ use crate::{
     handles::{ChangeCount, DraftCloser, DraftHandle, DraftHold},
     inodes::{Inode, Link, UsePosixMetadata},
     open_retry::{Pin, is_outdated},
-    process::Mappings,
     refusal::{read_only, record_refusal},
     request::{Request, current_cancellation, current_grant, with_grant},
     vfs::Vfs,
@@ -52,9 +51,9 @@ impl Vfs {
         grant: Grant,
     ) -> Result<Arc<DraftHandle>> {
         let backing = self.files.io_modes.join(draft, &[]);
+        let may_map_backing = backing.is_some() && flags.contains(OFlags::RDWR);
         // What it writes to a mapping after its close would go unnoticed.
-        let is_hidden =
-            backing.is_some() && flags.contains(OFlags::RDWR) && !self.may_trace(opener);
+        let is_hidden = may_map_backing && !self.may_trace(opener);
         let opened = if is_hidden { Err(busy(&draft.path())) } else { draft.open(access) };
         if opened.is_err() && backing.is_some() {
             self.files.io_modes.release(draft.number);
@@ -62,7 +61,7 @@ impl Vfs {
         opened?;
         let mut handle =
             DraftHandle::new(&self.journal, (Arc::clone(draft), access), opener, grant);
-        handle.backing = backing;
+        (handle.backing, handle.may_map_backing) = (backing, may_map_backing);
         let handle = Arc::new(handle);
         self.draft_handles.insert(handle.number, Arc::clone(&handle));
         Ok(handle)
@@ -126,23 +125,23 @@ impl Vfs {
         let changed = || Error::stale(format!("{path} has just changed"));
         let inode = self.inodes.reference(&Inode::File(path.clone(), status.clone()));
         let (mut taken, mut _lock) = (None, None);
-        let was_passthrough = files.io_modes.backing(inode.number).is_some();
+
         if self.kernel.supports_passthrough()
             && status.length > SMALL_FILE_MAX
             && self.inodes.is_exposed(inode.number)
         {
-            _lock = Some(self.takeover.lock().await);
+            _lock = Some(self.takeover[inode.number as usize % self.takeover.len()].lock().await);
             if drafts.get(&path).is_some() {
                 return Err(changed());
             }
-            taken = Box::pin(self.take_over(inode.number, &handle)).await;
+            taken = Box::pin(self.take_over(inode.number, &handle)).await?;
         }
-        let (backing, on_disk) = taken.unzip();
+        let on_disk = taken.as_ref().map(|it| it.1);
         let (stat, file) =
             (self.defaults.stat(&status, UsePosixMetadata::Yes), files.stored_file(handle));
         let insert = || {
             let mut draft = Draft::from_stored(&drafts.staging, inode.number, file, status, stat);
-            if let Some(backing) = backing {
+            if let Some((backing, _)) = taken.take() {
                 draft = draft.with_backing(backing);
             }
             let (draft, None) = drafts.get_or_insert(draft) else { return None };
@@ -150,13 +149,11 @@ impl Vfs {
             Some(draft)
         };
         let insert = || files.changes.unless_changed(&path, start, insert).flatten();
-        let draft = match files.io_modes.unless_passthrough(inode.number, on_disk, insert) {
-            Some(inserted) => inserted.ok_or_else(changed)?,
-            None if was_passthrough => return Err(busy(&path)),
-            None => return Err(changed()),
-        };
+        let inserted = files.io_modes.unless_passthrough(inode.number, on_disk, insert).flatten();
+        files.io_modes.backing(inode.number).map(|it| it.replace_taken(taken));
+        let draft = inserted.ok_or_else(changed)?;
         self.inodes.set_exposed(inode.number, on_disk.is_some());
-        self.hold_while_mapped(&draft, Mappings::Shared);
+        self.hold_while_mapped(&draft);
         // A draft can lose its name without a change at the store.
         self.on_changed(&path);
         files.share(self, &draft);
@@ -325,15 +322,19 @@ impl Vfs {
 
     /// Closes a draft handle that the kernel has released.
     pub(crate) fn release_draft(self: &Arc<Self>, number: u64) {
+        match self.draft_handles.get(number) {
+            Ok(handle) if handle.may_map_backing => self.release_when_unmapped(handle),
+            _ => self.close_handle(number),
+        }
+    }
+
+    pub(super) fn close_handle(self: &Arc<Self>, number: u64) {
         let Some(handle) = self.draft_handles.remove(number) else { return };
         if handle.was_killed_while_mapped() {
             handle.draft.interrupt();
         }
         if handle.backing.is_some() {
             self.files.io_modes.release(handle.draft.number);
-            if handle.access == OpenMode::Write {
-                self.hold_while_mapped(&handle.draft, Mappings::SharedWritable);
-            }
         }
         let needs_finalizing = self.close_draft(&handle.draft, handle.access);
         handle.record.remove();

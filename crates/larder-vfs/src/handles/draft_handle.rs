@@ -30,6 +30,10 @@ pub(crate) struct DraftHandle {
     pub(crate) access: OpenMode,
     /// The backing id, if the kernel reads the staged file directly.
     pub(crate) backing: Option<u32>,
+    /// Whether the handle allows a writable mapping of that file.
+    pub(crate) may_map_backing: bool,
+    /// Whether only such mappings keep it open. That is the counter of its record.
+    is_lingering: AtomicBool,
     /// The grant obtained at open. It applies to every user of the descriptor.
     pub(crate) grant: Grant,
     pub(crate) opening_thread: ProcessTask,
@@ -102,6 +106,8 @@ impl DraftHandle {
             draft,
             access: record.access,
             backing: None,
+            may_map_backing: false,
+            is_lingering: false.into(),
             grant,
             opening_thread: ProcessTask(record.opening_thread),
             opener: ProcessTask(record.opener),
@@ -123,7 +129,9 @@ impl DraftHandle {
             has_writeback: self.has_writeback(),
             is_opener_killed: self.is_opener_killed.load(Ordering::Relaxed),
         };
-        journal.put((RecordKind::DraftHandle, self.number), 0, |out| record.encode(out))
+        journal.put((RecordKind::DraftHandle, self.number), self.is_lingering().into(), |out| {
+            record.encode(out)
+        })
     }
 
     /// Records a write(2) by `request`. The process is looked up only when the writing thread
@@ -151,6 +159,16 @@ impl DraftHandle {
         if is_changed {
             self.record.update(|| self.write(journal));
         }
+    }
+
+    /// Records that the kernel has released the handle, although its file may still be mapped.
+    pub(crate) fn linger(&self, journal: &MountJournal) {
+        self.is_lingering.store(true, Ordering::Relaxed);
+        self.record.update(|| self.write(journal));
+    }
+
+    pub(crate) fn is_lingering(&self) -> bool {
+        self.is_lingering.load(Ordering::Relaxed)
     }
 
     /// Returns whether the file has been written through a mapping.

@@ -18,13 +18,13 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     os::unix::fs::MetadataExt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::Ordering},
 };
 
 use larder_client::{LocalFile, LocalHold, ReadMedium};
 use larder_core::{OpenFile, page::SMALL_FILE_MAX};
 use larder_staging::{
-    Draft,
+    Draft, StagedFile,
     mount_journal::{MountJournal, Record, RecordKind, Slot},
 };
 
@@ -46,6 +46,9 @@ pub(crate) fn pays_off(length: u64, medium: ReadMedium) -> bool {
 /// The backing file of an open inode, or `None` if its reads go through this process.
 pub(crate) type IoMode = Option<Arc<BackingFile>>;
 
+/// A backing file that the cache has given up, and its inode number on disk.
+pub(crate) type TakenFile = (StagedFile, u64);
+
 /// A backing file that is registered with the kernel, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct BackingFile {
@@ -56,17 +59,22 @@ pub(crate) struct BackingFile {
     /// The file's inode number on disk, which is the record's counter; 0 in earlier releases.
     on_disk: u64,
     /// `None` after an adoption.
-    file: Option<Arc<OpenFile>>,
+    pub(crate) file: Option<Arc<OpenFile>>,
+    /// Keeps the file for the next attempt of a writer that has lost a race.
+    taken: Mutex<Option<TakenFile>>,
     /// `None` after an adoption. The file stays intact anyway, because the page store never punches
     /// holes in a file that it has exposed.
     hold: Mutex<Option<LocalHold>>,
 }
 
 impl BackingFile {
-    /// Lets the cache evict the file, and returns it if this process has it open.
-    pub(crate) fn unpin(&self) -> Option<Arc<OpenFile>> {
+    /// Lets the cache evict the file.
+    pub(crate) fn unpin(&self) {
         self.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
-        self.file.clone()
+    }
+
+    pub(crate) fn replace_taken(&self, file: Option<TakenFile>) -> Option<TakenFile> {
+        std::mem::replace(&mut self.taken.lock().unwrap_or_else(PoisonError::into_inner), file)
     }
 }
 
@@ -82,11 +90,13 @@ pub(crate) struct IoModes {
     kernel: Arc<dyn Kernel>,
     journal: MountJournal,
     open: Mutex<OpenInodes<Arc<BackingFile>>>,
+    /// The backing files of an earlier release, which has not recorded which files they are.
+    unknown: OnceLock<Vec<Weak<BackingFile>>>,
 }
 
 impl IoModes {
     pub(crate) fn new(kernel: Arc<dyn Kernel>, journal: MountJournal) -> Self {
-        Self { kernel, journal, open: Mutex::default() }
+        Self { kernel, journal, open: Mutex::default(), unknown: OnceLock::new() }
     }
 
     /// Restores the `opens` of a previous process, each an inode and its backing id. Returns
@@ -98,8 +108,11 @@ impl IoModes {
     ) -> Vec<Arc<BackingFile>> {
         let restore = |Record { key, slot }| {
             let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
-            let (on_disk, file, hold) = (slot.counter(), None, Mutex::default());
-            Some((id, Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, hold })))
+            let (on_disk, (file, taken, hold)) = (slot.counter(), Default::default());
+            Some((
+                id,
+                Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold }),
+            ))
         };
         let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
         for (inode, id) in opens {
@@ -112,6 +125,8 @@ impl IoModes {
         {
             last.store(next.into(), Ordering::Relaxed);
         }
+        let unknown = backings.values().filter(|it| it.on_disk == 0);
+        self.unknown.get_or_init(|| unknown.map(Arc::downgrade).collect());
         backings.into_values().collect()
     }
 
@@ -140,11 +155,16 @@ impl IoModes {
         open.acquire(draft.number, || Some(Arc::clone(backing))).map(|it| it.id)
     }
 
+    /// Returns whether it is known which cache files the kernel is reading.
+    pub(crate) fn knows_all_files(&self) -> bool {
+        self.unknown.get().into_iter().flatten().all(|it| it.strong_count() == 0)
+    }
+
     /// Returns whether the file `on_disk` backs no other inode, and `inode` has no other.
     pub(crate) fn is_exclusive(&self, inode: u64, on_disk: u64) -> bool {
         self.lock().modes.iter().all(|(number, (_, backing))| match backing {
             Some(backing) if *number == inode => backing.on_disk == on_disk,
-            Some(backing) => ![0, on_disk].contains(&backing.on_disk),
+            Some(backing) => backing.on_disk != on_disk,
             None => true,
         })
     }
@@ -156,9 +176,9 @@ impl IoModes {
         if let Some(last) = self.journal.last_backing_id() {
             last.store(id.into(), Ordering::Relaxed);
         }
-        let kernel = Arc::clone(&self.kernel);
+        let (kernel, taken) = (Arc::clone(&self.kernel), Mutex::default());
         let (file, hold) = (Some(local.file), Mutex::new(Some(local.hold)));
-        Some(Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, hold }))
+        Some(Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold }))
     }
 
     /// Runs `work` unless `inode` has another backing file than the one that was `taken` over. It

@@ -26,7 +26,7 @@ pub(crate) use backing_owner::BackingOwner;
 pub(crate) use draft_handle::{DRAFT_HANDLE_BASE, DraftHandle, DraftHandleRecord};
 pub(crate) use draft_hold::{DraftCloser, DraftHold};
 pub(crate) use faults::ReadDecision;
-pub(crate) use io_modes::BackingFile;
+pub(crate) use io_modes::{BackingFile, TakenFile};
 pub(crate) use open_file::OpenFile;
 pub(crate) use open_files::{OpenFiles, PendingOpen};
 pub(crate) use open_links::{OpenLink, OpenLinks};
