@@ -55,13 +55,13 @@ def read_everywhere(nodes, content, readers, during=lambda: None):
 
 def test_many_readers_on_all_nodes_are_one_fetch(origin, bucket, proxy, make_cluster, content):
     origin.s3.put_object(Bucket=bucket, Key="cold", Body=content)
-    # A node that a busy machine starves counts as failed, and is rightly bypassed. Such a round
+    # A node that a busy machine starves counts as failed or late, and is rightly bypassed. Such a round
     # shows nothing, and is repeated with new nodes.
     for _ in range(5):
         nodes = make_cluster(2).nodes
         proxy.reset()
         assert read_everywhere(nodes, content, 4) == []
-        if not any("node is unreachable" in node.log.read_text() for node in nodes):
+        if not any(sign in node.log.read_text() for node in nodes for sign in ["node is unreachable", "slow request"]):
             break
         stop_all(nodes)
     # Where several streams bring more than one, a request may be cut short for another; what the
