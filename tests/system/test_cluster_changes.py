@@ -97,7 +97,9 @@ def test_seven_nodes_fetch_small_objects_once(put, proxy, make_cluster):
     for seed in range(3):
         read_all(cluster, cluster.nodes, bodies, seed)
     size = sum(map(len, bodies.values()))
-    assert proxy.bytes() <= 1.01 * size, f"{proxy.bytes() / size:.3f} times their size"
+    # A node that owns many of them also lists the bucket.
+    fetched = sum(json.loads(it)["bytes"] for it in proxy.log.read_text().splitlines() if "/object-" in it)
+    assert 0 < fetched <= 1.01 * size, f"{fetched / size:.3f} times their size"
 
 
 def test_a_node_without_mounts_has_those_of_the_cluster_and_one_key_pair_holds(

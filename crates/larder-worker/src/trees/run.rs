@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::OptionFuture};
-use larder_core::{FileContent, Path, Predictor, Timestamp};
+use larder_core::{ByteRange, FileContent, Path, Predictor, Timestamp};
 use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart};
 use tokio::task::{JoinSet, yield_now};
 
@@ -20,8 +20,10 @@ use super::{
 };
 use crate::{mount::Mount, resident::disks};
 
-/// Maximum loads in flight for one tree.
-const CONCURRENCY: usize = 64;
+/// The loads in flight for one tree. Each file that has come from the store allows one more, so
+/// that a new owner does not flood the peers that still have its files.
+const CONCURRENCY_MIN: usize = 4;
+const CONCURRENCY_MAX: usize = 64;
 /// Loading ends after this many files that failed, or that the cache has not kept.
 const LOSSES_MAX: u32 = 8;
 /// Maximum number of loaded files that are watched for their eviction.
@@ -63,6 +65,7 @@ struct Loads {
     running: JoinSet<Option<FileContent>>,
     total: u64,
     losses: u32,
+    from_store: usize,
     /// The first loaded files, which the cache is likely to evict first.
     watched: VecDeque<FileContent>,
 }
@@ -161,8 +164,13 @@ impl TreeRun {
 
     /// Waits until another load may start, and checks that the cache keeps the earlier ones.
     async fn make_room(&self, loads: &mut Loads) -> Option<()> {
-        if loads.running.len() >= CONCURRENCY {
-            match loads.running.join_next().await?.ok()? {
+        if loads.running.len() >= (CONCURRENCY_MIN + loads.from_store).min(CONCURRENCY_MAX) {
+            let (loaded, unread) =
+                (loads.running.join_next().await?.ok()?, self.shared.fetcher.unread());
+            let is_from_store =
+                |it: FileContent| unread.overlaps(it.id, ByteRange::new(0, it.length));
+            loads.from_store += usize::from(loaded.is_some_and(is_from_store));
+            match loaded {
                 Some(content) if loads.watched.len() < WATCHED_MAX => {
                     loads.watched.push_back(content)
                 }
