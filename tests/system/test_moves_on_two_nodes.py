@@ -91,6 +91,19 @@ def test_changes_below_a_directory_wait_for_its_rename_on_every_node(lake, relay
         assert (lake.stored(f"{old}/"), lake.stored(f"{new}/")) == ({name: b"saved"}, dict.fromkeys(names, b"first"))
 
 
+@pytest.mark.parametrize("route", ["mount", "job"])
+@pytest.mark.parametrize("writer", [0, 1])
+def test_a_write_does_not_come_between_the_check_and_the_removal_of_a_move(lake, relay, nodes, pool, route, writer):
+    lake.put("old/f", b"first"), lake.put("new/", b"")
+    move = {
+        "mount": lambda: os.rename(nodes[0].fuse / "lake/old/f", nodes[0].fuse / "lake/new/f"),
+        "job": lambda: nodes[0].cli("mv", "-r", "/lake/old", "/lake/new", check=False),
+    }[route]
+    save = lambda: nodes[writer].s3.put_object(Bucket="lake", Key="old/f", Body=b"saved")
+    assert Gate(relay, removal_of("old/f")).let_pass(pool, move, save)[0] == [None, None]
+    assert b"saved" in lake.stored().values()
+
+
 def test_a_rename_waits_for_an_upload_in_progress_on_another_node(lake, relay, nodes, pool):
     one, two = nodes
     lake.put("run/f", b"first")
@@ -105,6 +118,7 @@ def test_a_rename_waits_for_an_upload_in_progress_on_another_node(lake, relay, n
     (("run", "x"), ("run", "y"), "x/f"),
     (("run", "x"), ("run/f", "out"), "x/f"),
     (("run/f", "out"), ("run", "x"), "out"),
+    (("run/f", "mine"), ("run/f", "theirs"), "mine"),
 ])
 def test_a_file_that_two_nodes_move_at_once_has_one_name(lake, relay, nodes, pool, first, second, stored):
     def rename(node, names):

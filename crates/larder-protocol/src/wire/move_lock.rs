@@ -16,10 +16,12 @@ tokio::task_local! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MoveKind {
-    /// One file. Excludes the moves of a file from its destination or to its source.
+    /// One file. Excludes the moves of a file from either of its names, or to its source.
     File,
     /// A directory. Excludes the changes and the moves below both of its names.
     Directory,
+    /// The check and the removal that end the move of a file. Excludes writes to that file.
+    Removal,
 }
 
 /// A lock, as its holder sends it to a peer.

@@ -18,7 +18,7 @@ use std::{
 
 use larder_core::{Clock, Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetaStore, PathState};
-use larder_protocol::wire::peer::PeerOperation;
+use larder_protocol::{member::WorkerId, wire::peer::PeerOperation};
 
 use super::notifier::Notifier;
 use crate::{
@@ -77,6 +77,14 @@ impl ChangePublisher {
         self.finish_locally(mount).await;
         let keys = files.iter().map(|(key, _)| key.clone()).collect();
         self.notifier.notify(mount, &audience, keys, PeerOperation::Changed).await;
+    }
+
+    /// Returns the peers that would be told of a change to `key`.
+    pub(super) async fn interested_peers(&self, mount: &Mount, key: &Key) -> Vec<WorkerId> {
+        let interests = &self.invalidator.interests;
+        let Some(peers) = interests.router.peers(mount) else { return Vec::new() };
+        let touched = || Touched::by_change(mount, std::iter::once(key));
+        interests.select(&interests.audience(mount, &[], touched).await, peers.reachable())
     }
 
     /// Has all nodes revalidate files before their next use.

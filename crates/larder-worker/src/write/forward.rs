@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use super::{
     change::ChangePublisher,
     copy_proof::{CachedSource, CopySources},
+    lock_table::ChangeKind,
     move_locks::MoveLocks,
     multipart::{ForwardedUploads, PendingPart},
     provisional_pages::BodyCacher,
@@ -85,7 +86,7 @@ impl Forwarder {
             _ => self.mounts.writable_mount(&request.mount)?,
         };
         let keys: Vec<_> = changed_by(&request.effect).into_iter().map(|(key, _)| key).collect();
-        let guard = self.locks.begin_change(&mount, &keys).await?;
+        let guard = self.locks.begin_change(&mount, &keys, ChangeKind::Write).await?;
         let forwarded = Arc::clone(self).forward_to_store(mount, request);
         // A copy or a completion is in progress until its response has ended.
         let until_end = |reply: ForwardReply| match guard {

@@ -8,13 +8,20 @@ use std::{collections::HashMap, time::Duration};
 
 use larder_protocol::wire::move_lock::{LockReply, MoveKind, MoveLock};
 
+/// What a change does to its files. Only a write can be lost to a removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChangeKind {
+    Write,
+    Removal,
+}
+
 /// The locks and the changes of one node.
 #[derive(Debug, Default)]
 pub(super) struct LockTable {
     /// Each lock with its expiry.
     locks: Vec<(MoveLock, Duration)>,
     /// The files that each change in progress applies to.
-    changes: HashMap<u64, Vec<String>>,
+    changes: HashMap<u64, (ChangeKind, Vec<String>)>,
     last_change: u64,
 }
 
@@ -34,8 +41,9 @@ impl LockTable {
         } else {
             self.locks.push((lock.clone(), expiry));
         }
-        let changing = self.changes.values().flatten();
-        match changing.chain(self.moving_files()).any(|file| covers(lock, file)) {
+        let changing = self.changes.values().flat_map(|(_, files)| files);
+        let is_written = self.changes.values().any(|(kind, files)| holds_back(lock, *kind, files));
+        match is_written || changing.chain(self.moving_files()).any(|file| covers(lock, file)) {
             true => LockReply::Draining,
             false => LockReply::Granted,
         }
@@ -46,13 +54,20 @@ impl LockTable {
     }
 
     /// Registers a change of `files` and returns its number, unless it has to wait.
-    pub(super) fn begin_change(&mut self, files: &[String], now: Duration) -> Option<u64> {
+    pub(super) fn begin_change(
+        &mut self,
+        kind: ChangeKind,
+        files: &[String],
+        now: Duration,
+    ) -> Option<u64> {
         self.locks.retain(|(_, expiry)| *expiry > now);
-        if files.iter().any(|file| self.must_wait(file)) {
+        if files.iter().any(|file| self.must_wait(file))
+            || self.locks.iter().any(|(lock, _)| holds_back(lock, kind, files))
+        {
             return None;
         }
         self.last_change += 1;
-        self.changes.insert(self.last_change, files.to_vec());
+        self.changes.insert(self.last_change, (kind, files.to_vec()));
         Some(self.last_change)
     }
 
@@ -77,10 +92,17 @@ fn covers(lock: &MoveLock, file: &str) -> bool {
     lock.kind == MoveKind::Directory && (file.starts_with(&lock.from) || file.starts_with(&lock.to))
 }
 
+fn holds_back(lock: &MoveLock, kind: ChangeKind, files: &[String]) -> bool {
+    (lock.kind, kind) == (MoveKind::Removal, ChangeKind::Write) && files.contains(&lock.from)
+}
+
 fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
     match (held.kind, new.kind) {
-        (MoveKind::File, MoveKind::File) => held.from == new.to || held.to == new.from,
+        (MoveKind::File, MoveKind::File) => {
+            held.from == new.from || held.from == new.to || held.to == new.from
+        }
+        (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
         (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
         // The directory's lock is draining until the file has moved.
         (MoveKind::File, MoveKind::Directory) => false,
@@ -102,8 +124,9 @@ mod tests {
     #[test]
     fn a_directory_lock_drains_the_changes_below_it_and_holds_back_new_ones() {
         let (mut table, rename) = (LockTable::default(), lock(MoveKind::Directory, "a/", "b/"));
-        let begin =
-            |table: &mut LockTable, file: &str, now| table.begin_change(&[file.into()], now);
+        let begin = |table: &mut LockTable, file: &str, now| {
+            table.begin_change(ChangeKind::Write, &[file.into()], now)
+        };
         let earlier = begin(&mut table, "a/x", LEASE.0).unwrap();
         assert!(begin(&mut table, "ab", LEASE.0).is_some_and(|other| other != earlier));
         assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Draining);
@@ -122,8 +145,8 @@ mod tests {
         assert_eq!(table.lock(&moving, LEASE, |_| false), LockReply::Granted);
         assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Draining);
         assert_eq!(table.lock(&moving, LEASE, |_| false), LockReply::Granted, "a renewal");
-        assert_eq!(table.begin_change(&["a/y".into()], LEASE.0), None);
-        let removal = table.begin_change(&["a/x".into()], LEASE.0).unwrap();
+        assert_eq!(table.begin_change(ChangeKind::Write, &["a/y".into()], LEASE.0), None);
+        let removal = table.begin_change(ChangeKind::Write, &["a/x".into()], LEASE.0).unwrap();
         table.end_change(removal);
         table.unlock(&moving);
         assert_eq!(table.lock(&rename, LEASE, |_| false), LockReply::Granted);

@@ -4,7 +4,9 @@
 //! The rename of a directory locks both of its names on every node. It begins once the changes and
 //! moves below them have ended, and new ones wait until it is over. The move of a file locks its
 //! names only at their owners, against moves that would remove its copy: `a` to `b` and `b` to `a`
-//! would otherwise each remove a file that the other relies on.
+//! would otherwise each remove a file that the other relies on. Where the store ignores the
+//! condition of a removal, writes also wait from the last check to the removal, on the nodes that
+//! are told of changes to the file.
 //!
 //! A peer keeps a lock as a lease that the holder renews. A move does not wait for a peer that is
 //! unreachable or runs an earlier release. Changes through that peer then race like those made
@@ -33,7 +35,7 @@ use larder_protocol::{
 };
 use tokio::sync::{Notify, oneshot};
 
-use super::lock_table::LockTable;
+use super::lock_table::{ChangeKind, LockTable};
 use crate::{
     mount::{Mount, WorkerMounts},
     peers::{PeerRouter, TELL_WAIT_MAX},
@@ -91,11 +93,13 @@ impl MoveLocks {
         })
     }
 
-    /// Waits until no directory above `keys` is being renamed. Call it before taking any permit.
+    /// Waits until no directory above `keys` is being renamed, and no move is about to remove what
+    /// would be written. Call it before taking any permit.
     pub(super) async fn begin_change(
         self: &Arc<Self>,
         mount: &Mount,
         keys: &[Key],
+        kind: ChangeKind,
     ) -> Result<Option<ChangeGuard>> {
         if keys.is_empty() || MoveGuard::is_in_scope() {
             return Ok(None);
@@ -104,7 +108,7 @@ impl MoveLocks {
         let deadline = self.clock.elapsed() + LOCK_WAIT_MAX;
         while self.clock.elapsed() < deadline {
             let unlocked = self.unlocked.notified();
-            if let Some(number) = self.table().begin_change(&files, self.clock.elapsed()) {
+            if let Some(number) = self.table().begin_change(kind, &files, self.clock.elapsed()) {
                 return Ok(Some(ChangeGuard(Arc::clone(self), number)));
             }
             tokio::select! {
@@ -152,6 +156,17 @@ impl MoveLocks {
         Err(Error::exhausted(format!("{from} or {to} is still being moved; try again later")))
     }
 
+    /// Holds back the writes to a file on this node and on `nodes`, once those in progress end.
+    pub(super) async fn lock_removal(
+        self: &Arc<Self>,
+        uri: String,
+        nodes: Vec<WorkerId>,
+    ) -> Result<MoveGuard> {
+        let (id, kind) = (self.random.next(), MoveKind::Removal);
+        let lock = MoveLock { node: self.id, id, kind, from: uri.clone(), to: uri };
+        waiting(Wait::Peer, self.try_lock(&lock, nodes)).await.map(MoveGuard::new)
+    }
+
     /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the
     /// same peer is over, or belongs to a process that has ended.
     pub(crate) fn lock_for_peer(&self, lock: &MoveLock) -> LockReply {
@@ -192,7 +207,7 @@ impl MoveLocks {
                 LockReply::Refused => return Ok(None),
                 LockReply::Draining if self.clock.elapsed() > began + DRAIN_WAIT_MAX => {
                     return Err(Error::exhausted(
-                        "a file in the directory is still being uploaded; try again later",
+                        "a file that is to be moved is still being uploaded; try again later",
                     ));
                 }
                 LockReply::Draining => self.pause(began).await,

@@ -4,9 +4,12 @@
 use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
-use larder_core::{Clock, ErrorKind, FileStatus, Key, Path, Result, Timestamp};
+use larder_core::{Clock, ErrorKind, FileStatus, Key, Path, RemovalCondition, Result, Timestamp};
 use larder_meta::{MetaStore, PathState};
-use larder_protocol::wire::write::{Precondition, Removal, WriteRequest};
+use larder_protocol::wire::{
+    move_lock::MoveGuard,
+    write::{Precondition, Removal, WriteRequest},
+};
 use larder_ufs::{
     NewFile,
     mount::PreconditionKind,
@@ -17,6 +20,7 @@ use super::{
     change::ChangePublisher,
     condition::{PreconditionChecker, store_precondition},
     copy_proof::CopySources,
+    lock_table::ChangeKind,
     move_locks::MoveLocks,
     task::run_to_completion,
     write_through::WriteCache,
@@ -126,7 +130,21 @@ impl Writer {
         let mount = self.mounts.writable_mount(&path.mount)?;
         let this = Arc::clone(self);
         let may_have_moved = !removal.is_bulk && self.locks.is_renaming(&mount, &path.key);
-        self.run_change(&Arc::clone(&mount), path.key.clone(), async move {
+        let is_checked_first = match &removal.only_if {
+            RemovalCondition::Unchanged(it) => {
+                !mount.storage.validates(it) && !MoveGuard::is_in_scope()
+            }
+            _ => false,
+        };
+        let keys = std::slice::from_ref(&path.key);
+        let guard = self.locks.begin_change(&mount, keys, ChangeKind::Removal).await?;
+        run_to_completion(async move {
+            let (_guard, mut _writes) = (guard, None);
+            if is_checked_first {
+                let peers = this.publisher.interested_peers(&mount, &path.key).await;
+                _writes =
+                    Some(this.locks.lock_removal(mount.record.store_uri(&path.key), peers).await?);
+            }
             // The removal of a file that lives on under another name must not succeed.
             if may_have_moved {
                 mount.storage.foreground().stat(&path.key).await?;
@@ -157,7 +175,7 @@ impl Writer {
     ) -> impl Future<Output = Result<T>> {
         let change = Box::pin(change);
         async move {
-            let guard = self.locks.begin_change(mount, &[key]).await?;
+            let guard = self.locks.begin_change(mount, &[key], ChangeKind::Write).await?;
             run_to_completion(change.inspect(|_| drop(guard))).await
         }
     }
