@@ -11,7 +11,7 @@ import random
 import subprocess
 
 import pytest
-from conftest import until
+from conftest import contents, until
 from servers import Lake
 
 OLD = random.Random(1).randbytes(1 << 20)
@@ -25,11 +25,10 @@ def lake(minio, larder_on):
 @pytest.fixture
 def node(lake, tmp_path):
     """Has the file `f` under two mounts, of which `twin` is read-only."""
-    lake.put("f", OLD)
     node = lake.start(f'[[mount]]\nname = "twin"\nuri = "s3://{lake.bucket}"\n', fuse=tmp_path / "mnt")
     if 'passthrough="on"' not in node.log.read_text():
         pytest.skip("needs passthrough")
-    node.cli("load", "/lake/f")
+    node.s3.put_object(Bucket="lake", Key="f", Body=OLD)
     return node
 
 
@@ -41,7 +40,7 @@ def read_directly(node, name="lake/f"):
     def is_direct():
         stack.close()
         # A file that is not in memory is read through Larder.
-        node.s3.get_object(Bucket="lake", Key="f")["Body"].read()
+        contents(node.cache, "pages/*/*")
         before = count()
         files[:] = [stack.enter_context((node.fuse / name).open("rb", 0))]
         return count() > before
@@ -88,6 +87,20 @@ def test_a_direct_reader_sees_each_write_and_other_clients_only_the_close(node, 
         assert whole(reader) == b"short"
     until(lambda: not [it for it in (node.state / "staging").iterdir() if it.is_file()])
     assert path.read_bytes() == lake.stored()["f"] == b"short"
+
+
+@pytest.mark.parametrize("is_same_file", [True, False])
+def test_a_file_whose_content_has_come_back_can_be_written(node, is_same_file):
+    path = node.fuse / "lake/f"
+    with read_directly(node) as first:
+        if is_same_file:
+            node.s3.delete_object(Bucket="lake", Key="f")
+            node.s3.put_object(Bucket="lake", Key="f", Body=OLD)
+        else:
+            path.with_name("g").write_bytes(OLD), path.with_name("g").rename(path)
+        with open(path, "rb") as second, open(path, "ab", 0) as writer:
+            writer.write(b"end")
+            assert (whole(first), whole(second)) == (OLD + b"end" * is_same_file, OLD + b"end")
 
 
 def test_writes_to_a_mapping_are_saved(node, lake):

@@ -196,6 +196,12 @@ impl PageStore {
         self.shared.remove_content(content)
     }
 
+    /// Returns whether any extent refers to a content that has a backing file of its own.
+    #[must_use]
+    pub fn is_pinned(&self, content: ContentId) -> bool {
+        self.shared.catalogue().is_pinned(content)
+    }
+
     /// Removes the content of a file from [`Self::whole_file`], so that the caller may change that
     /// file. Returns `false` while any extent refers to it, or if it was removed before.
     ///

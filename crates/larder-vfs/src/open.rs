@@ -220,17 +220,18 @@ impl Vfs {
         start: ChangeCount,
     ) -> Result<PendingOpen> {
         let stored = Arc::clone(&opening.stored);
-        let path = stored.handle.path();
+        let (number, path) = (opening.file.inode, stored.handle.path());
         let drafts = self.drafts.as_ref().filter(|_| self.namespace.is_writable(path));
 
         let medium =
             if flags.contains(OFlags::DIRECT) { ReadMedium::Disk } else { ReadMedium::Memory };
         let medium = self.kernel.supports_passthrough().then_some(medium);
-        let is_passthrough =
-            opening.choose_mode(medium, |file| self.may_expose(request, path, file)).await;
+        let is_passthrough = opening
+            .choose_mode(medium, |file| self.may_expose(request, (number, path), file))
+            .await;
         let Some(drafts) = drafts else { return Ok(opening) };
         // A later writer finds this reader in the table. An earlier one is found here.
-        if drafts.get(path).is_some() || !self.inodes.is_current(opening.file.inode, inode) {
+        if drafts.get(path).is_some() || !self.inodes.is_current(number, inode) {
             return Err(Error::stale("the file was written since its name was looked up"));
         }
         if !is_passthrough && !self.files.preserve_if_changing(&opening, start).await? {

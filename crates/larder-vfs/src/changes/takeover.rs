@@ -26,14 +26,20 @@ const RELEASE_CHECKS: u64 = 5;
 impl Vfs {
     /// Returns whether the kernel may read the cache `file` of `path` directly: it never changes,
     /// or a writer could take it over.
-    pub(crate) fn may_expose(&self, request: Request, path: &Path, file: &File) -> bool {
+    pub(crate) fn may_expose(
+        &self,
+        request: Request,
+        (number, path): (u64, &Path),
+        file: &File,
+    ) -> bool {
         let Ok(staging) = self.drafts_of(path).map(|it| &it.staging) else {
             return BackingOwner::freeze(file);
         };
         let owner = BackingOwner::new(staging, &path.mount);
         let can_take_over = self.may_trace(request)
             && staging.can_link(file)
-            && self.files.io_modes.knows_all_files();
+            && self.files.io_modes.knows_all_files()
+            && file.metadata().is_ok_and(|it| self.files.io_modes.is_exclusive(number, it.ino()));
         (can_take_over && owner.claim(file))
             || (self.namespace.is_immutable(path) && BackingOwner::freeze(file))
     }

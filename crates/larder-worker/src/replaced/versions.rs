@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use larder_core::{Clock, FileStatus, Listeners, Path};
+use larder_core::{Clock, ContentId, FileStatus, Listeners, Path};
 use larder_meta::PathState;
 use larder_pages::PageStore;
 use larder_protocol::wire::service::ChangeListener;
@@ -52,7 +52,7 @@ impl ReplacedVersions {
         let Ok(mount) = self.mounts.get(&path.mount) else { return };
         let file = CachedFile { path: path.clone(), content: mount.content(&path.key, &old) };
         let content = file.content.id;
-        if !self.readers.is_active(content, self.clock.elapsed()) {
+        if !self.is_read(content) {
             tokio::spawn(Arc::clone(self).remove_replaced_pages(file));
             return;
         }
@@ -62,7 +62,7 @@ impl ReplacedVersions {
             let this = loop {
                 clock.sleep(IDLE_TIMEOUT).await;
                 match this.upgrade() {
-                    Some(this) if this.readers.is_active(content, clock.elapsed()) => {}
+                    Some(this) if this.is_read(content) => {}
                     Some(this) => break this,
                     None => return,
                 }
@@ -77,6 +77,11 @@ impl ReplacedVersions {
                 this.remove_replaced_pages(file).await;
             }
         });
+    }
+
+    /// The kernel reads a file directly without any request, and only pins it.
+    fn is_read(&self, content: ContentId) -> bool {
+        self.readers.is_active(content, self.clock.elapsed()) || self.pages.is_pinned(content)
     }
 
     /// Removes the pages of a version, unless a copy of it takes them over.
