@@ -281,6 +281,10 @@ impl MetadataService for MockStore {
 
 #[async_trait]
 impl AdminService for MockStore {
+    fn give_up_file(&self, _: &std::fs::File) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn free(&self, _: FreeRequest) -> Result<FreeReply> {
         unsupported()
     }

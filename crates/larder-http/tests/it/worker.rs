@@ -117,6 +117,10 @@ impl MetadataService for MockWorker {
 
 #[async_trait]
 impl AdminService for MockWorker {
+    fn give_up_file(&self, _: &std::fs::File) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn free(&self, request: FreeRequest) -> Result<FreeReply> {
         Ok(FreeReply {
             files: 1,
