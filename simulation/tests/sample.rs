@@ -14,6 +14,12 @@ fn simulated_histories_follow_the_model() {
 }
 
 #[test]
+fn a_notification_in_flight_survives_a_restart() {
+    let output = simulate(&["--seed", "13692"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     for seed in 0..4 {
         let trace = || simulate(&["--seed", &seed.to_string(), "--trace"]).stdout;

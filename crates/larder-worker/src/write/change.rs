@@ -66,6 +66,7 @@ impl ChangePublisher {
         if files.is_empty() {
             return;
         }
+        let _in_flight = Arc::clone(&self.notifier.in_flight);
         let written =
             files.iter().filter(|it| matches!(it.1, NewFileState::Known(PathState::Present(_), _)));
         let needs: Vec<_> = written.map(|(key, _)| Need::written_file(mount, key)).collect();
@@ -90,8 +91,9 @@ impl ChangePublisher {
     /// Has all nodes revalidate files before their next use.
     pub(crate) async fn expire(self: &Arc<Self>, mount: Arc<Mount>, keys: Vec<Key>) {
         self.expire_locally(&mount, &keys).await;
-        let this = Arc::clone(self);
+        let (this, in_flight) = (Arc::clone(self), Arc::clone(&self.notifier.in_flight));
         let notified = async move {
+            let _in_flight = in_flight;
             let touched = || Touched::by_change(&mount, keys.iter());
             let audience = this.invalidator.interests.audience(&mount, &[], touched).await;
             this.notifier.notify(&mount, &audience, keys, PeerOperation::Expire).await;

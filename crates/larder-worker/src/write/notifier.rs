@@ -37,6 +37,8 @@ pub(crate) struct Notifier {
     log: Mutex<ChangeLog>,
     /// The peers to which missed changes are being delivered.
     redelivering: Mutex<HashSet<WorkerId>>,
+    /// Each change holds a clone until the log knows who has missed it.
+    pub(super) in_flight: Arc<()>,
     mounts: Arc<WorkerMounts>,
     clock: Clock,
     router: Arc<PeerRouter>,
@@ -48,6 +50,7 @@ impl Notifier {
         Arc::new(Self {
             log: Mutex::default(),
             redelivering: Mutex::default(),
+            in_flight: Arc::default(),
             mounts: Arc::clone(&resources.mounts),
             clock: resources.clock.clone(),
             router: Arc::clone(&interests.router),
@@ -112,7 +115,8 @@ impl Notifier {
     /// Returns whether a member still has to be told of a change, however long it has been away.
     pub(crate) fn has_backlog(&self) -> bool {
         let Some(peers) = self.router.cluster() else { return false };
-        peers.others().into_iter().chain(peers.absent()).any(|peer| self.is_behind(peer))
+        Arc::strong_count(&self.in_flight) > 1
+            || peers.others().into_iter().chain(peers.absent()).any(|peer| self.is_behind(peer))
     }
 
     fn is_behind(&self, peer: WorkerId) -> bool {
