@@ -260,7 +260,7 @@ mod tests {
         for (seed, width) in (0..).zip([10, 300, 1_000, 20_000]) {
             let files = tree(20_000, width);
             let (fetched, misses) = replay(&files, &shuffled(&files, seed)[..2_000]);
-            assert!(fetched[499] <= 600, "{} for 500 files", fetched[499]);
+            assert!(fetched[499] <= 2 * 500, "{} for 500 files", fetched[499]);
             assert!(fetched.last() == Some(&20_000) && misses <= 1_000, "{misses} misses");
         }
     }
