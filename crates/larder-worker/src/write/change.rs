@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::{join, join_all};
 use larder_core::{Clock, Key, Path, Timestamp, UnixMillis};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::{member::WorkerId, wire::peer::PeerOperation};
@@ -25,7 +26,7 @@ use crate::{
     foundation::Foundation,
     interest::{Need, Touched},
     invalidation::{Invalidator, NewFileState},
-    mount::Mount,
+    mount::{Mount, WorkerMounts},
     replaced::ReplacedVersions,
     resources::Resources,
 };
@@ -39,6 +40,7 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Makes a change visible to later requests on all nodes.
 #[derive(Debug)]
 pub(crate) struct ChangePublisher {
+    mounts: Arc<WorkerMounts>,
     meta: Arc<MetaStore>,
     clock: Clock,
     invalidator: Arc<Invalidator>,
@@ -51,6 +53,7 @@ pub(crate) struct ChangePublisher {
 impl ChangePublisher {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
         Arc::new(Self {
+            mounts: Arc::clone(&resources.mounts),
             meta: Arc::clone(&resources.meta),
             clock: resources.clock.clone(),
             invalidator: Arc::clone(&foundation.invalidator),
@@ -61,8 +64,28 @@ impl ChangePublisher {
     }
 
     /// Applies file changes locally and notifies peers, so that later requests on any node see
-    /// them.
+    /// them, through any mount of the same location.
     pub(super) async fn publish_changes(&self, mount: &Mount, files: &[(Key, NewFileState)]) {
+        let mut aliases = Vec::new();
+        for other in self
+            .mounts
+            .all()
+            .filter(|it| it.record.name != mount.record.name && it.record.kind == mount.record.kind)
+        {
+            // A new time for the marker of the other mount's root must not expire all of its files.
+            let alias = |key: &Key| {
+                mount.record.alias(key, &other.record).filter(|it| !it.is_root() || key.is_root())
+            };
+            let keys = files.iter().filter_map(|(key, _)| alias(key));
+            let changes: Vec<_> = keys.map(|key| (key, NewFileState::Unknown)).collect();
+            if !changes.is_empty() {
+                aliases.push(async move { self.publish_in(&other, &changes).await });
+            }
+        }
+        join(self.publish_in(mount, files), join_all(aliases)).await;
+    }
+
+    async fn publish_in(&self, mount: &Mount, files: &[(Key, NewFileState)]) {
         if files.is_empty() {
             return;
         }

@@ -153,6 +153,7 @@ async fn a_mount_that_the_peer_refuses_does_not_hold_up_the_others() {
     let fixture = WorkerFixture::new(options(HOUR));
     let (mut other, mut file) = (record(&options(HOUR)), path("refused"));
     other.name = larder_core::MountName::new("attic").unwrap();
+    other.uri = "s3://attic".into();
     file.mount = other.name.clone();
     let storage = MountedStore::bare(Arc::clone(&fixture.store) as _);
     fixture.worker.mount(vec![OpenedMount { record: other, storage }]);
