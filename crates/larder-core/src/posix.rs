@@ -12,7 +12,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::Attributes;
+use crate::{Attributes, Owners, Ownership};
 
 const MODE: &str = "mode";
 const MODIFIED: &str = "mtime";
@@ -36,13 +36,9 @@ impl PosixMetadata {
     /// Extracts the POSIX attributes from `attributes`, ignoring malformed values.
     #[must_use]
     pub fn from_attributes(attributes: &Attributes) -> Self {
-        let value = |name: &str| {
-            let mut user = attributes.user.iter();
-            user.find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
-        };
         Self {
-            permissions: value(MODE).and_then(permissions),
-            modified: value(MODIFIED).and_then(time),
+            permissions: attributes.user_value(MODE).and_then(permissions),
+            modified: attributes.user_value(MODIFIED).and_then(time),
         }
     }
 
@@ -59,26 +55,25 @@ impl PosixMetadata {
     /// Returns whether an object with these attributes represents a symbolic link.
     #[must_use]
     pub fn is_link(attributes: &Attributes) -> bool {
-        let mut modes = attributes.user.iter().filter(|(name, _)| name.eq_ignore_ascii_case(MODE));
-        modes.any(|(_, text)| mode(text.trim()).is_some_and(|mode| mode & TYPE_MASK == LINK))
+        attributes.user_value(MODE).and_then(mode).is_some_and(|mode| mode & TYPE_MASK == LINK)
     }
 
     /// Writes the fields that are set to `attributes`, replacing existing values.
     pub fn apply_to(&self, attributes: &mut Attributes) {
-        let mut put = |name: &str, value: Option<String>| {
-            let Some(value) = value else { return };
-            attributes.user.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
-            attributes.user.push((name.to_owned(), value));
-        };
-        let mode = |permissions| format!("{:07o}", REGULAR | u32::from(permissions));
-        put(MODE, self.permissions.map(mode));
-        put(MODIFIED, self.modified.map(format_time));
+        if let Some(permissions) = self.permissions {
+            let upper =
+                Ownership::of(attributes, Owners::Larder).mode.unwrap_or(REGULAR) & !PERMISSIONS;
+            attributes.set_user_value(MODE, format!("{:07o}", upper | u32::from(permissions)));
+        }
+        if let Some(modified) = self.modified {
+            attributes.set_user_value(MODIFIED, format_time(modified));
+        }
     }
 }
 
 /// Parses a mode as octal if it has a leading zero or its octal value denotes a file or a link, and
 /// as decimal otherwise.
-fn mode(text: &str) -> Option<u32> {
+pub(crate) fn mode(text: &str) -> Option<u32> {
     let octal = u32::from_str_radix(text, 8).ok();
     let octal =
         octal.filter(|mode| text.starts_with('0') || matches!(mode & TYPE_MASK, REGULAR | LINK));

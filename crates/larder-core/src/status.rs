@@ -76,6 +76,18 @@ impl FileStatus {
 }
 
 impl Attributes {
+    /// Returns the user metadata `name`, in whichever case the store spells it.
+    #[must_use]
+    pub fn user_value(&self, name: &str) -> Option<&str> {
+        self.user.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+    }
+
+    /// Sets the user metadata `name`.
+    pub fn set_user_value(&mut self, name: &str, value: String) {
+        self.user.retain(|it| !it.0.eq_ignore_ascii_case(name));
+        self.user.push((name.to_owned(), value));
+    }
+
     /// Returns the standard HTTP headers that a writer can set, with their names.
     pub fn headers_mut(&mut self) -> [(&'static str, &mut Option<String>); 6] {
         [

@@ -8,7 +8,7 @@ use larder_vfs::EntryName;
 
 pub(crate) fn request(req: &Request) -> larder_vfs::Request {
     let id = larder_vfs::RequestId(req.unique().0);
-    larder_vfs::Request { thread: req.pid(), user: req.uid(), id }
+    larder_vfs::Request { thread: req.pid(), user: req.uid(), group: req.gid(), id }
 }
 
 pub(crate) fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
@@ -16,5 +16,5 @@ pub(crate) fn entry(parent: INodeNo, name: &OsStr) -> EntryName {
 }
 
 pub(crate) fn permissions(mode: u32) -> u16 {
-    u16::try_from(mode & 0o777).expect("nine bits fit in u16")
+    u16::try_from(mode & 0o7777).expect("twelve bits fit in u16")
 }

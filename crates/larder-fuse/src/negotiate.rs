@@ -42,8 +42,7 @@ pub(crate) fn configure(
         listings,
         InitFlags::FUSE_PARALLEL_DIROPS,
         InitFlags::FUSE_ASYNC_DIO,
-        // Files here have no set-user-ID bits or capabilities that a write would have to clear, so
-        // the kernel can skip querying them before each write.
+        // The file system clears the set-ID bits itself, so the kernel asks nothing before a write.
         InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     ];
     for capability in capabilities {

@@ -29,7 +29,7 @@ pub(crate) fn file_attr(stat: &Stat) -> FileAttr {
         nlink: stat.links,
         uid: stat.uid,
         gid: stat.gid,
-        rdev: 0,
+        rdev: stat.device,
         blksize: BLOCK_SIZE,
         flags: 0,
     }
@@ -40,6 +40,10 @@ pub(crate) fn file_type(kind: InodeKind) -> FileType {
         InodeKind::File => FileType::RegularFile,
         InodeKind::Directory => FileType::Directory,
         InodeKind::Symlink => FileType::Symlink,
+        InodeKind::Pipe => FileType::NamedPipe,
+        InodeKind::Socket => FileType::Socket,
+        InodeKind::CharacterDevice => FileType::CharDevice,
+        InodeKind::BlockDevice => FileType::BlockDevice,
     }
 }
 

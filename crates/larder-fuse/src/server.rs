@@ -16,8 +16,8 @@ use fuser::{
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
     ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use larder_vfs::{AttributeChanges, ReadArgs, Refusal, Vfs, WriteArgs, XATTR_PREFIX};
-use rustix::fs::{Access, FallocateFlags, FileType, OFlags};
+use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, Vfs, WriteArgs, XATTR_PREFIX};
+use rustix::fs::{Access, FallocateFlags, OFlags};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -278,8 +278,8 @@ impl Filesystem for FuseServer {
         req: &Request,
         ino: INodeNo,
         mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
         length: Option<u64>,
         _atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
@@ -295,7 +295,8 @@ impl Filesystem for FuseServer {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => self.vfs.now(),
         });
-        let changes = AttributeChanges { length, permissions: mode.map(permissions), modified };
+        let changes =
+            AttributeChanges { length, permissions: mode.map(permissions), uid, gid, modified };
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.set_attributes(request, ino.0, changes).await };
         self.executor.run_mutation(FuseOperation("setattr").by(request), work, reply_stat(reply));
@@ -308,15 +309,16 @@ impl Filesystem for FuseServer {
         name: &OsStr,
         mode: u32,
         umask: u32,
-        _rdev: u32,
+        rdev: u32,
         reply: ReplyEntry,
     ) {
         let ((vfs, request), name) = (self.begin(req), entry(parent, name));
+        let (kind, mode) = (InodeKind::of_node(mode), permissions(mode & !umask));
         let work = async move {
-            if !matches!(FileType::from_raw_mode(mode), FileType::RegularFile | FileType::Unknown) {
-                return Err(Refusal::NotPermitted.error("a store holds only regular files"));
+            match kind {
+                InodeKind::File => vfs.make_file(request, &name, mode).await,
+                _ => vfs.make_special(request, &name, (kind, mode), rdev).await,
             }
-            vfs.make_file(request, &name, permissions(mode & !umask)).await
         };
         self.executor.run_mutation(FuseOperation("create").by(request), work, reply_entry(reply));
     }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::SystemTime};
 
 use larder_client::Filesystem;
-use larder_core::Result;
+use larder_core::{Owners, Result};
 use larder_staging::mount_journal::MountJournal;
 use larder_vfs::{Vfs, VfsParts, ignores_modes};
 use tokio::{runtime, sync::Semaphore};
@@ -31,7 +31,7 @@ impl ServerBuilder<'_> {
         MountOptions {
             is_writable: self.settings.staging.is_some() && !self.settings.starts_read_only,
             // Let the kernel check mode bits only without per-user access control. With it,
-            // policies decide instead, because all files have the same owner.
+            // policies decide instead.
             default_permissions: self.settings.is_id_mappable
                 || !ignores_modes(&self.filesystem, self.settings.key.as_deref()),
             allow_other: self.settings.allow_other,
@@ -60,6 +60,9 @@ impl ServerBuilder<'_> {
             keep_free_percent: settings.keep_free_percent,
             key: settings.key.clone(),
             always_show_posix: settings.metadata,
+            // The kernel hides the callers of such a mount, and maps the ids for each container.
+            owners: if settings.is_id_mappable { Owners::Off } else { settings.owners },
+            allows_others: settings.allow_other,
             trash: settings.trash.clone(),
         })?;
         let timeout = settings.operation_timeout();

@@ -3,6 +3,7 @@
 
 use std::{num::NonZeroU16, path::PathBuf, sync::Arc, thread, time::Duration};
 
+use larder_core::Owners;
 use serde::{Deserialize, Serialize};
 
 use crate::Passthrough;
@@ -23,6 +24,8 @@ pub struct Settings {
     pub passthrough: Passthrough,
     /// Whether read-only mounts also show symlinks, permissions and times.
     pub metadata: bool,
+    /// Which owners and upper mode bits are shown.
+    pub owners: Owners,
     /// The mount that holds the trash. Defaults to the writable mount, if there is exactly one.
     pub trash: Option<String>,
     /// The directory where written files are staged until they are uploaded. If unset, no mount is
@@ -54,6 +57,7 @@ impl Default for Settings {
             allow_other: false,
             passthrough: Passthrough::Auto,
             metadata: false,
+            owners: Owners::Larder,
             trash: None,
             staging: None,
             keep_free_percent: 0,

@@ -6,7 +6,7 @@
 
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
-use larder_core::{Error, Result};
+use larder_core::{Error, Owners, Ownership, Result};
 use rustix::{
     fs::{FallocateFlags, fallocate},
     io::Errno,
@@ -131,12 +131,31 @@ impl Draft {
             state.restart_streaming();
         }
         if state.stat != before {
-            self.record_change(&mut state);
-            state.metadata.made += 1;
-            // A partial file is never uploaded from its record.
-            if state.recorded != Some(Completeness::Part) {
-                self.update_record(&state);
-            }
+            self.count_metadata_change(&mut state);
+        }
+    }
+
+    /// Returns the owners and the upper mode bits.
+    pub fn ownership(&self, owners: Owners) -> Ownership {
+        Ownership::of(&self.lock().attributes, owners)
+    }
+
+    /// Sets the fields that `change` has.
+    pub fn set_ownership(&self, change: Ownership) {
+        if !change.is_empty() {
+            let mut state = self.lock();
+            change.apply_to(&mut state.attributes);
+            state.restart_streaming();
+            self.count_metadata_change(&mut state);
+        }
+    }
+
+    fn count_metadata_change(&self, state: &mut DraftState) {
+        self.record_change(state);
+        state.metadata.made += 1;
+        // A partial file is never uploaded from its record.
+        if state.recorded != Some(Completeness::Part) {
+            self.update_record(state);
         }
     }
 

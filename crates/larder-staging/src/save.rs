@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
-    Attributes, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
+    Attributes, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, RetryPolicy,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
@@ -126,9 +126,10 @@ impl Draft {
     pub fn copied_with(&self, attributes: &Attributes) {
         let mut state = self.lock();
         state.attributes.content_type.clone_from(&attributes.content_type);
-        if PosixMetadata::from_attributes(&state.upload_attributes())
-            == PosixMetadata::from_attributes(attributes)
-        {
+        let posix = |it: &Attributes| {
+            (PosixMetadata::from_attributes(it), Ownership::of(it, Owners::Larder))
+        };
+        if posix(&state.upload_attributes()) == posix(attributes) {
             state.metadata.saved = state.metadata.made;
         }
     }

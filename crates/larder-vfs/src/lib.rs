@@ -30,7 +30,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
-//! | around them | `authorization`, `mount_changes`, `adoption`, `pending_requests` |
+//! | around them | `authorization`, `owners`, `mount_changes`, `adoption`, `pending_requests` |
 //! | for read-only mounts; for writable ones | `link_discovery`; `cached_names/` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
@@ -49,6 +49,7 @@ mod lookup;
 mod mount_changes;
 mod open;
 mod open_retry;
+mod owners;
 mod pending_requests;
 mod process;
 mod read;

@@ -10,7 +10,7 @@ use crate::{
     link_discovery::is_a_link,
     refusal::{too_long, unmounted},
     rename_locks::Intent,
-    request::{HIDDEN_USER, Request},
+    request::Request,
     store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs, forgotten},
 };
@@ -174,11 +174,7 @@ impl Vfs {
                 stat.links = 0;
             }
         }
-        // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it
-        // sets the mode, which the kernel allows only for the owner.
-        if self.callers.ignores_modes() && request.user != HIDDEN_USER {
-            stat.uid = request.user;
-        }
+        self.show_ownership(request, inode, &mut stat);
         stat
     }
 }

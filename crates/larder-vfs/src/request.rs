@@ -41,6 +41,8 @@ pub struct Request {
     pub thread: u32,
     /// The calling user.
     pub user: u32,
+    /// The calling user's group.
+    pub group: u32,
     /// The kernel's id of the request.
     pub id: RequestId,
 }
@@ -48,7 +50,7 @@ pub struct Request {
 impl Request {
     /// Returns a stand-in for a program of `user` that is not waiting for a reply.
     pub(crate) fn as_user(user: u32) -> Self {
-        Self { thread: 0, user, id: RequestId::default() }
+        Self { thread: 0, user, group: HIDDEN_USER, id: RequestId::default() }
     }
 
     /// Completes when the program is being killed.

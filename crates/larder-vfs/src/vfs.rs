@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::{Error, Path, Result};
+use larder_core::{Error, Owners, Path, Result};
 use larder_staging::{Draft, Drafts, Staging, mount_journal::MountJournal};
 use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
@@ -29,7 +29,7 @@ use crate::{
     refusal::unmounted,
     rename_locks::{Intent, LockGuard, RenameLocks},
     request::{Callers, Request, with_grant, with_request},
-    store::{MetadataPrefetcher, Namespace, RecentContentTypes, WriteProbe},
+    store::{MetadataPrefetcher, Namespace, NamespaceSettings, RecentContentTypes, WriteProbe},
 };
 
 /// Maximum length of a file name on Linux.
@@ -105,6 +105,10 @@ pub struct VfsParts {
     pub key: Option<Arc<str>>,
     /// Whether read-only mounts also show symlinks, permissions and times.
     pub always_show_posix: bool,
+    /// Which owners and upper mode bits are shown.
+    pub owners: Owners,
+    /// Whether other users than that of Larder can use the mount.
+    pub allows_others: bool,
     /// The mount that holds the trash, if configured.
     pub trash: Option<String>,
 }
@@ -125,6 +129,7 @@ impl Vfs {
     /// # Errors
     /// If the staging directory cannot be created.
     pub fn new(parts: VfsParts) -> Result<Arc<Self>> {
+        let namespace = Arc::new(parts.namespace());
         let VfsParts { filesystem, runtime, kernel, journal, key, mounted, .. } = parts;
         let open = |directory| Staging::open(directory, Arc::clone(&filesystem), runtime.clone());
         let staging = parts.staging.map(open).transpose()?;
@@ -148,11 +153,7 @@ impl Vfs {
             gid: rustix::process::getegid().as_raw(),
             is_writable: parts.is_writable.into(),
         };
-        let namespace = Arc::new(Namespace::new(
-            Arc::clone(&filesystem),
-            drafts.is_some(),
-            parts.always_show_posix,
-        ));
+
         let directories = Arc::new(Directories::new(
             Arc::clone(&namespace),
             runtime.clone(),
@@ -264,10 +265,7 @@ impl Vfs {
     /// Keeps directory renames from changing the paths of `inodes` during a call.
     pub(crate) async fn lock_paths(&self, intent: Intent, inodes: &[u64]) -> Option<LockGuard> {
         self.drafts.as_ref()?;
-        let path = |number: &u64| match &*self.inodes.get(*number)? {
-            Inode::Directory(path) => Some(path.clone()),
-            other => other.file_path(),
-        };
+        let path = |number: &u64| self.inodes.get(*number)?.path();
         Some(self.rename_locks.enter(intent, || inodes.iter().filter_map(path).collect()).await)
     }
 
@@ -306,6 +304,17 @@ impl Vfs {
             }
             (inode, _) => Ok(inode),
         }
+    }
+}
+
+impl VfsParts {
+    fn namespace(&self) -> Namespace {
+        let Self { always_show_posix, owners, allows_others, .. } = *self;
+        let can_write = self.staging.is_some();
+        Namespace::new(
+            Arc::clone(&self.filesystem),
+            NamespaceSettings { can_write, always_show_posix, owners, allows_others },
+        )
     }
 }
 

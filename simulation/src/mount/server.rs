@@ -158,7 +158,7 @@ impl Server {
         call: impl AsyncFn(&Arc<Vfs>, Request) -> Result<T>,
     ) -> Result<T> {
         self.requests.update(|it| it + 2);
-        let mut request = Request { thread, user: 0, id: RequestId(self.requests.get()) };
+        let mut request = Request { thread, user: 0, group: 0, id: RequestId(self.requests.get()) };
         while !self.has_lost_mount.get() {
             let (vfs, runtime) = (self.vfs(), self.process().runtime.handle().clone());
             let mut work = Box::pin(call(&vfs, request));
@@ -270,6 +270,8 @@ impl Server {
             keep_free_percent: 0,
             key: None,
             always_show_posix: false,
+            owners: Default::default(),
+            allows_others: false,
             trash: None,
         })
         .expect("the staging directory is usable");

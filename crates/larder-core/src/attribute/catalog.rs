@@ -168,7 +168,7 @@ impl Attribute {
 
     fn of_user_metadata(name: &str) -> Self {
         match name.to_ascii_lowercase().as_str() {
-            "mode" => Self::Permissions,
+            "mode" | "larderposix" => Self::Permissions,
             "mtime" => Self::ModificationTime,
             _ => Self::UserMetadata,
         }

@@ -188,6 +188,9 @@ impl ChangeListener for Vfs {
     }
 
     fn on_changed(&self, path: &Path) {
+        if let Some(directory) = self.directories.on_changed(path) {
+            self.kernel.expire_attributes(self.inodes.number(&Inode::Directory(directory)));
+        }
         let (mut leases, now) = (self.leases(), self.elapsed());
         let revoked =
             if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };

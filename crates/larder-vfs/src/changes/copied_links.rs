@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use larder_client::{LinkContent, LinkRequest, message::StatRequest};
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Key, Path, PosixMetadata, Random, Result,
+    Attributes, Error, ErrorKind, FileStatus, Key, Owners, Path, PosixMetadata, Random, Result,
 };
 use larder_staging::{DataSource, Draft, StagedFile, StatFields, name_conflict};
 use tokio::task::spawn_blocking;
@@ -163,7 +163,8 @@ fn draft_link(draft: &Draft, to: &Key, id: u64) -> (LinkRequest, StatFields) {
         DataSource::Stored(file) => LinkContent::Stored(file.handle.status().clone()),
         DataSource::Staged(staged) => staged_content(staged, stat.length),
     };
-    let own = draft.copy_source().map(|(_, attributes)| attributes).unwrap_or_default();
+    let mut own = draft.copy_source().map(|(_, attributes)| attributes).unwrap_or_default();
+    draft.ownership(Owners::Larder).apply_to(&mut own);
     let attributes = link_attributes(own, stat);
     (LinkRequest { from: draft.path(), to: to.clone(), content, attributes, id }, stat)
 }

@@ -17,7 +17,7 @@ use larder_staging::SaveTrigger;
 use super::copied_links::refused;
 use crate::{
     authorization::EntryAction,
-    inodes::{Entry, Inode},
+    inodes::{Entry, Inode, InodeKind},
     rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     store::put_small,
@@ -83,6 +83,8 @@ impl Vfs {
         let path = location.file.clone();
         let status = if self.namespace.is_object_store(&path) {
             let mut attributes = PosixMetadata::link(self.now());
+            self.new_ownership(&location.directory, InodeKind::Symlink, 0)
+                .apply_to(&mut attributes);
             attributes.content_type = Some("application/octet-stream".to_owned());
             put_small(
                 self.namespace.filesystem(),

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use larder_client::message::ListRequest;
-use larder_core::{Error, ErrorKind, Path, Result};
+use larder_client::message::{ListRequest, Precondition};
+use larder_core::{Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result};
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
 };
@@ -18,11 +18,11 @@ use crate::{
     cached_names::SystemCall,
     directories::first_two,
     handles::DraftHold,
-    inodes::{Entry, Inode, ROOT, child_path},
+    inodes::{Entry, Inode, InodeKind, ROOT, child_path},
     refusal::{Refusal, read_only, too_long},
     rename_locks::Intent,
     request::{Request, current_caller, current_grant, with_grant},
-    store::{LISTED_TARGET_MAX, ResolvedEntry},
+    store::{LISTED_TARGET_MAX, ResolvedEntry, put_small},
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
 
@@ -181,6 +181,7 @@ impl Vfs {
         let draft =
             Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
         draft.claim.set(claim);
+        draft.set_ownership(self.new_ownership(&location.directory, InodeKind::File, permissions));
         if reserves {
             Box::pin(self.reserve_name(&draft)).await?;
         }
@@ -281,6 +282,38 @@ impl Vfs {
         Ok(self.new_entry(request, &inode))
     }
 
+    /// Creates a named pipe, a socket or a device file, as an empty object with that mode.
+    pub async fn make_special(
+        self: &Arc<Self>,
+        request: Request,
+        name: &EntryName,
+        (kind, mode): (InodeKind, u16),
+        device: u32,
+    ) -> Result<Entry> {
+        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
+        let creation = Box::pin(async {
+            let EntryLocation { directory, file, .. } = self.locate(name)?;
+            if !self.namespace.is_object_store(&file) {
+                return Err(Refusal::NotPermitted.error("only an object store holds special files"));
+            }
+            let (mut attributes, owners) =
+                (Attributes::default(), self.new_ownership(&directory, kind, mode));
+            let device = Some(device).filter(|it| *it > 0);
+            Ownership { mode: Some(kind.with_mode(mode)), device, ..owners }
+                .apply_to(&mut attributes);
+            PosixMetadata { permissions: None, modified: Some(self.now()) }
+                .apply_to(&mut attributes);
+            let filesystem = self.namespace.filesystem();
+            let status =
+                put_small(filesystem, &file, (&[], attributes), Some(Precondition::Absent)).await?;
+            self.directories.on_added(&directory);
+            Ok(Inode::File(file, status))
+        });
+        let create = pin!(self.create_once(name, creation));
+        let inode = self.change_entry(request, (EntryAction::Create, name), create).await?;
+        Ok(self.new_entry(request, &inode))
+    }
+
     /// Authorizes `action` on a directory entry, and runs `change` with that grant.
     pub(super) async fn change_entry<T>(
         &self,
@@ -299,7 +332,8 @@ impl Vfs {
             self.check_unused(&location).await?;
         }
         let is_repeat = self.begin_change();
-        match self.directories.create(&path, permissions).await {
+        let ownership = self.new_ownership(&location.directory, InodeKind::Directory, permissions);
+        match self.directories.create(&path, permissions & 0o777, ownership).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::AlreadyExists => {}
             put => put?,
         }

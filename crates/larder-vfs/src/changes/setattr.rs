@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `setattr`: changes length, permissions and times. Files always belong to Larder's user and
-//! group. Requests to change the owner, the group or a directory's permissions are ignored,
-//! so that `cp -p` and `tar` succeed.
+//! `setattr`: changes length, owners, permissions and times.
 //!
 //! Changing an object's permissions or times requires a copy. Programs typically set them one by
 //! one right after closing a file, and then rename it. So these changes are batched in a draft for
@@ -16,11 +14,13 @@ use std::{
 
 use larder_client::{Caller, write::CopyRequest};
 use larder_core::{
-    Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, Version, link::EntryOperation,
+    Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, Version,
+    link::EntryOperation,
 };
 use larder_staging::{Draft, SaveTrigger, StatFields};
 use rustix::fs::{Access, OFlags};
 
+use crate::owners::{PERMISSIONS, without_set_id};
 use crate::{
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
@@ -37,10 +37,23 @@ const BATCH_WINDOW: Duration = Duration::from_secs(1);
 pub struct AttributeChanges {
     /// The length in bytes.
     pub length: Option<u64>,
-    /// The nine permission bits.
+    /// The twelve mode bits.
     pub permissions: Option<u16>,
+    /// The owner.
+    pub uid: Option<u32>,
+    /// The group.
+    pub gid: Option<u32>,
     /// The modification time.
     pub modified: Option<SystemTime>,
+}
+
+/// [`AttributeChanges`] as they are stored.
+#[derive(Debug, Clone, Copy)]
+struct StoredChanges {
+    length: Option<u64>,
+    permissions: Option<u16>,
+    modified: Option<SystemTime>,
+    ownership: Ownership,
 }
 
 impl Vfs {
@@ -57,6 +70,7 @@ impl Vfs {
         }
         let _paths = self.lock_paths(Intent::Change, &[number]).await;
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
+        let changes = self.changes_to_store(request, number, changes).await?;
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         let applied = self.serve(request, apply).await;
         applied.map_err(|error| match changes.length {
@@ -68,11 +82,38 @@ impl Vfs {
         Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL, ..stat }))
     }
 
+    async fn changes_to_store(
+        &self,
+        request: Request,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<StoredChanges> {
+        let (inode, AttributeChanges { length, permissions, uid, gid, modified }) =
+            (self.inode(number)?, changes);
+        if let Inode::Directory(path) = &*inode {
+            self.prefetcher.refresh_time(path).await;
+        }
+        let before = self.stat_of(request, number, &inode);
+        let loses_set_id = !matches!(*inode, Inode::Directory(_))
+            && (uid.or(gid).is_some() || (length.is_some() && request.user != 0));
+        let mode =
+            if loses_set_id { without_set_id(before.permissions) } else { before.permissions };
+        let (uid, gid) = (uid.unwrap_or(before.uid), gid.unwrap_or(before.gid));
+        let after = Stat { uid, gid, permissions: permissions.unwrap_or(mode), ..before };
+        let ownership = self.ownership_change(&inode, &before, &after);
+        Ok(StoredChanges {
+            length,
+            permissions: permissions.map(|it| it & PERMISSIONS),
+            modified,
+            ownership,
+        })
+    }
+
     async fn apply(
         self: &Arc<Self>,
         request: Request,
         number: u64,
-        changes: AttributeChanges,
+        changes: StoredChanges,
     ) -> Result<()> {
         if changes.length.is_some() {
             let pin = self.finish_retry(request, number);
@@ -88,17 +129,17 @@ impl Vfs {
             Inode::Root => Err(crate::refusal::read_only()),
             Inode::Directory(path) => {
                 self.drafts_of(path)?;
-                match changes.modified {
-                    Some(time) => self.directories.set_time(path, time).await?,
-                    None => self.prefetcher.refresh_time(path).await,
+                if let Some(time) = changes.modified {
+                    self.directories.set_time(path, time).await?;
                 }
-                Ok(())
+                self.directories.set_ownership(path, changes.ownership).await
             }
             Inode::File(path, status) if self.is_removed(number) => {
-                let (mut status, AttributeChanges { permissions, modified, .. }) =
+                let (mut status, StoredChanges { permissions, modified, .. }) =
                     (status.clone(), changes);
                 PosixMetadata { permissions, modified }
                     .apply_to(status.attributes.get_or_insert_default());
+                changes.ownership.apply_to(status.attributes.get_or_insert_default());
                 self.inodes.rebind(number, Inode::File(path.clone(), status));
                 Ok(())
             }
@@ -217,7 +258,7 @@ impl Vfs {
         }
     }
 
-    async fn set_draft(&self, draft: &Arc<Draft>, changes: AttributeChanges) -> Result<()> {
+    async fn set_draft(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
         if draft.is_abandoned() {
             return Err(abandoned());
         }
@@ -226,6 +267,7 @@ impl Vfs {
             self.set_length(draft, length).await?;
         }
         draft.set_metadata(changes.permissions, changes.modified);
+        draft.set_ownership(changes.ownership);
         let waits =
             draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path());
         // No close will follow, so save now.
@@ -242,7 +284,7 @@ impl Vfs {
         number: u64,
         path: &Path,
         status: &FileStatus,
-        changes: AttributeChanges,
+        changes: StoredChanges,
     ) -> Result<()> {
         self.drafts_of(path)?;
         let now = self.defaults.stat(status, UsePosixMetadata::Yes);
@@ -251,10 +293,12 @@ impl Vfs {
             permissions: changes.permissions.unwrap_or(now.permissions),
             modified: changes.modified.unwrap_or(now.modified),
         };
-        if requested == now {
+        if requested == now && changes.ownership.is_empty() {
             return Ok(());
         }
-        if self.begin_change() && self.rebind_if_applied(number, path, requested).await {
+        if self.begin_change()
+            && self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+        {
             return Ok(());
         }
         let status = self.namespace.revalidate(path, status).await?;
@@ -269,13 +313,16 @@ impl Vfs {
             false => (changes.permissions, changes.modified),
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);
+        changes.ownership.apply_to(&mut attributes);
         let (attributes, source) = (Some(attributes), Some(status));
         let request =
             CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };
         match self.namespace.copy(request).await {
             Ok(receipt) => self.inodes.rebind(number, Inode::File(path.clone(), receipt.copy)),
             Err(error) => {
-                if !error.is_transient() || !self.rebind_if_applied(number, path, requested).await {
+                if !error.is_transient()
+                    || !self.rebind_if_applied(number, path, (requested, changes.ownership)).await
+                {
                     return Err(error);
                 }
             }
@@ -285,8 +332,19 @@ impl Vfs {
 
     /// Returns whether a copy whose response was lost has given the file the `requested` metadata.
     /// In some stores it has then changed the version, which the inode follows.
-    async fn rebind_if_applied(&self, number: u64, path: &Path, requested: StatFields) -> bool {
-        let found = self.namespace.revalidated_status(path).await.ok();
+    async fn rebind_if_applied(
+        &self,
+        number: u64,
+        path: &Path,
+        (requested, ownership): (StatFields, Ownership),
+    ) -> bool {
+        let has_ownership = |it: &FileStatus| {
+            let mut attributes = it.attributes.clone().unwrap_or_default();
+            let before = Ownership::of(&attributes, Owners::Larder);
+            ownership.apply_to(&mut attributes);
+            before == Ownership::of(&attributes, Owners::Larder)
+        };
+        let found = self.namespace.revalidated_status(path).await.ok().filter(has_ownership);
         let found = found.filter(|it| self.defaults.stat(it, UsePosixMetadata::Yes) == requested);
         found.map(|it| self.inodes.rebind(number, Inode::File(path.clone(), it))).is_some()
     }

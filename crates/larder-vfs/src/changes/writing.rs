@@ -184,6 +184,9 @@ impl Vfs {
             true => handle.record_writeback(&self.journal),
             false => handle.record_write(&self.journal, request),
         }
+        if request.user != 0 {
+            self.clear_set_id(&handle.draft);
+        }
         Ok(handle)
     }
 

@@ -12,11 +12,12 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
+    Grant,
     message::{ListRequest, ListStart, StatRequest},
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
-    Attributes, ErrorKind, Key, Path, PosixMetadata, Result, RetryPolicy, StoreKind,
+    Attributes, ErrorKind, Key, Ownership, Path, PosixMetadata, Result, RetryPolicy, StoreKind,
     link::EntryOperation,
 };
 use larder_staging::{
@@ -29,13 +30,18 @@ use super::{
     local_times::{LocalTime, Saving},
     times::Directories,
 };
-use crate::{request::current_grant, store::put_small};
+use crate::{
+    request::{current_grant, with_grant},
+    store::put_small,
+};
 
 /// The delay before a change is saved, and between the attempts.
 const SAVE_BACKOFF: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of directories that one rename saves concurrently.
 const CONCURRENCY: usize = 16;
+/// How far the clock of another node may be ahead.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 /// The content type that object store tools use for directory markers.
 const DIRECTORY: &str = "application/x-directory";
 
@@ -54,11 +60,45 @@ impl Directories {
     }
 
     /// Creates a directory by writing its marker.
-    pub(crate) async fn create(&self, directory: &Path, permissions: u16) -> Result<()> {
-        let now = self.now();
-        self.put_marker(directory, (permissions, now), Some(Precondition::Absent)).await?;
+    pub(crate) async fn create(
+        &self,
+        directory: &Path,
+        permissions: u16,
+        ownership: Ownership,
+    ) -> Result<()> {
+        let marker = new_marker(permissions, self.now(), ownership);
+        put_small(&self.filesystem, directory, (&[], marker.clone()), Some(Precondition::Absent))
+            .await?;
         self.forget(directory);
-        self.set_stored(directory, now);
+        self.set_stored(directory, &marker);
+        Ok(())
+    }
+
+    /// Saves new owners or a new mode at once, along with the time.
+    pub(crate) async fn set_ownership(&self, directory: &Path, change: Ownership) -> Result<()> {
+        let Some(marker) = self.marker_of(directory).filter(|_| !change.is_empty()) else {
+            return Ok(());
+        };
+        let _lock = self.lock_marker(directory).await;
+        let (local, time) = (self.local.get(directory), self.time(directory).0);
+        let write = async {
+            match self.update_marker(&marker, local, change).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    let attributes = new_marker(0o755, time, change);
+                    put_small(&self.filesystem, &marker, (&[], attributes.clone()), None)
+                        .await
+                        .map(|_| attributes)
+                }
+                updated => updated,
+            }
+        };
+        // The caller may write to the directory, but no key reaches Larder's own objects.
+        let is_root = directory.key.is_root();
+        let grant = if is_root { Grant::internal() } else { current_grant() };
+        self.set_stored(directory, &with_grant(grant, write).await?);
+        if let Some(local) = local.filter(|_| !is_root) {
+            self.local.finish(directory, (local, true), || self.emptied.remove(directory));
+        }
         Ok(())
     }
 
@@ -205,8 +245,11 @@ impl Directories {
         }
         let has_markers = self.filesystem.kind(&directory.mount) == StoreKind::Objects;
         if has_markers {
-            match self.update_marker(directory, local.time).await {
-                Ok(()) => return Ok(true),
+            match self.update_marker(directory, Some(local), Ownership::default()).await {
+                Ok(marker) => {
+                    self.set_stored(directory, &marker);
+                    return Ok(true);
+                }
                 Err(error) if error.is_transient() => return Err(error),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => tracing::debug!(%directory, %error, "cannot update a marker"),
@@ -222,38 +265,48 @@ impl Directories {
                     .entries
                     .is_empty());
         if is_needed {
-            self.put_marker(directory, (0o755, local.time), None).await?;
+            let marker = new_marker(0o755, local.time, Ownership::default());
+            put_small(&self.filesystem, directory, (&[], marker), None).await?;
         }
         Ok(is_needed)
     }
 
     /// Copies the marker onto itself, which fails if another client has removed the directory.
-    async fn update_marker(&self, directory: &Path, time: SystemTime) -> Result<()> {
+    async fn update_marker(
+        &self,
+        directory: &Path,
+        local: Option<LocalTime>,
+        change: Ownership,
+    ) -> Result<Attributes> {
         let (grant, stat) = (current_grant(), StatRequest::with_user_metadata(directory.clone()));
         let status = self.filesystem.stat(&grant, stat).await?.status;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
-        PosixMetadata { permissions: None, modified: Some(time) }.apply_to(&mut attributes);
-        let copy = CopyRequest::new(directory.clone(), directory.clone());
-        let copy = CopyRequest { attributes: Some(attributes), source: Some(status), ..copy };
-        self.filesystem.copy(&grant, copy).await.map(drop)
-    }
-
-    async fn put_marker(
-        &self,
-        directory: &Path,
-        (permissions, time): (u16, SystemTime),
-        only_if: Option<Precondition>,
-    ) -> Result<()> {
-        let mut attributes =
-            Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
-        PosixMetadata { permissions: Some(permissions), modified: Some(time) }
+        // Another node may have saved a later change. A time far ahead was set by a program.
+        let stored = PosixMetadata::from_attributes(&attributes)
+            .modified
+            .filter(|it| *it < self.now() + CLOCK_SKEW_MAX);
+        let local = local.filter(|it| it.saving == Saving::Always || stored < Some(it.time));
+        PosixMetadata { permissions: None, modified: local.map(|it| it.time) }
             .apply_to(&mut attributes);
-        put_small(&self.filesystem, directory, (&[], attributes), only_if).await.map(drop)
+        change.apply_to(&mut attributes);
+        let copy = CopyRequest::new(directory.clone(), directory.clone());
+        let copy =
+            CopyRequest { attributes: Some(attributes.clone()), source: Some(status), ..copy };
+        self.filesystem.copy(&grant, copy).await.map(|_| attributes)
     }
 
     fn now(&self) -> SystemTime {
         self.filesystem.clock().now().to_system_time()
     }
+}
+
+fn new_marker(permissions: u16, time: SystemTime, ownership: Ownership) -> Attributes {
+    let mut attributes =
+        Attributes { content_type: Some(DIRECTORY.to_owned()), ..Attributes::default() };
+    PosixMetadata { permissions: Some(permissions), modified: Some(time) }
+        .apply_to(&mut attributes);
+    ownership.apply_to(&mut attributes);
+    attributes
 }
 
 /// Builds an uncached request for the first two keys of `directory`: its marker and one more.

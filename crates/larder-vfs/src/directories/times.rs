@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The modification times of directories. They come from the store, so all mounts agree on them.
+//! The times and owners of directories. They come from the store, so all mounts agree on them.
 //!
 //! | the directory | its time |
 //! |---|---|
@@ -21,7 +21,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, Filesystem, Grant, message::StatRequest};
+use larder_client::{Caller, Filesystem, Grant, directory, message::StatRequest};
+use larder_core::{Attributes, Key, Owners, Ownership, path::SNAPSHOTS};
 use larder_core::{
     MountName, Path, PosixMetadata, Result, StoreKind, UnixMillis, link::EntryOperation,
 };
@@ -73,6 +74,9 @@ struct TimeCache {
 struct CachedTime {
     /// The time in the store, if it is known.
     time: Option<SystemTime>,
+    ownership: Ownership,
+    /// Whether the marker was looked for since it last changed.
+    is_checked: bool,
     expires: Duration,
     /// Whether the time came from a listing that had no marker.
     is_unmarked: bool,
@@ -111,14 +115,46 @@ impl Directories {
     /// Returns the last known time of `directory`, and for how long it is valid. If that is zero,
     /// it needs [`Self::refresh`].
     pub(crate) fn time(&self, directory: &Path) -> (SystemTime, Duration) {
-        let local = self.local.get(directory);
+        let (local, cached) = (self.local.get(directory), self.cached(directory));
         if let Some(local) = local.filter(|it| it.saving != Saving::Impossible) {
-            return (local.time, TTL_MIN);
+            return (local.time, if cached.is_checked { TTL_MIN } else { Duration::ZERO });
         }
-        let cached = self.cached(directory);
         let time = cached.time.unwrap_or(FIXED_TIME.to_system_time());
         let ttl = cached.expires.saturating_sub(self.filesystem.clock().elapsed());
         (local.map_or(time, |local| local.time.max(time)), ttl)
+    }
+
+    /// Returns the last known owners and mode of `directory`.
+    pub(crate) fn ownership(&self, directory: &Path) -> Ownership {
+        self.cached(directory).ownership
+    }
+
+    /// Returns the object that holds the owners of `directory`. The root of a mount can have no
+    /// marker, and its substitute is worth a request only if there are other users.
+    pub(super) fn marker_of(&self, directory: &Path) -> Option<Path> {
+        if !directory.key.is_root() {
+            return Some(directory.clone());
+        }
+        let is_kept = self.namespace.settings.allows_others
+            && self.namespace.owners(directory) != Owners::Off;
+        let key = Key::new(&format!("{SNAPSHOTS}root")).ok().filter(|_| is_kept)?;
+        Some(Path::new(directory.mount.clone(), key))
+    }
+
+    /// Makes the next call read the marker again if `path`, which has changed, is one. Returns its
+    /// directory.
+    pub(crate) fn on_changed(&self, path: &Path) -> Option<Path> {
+        let directory = match path.key.as_str() {
+            key if key.ends_with('/') => path.clone(),
+            key if key.strip_prefix(SNAPSHOTS) == Some("root") => {
+                directory::root(path.mount.clone())
+            }
+            _ => return None,
+        };
+        let mut cache = self.lock();
+        let cached = cache.times.get_mut(&directory)?;
+        (cached.expires, cached.is_checked) = (Duration::ZERO, false);
+        Some(directory)
     }
 
     pub(crate) fn time_source(&self, directory: &Path) -> TimeSource {
@@ -158,17 +194,15 @@ impl Directories {
                 None
             }
         };
-        self.put(
-            directory,
-            match found {
-                Some(found) => CachedTime { expires: expiry(ttl), ..found },
-                None => CachedTime {
-                    time: cached.time.or(Some(self.mounted)),
-                    expires: expiry(TTL_MIN),
-                    ..cached
-                },
-            },
-        );
+        let (mut next, ttl) = match found {
+            Some(found) => (found, ttl),
+            None => (CachedTime { time: cached.time.or(Some(self.mounted)), ..cached }, TTL_MIN),
+        };
+        // The removal of its latest file must not take a directory back in time.
+        if cached.is_unmarked && next.is_unmarked {
+            next.time = next.time.max(cached.time);
+        }
+        self.put(directory, CachedTime { expires: expiry(ttl), is_checked: true, ..next });
     }
 
     /// Returns `None` if the store fails.
@@ -184,43 +218,48 @@ impl Directories {
             let entries = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await;
             return found(entries.ok()?.first()?.status.modified.to_system_time());
         }
-        let uses_marker = source == TimeSource::Markers && !directory.key.is_root();
-        if uses_marker
-            && !was_unmarked
-            && let Some(time) = self.marker_time(directory).await.ok()?
-        {
-            return found(time);
+        let (uses_marker, mut marked) = (source == TimeSource::Markers, CachedTime::default());
+        if uses_marker && (!was_unmarked || directory.key.is_root()) {
+            marked = self.read_marker(directory).await.ok()?;
+        }
+        if marked.time.is_some() {
+            return Some(marked);
         }
         let page = self.filesystem.leading_keys(directory).await?;
         let is_unmarked = page.entries.first().is_none_or(|it| it.key != directory.key);
-        if uses_marker
-            && was_unmarked
-            && !is_unmarked
-            && let Some(time) = self.marker_time(directory).await.ok()?
-        {
-            return found(time);
+        if uses_marker && was_unmarked && !is_unmarked {
+            marked = self.read_marker(directory).await.ok()?;
         }
-        let time = page.entries.iter().map(|it| it.status.modified).max();
-        Some(CachedTime {
-            time: time.map(UnixMillis::to_system_time),
-            is_unmarked,
-            ..CachedTime::default()
-        })
+        let listed = page.entries.iter().map(|it| it.status.modified.to_system_time()).max();
+        Some(CachedTime { time: marked.time.or(listed), is_unmarked, ..marked })
     }
 
-    async fn marker_time(&self, directory: &Path) -> Result<Option<SystemTime>> {
-        let request = StatRequest::with_user_metadata(directory.clone());
-        let attributes = match self.filesystem.stat(&Caller::larder(), request).await {
+    async fn read_marker(&self, directory: &Path) -> Result<CachedTime> {
+        let Some(marker) = self.marker_of(directory) else { return Ok(CachedTime::default()) };
+        let attributes = match self
+            .filesystem
+            .stat(&Caller::larder(), StatRequest::with_user_metadata(marker))
+            .await
+        {
             Err(error) if error.is_transient() => return Err(error),
             marker => marker.ok().and_then(|it| it.status.attributes),
         };
-        Ok(attributes.and_then(|it| PosixMetadata::from_attributes(&it).modified))
+        Ok(self.parse_marker(directory, &attributes.unwrap_or_default()))
     }
 
-    /// Caches the time of a marker that was just written.
-    pub(super) fn set_stored(&self, directory: &Path, time: SystemTime) {
-        let expires = self.filesystem.clock().elapsed() + TTL_MIN;
-        self.put(directory, CachedTime { time: Some(time), expires, ..CachedTime::default() });
+    fn parse_marker(&self, directory: &Path, marker: &Attributes) -> CachedTime {
+        let time =
+            PosixMetadata::from_attributes(marker).modified.filter(|_| !directory.key.is_root());
+        let ownership = Ownership::of(marker, self.namespace.owners(directory));
+        CachedTime { time, ownership, is_checked: true, ..CachedTime::default() }
+    }
+
+    /// Caches a marker that was just written.
+    pub(super) fn set_stored(&self, directory: &Path, marker: &Attributes) {
+        let (expires, marked) =
+            (self.filesystem.clock().elapsed() + TTL_MIN, self.parse_marker(directory, marker));
+        let time = marked.time.or(self.cached(directory).time);
+        self.put(directory, CachedTime { time, expires, ..marked });
     }
 
     fn cached(&self, directory: &Path) -> CachedTime {

@@ -9,7 +9,7 @@ use std::{
 use larder_core::{FileStatus, PosixMetadata};
 use larder_staging::StatFields;
 
-use super::inode::Inode;
+use super::inode::{Inode, InodeKind};
 
 /// Maximum time for which the kernel caches a name, except for immutable files.
 pub(crate) const ENTRY_TTL_MAX: Duration = Duration::from_secs(60);
@@ -25,17 +25,6 @@ pub(crate) const WRITABLE_DIRECTORY_TTL: Duration = Duration::from_secs(1);
 /// How long the kernel caches the name of a mount.
 pub(crate) const MOUNT_TTL: Duration = Duration::from_secs(1);
 
-/// The type of an inode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InodeKind {
-    /// A regular file.
-    File,
-    /// A directory.
-    Directory,
-    /// A symbolic link.
-    Symlink,
-}
-
 /// The attributes of an inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stat {
@@ -45,7 +34,7 @@ pub struct Stat {
     pub kind: InodeKind,
     /// The length in bytes.
     pub length: u64,
-    /// The nine permission bits.
+    /// The twelve mode bits.
     pub permissions: u16,
     /// The link count.
     pub links: u32,
@@ -53,6 +42,8 @@ pub struct Stat {
     pub uid: u32,
     /// The group.
     pub gid: u32,
+    /// The number of a device file.
+    pub device: u32,
     /// The modification time.
     pub modified: SystemTime,
     /// The change time.
@@ -104,12 +95,27 @@ impl AttributeDefaults {
                 1,
                 StatFields { permissions: 0o777, ..self.stat(status, posix) },
             ),
+            Inode::File(_, status) if posix == UsePosixMetadata::Yes => {
+                (InodeKind::of(status), 1, self.stat(status, posix))
+            }
             Inode::File(_, status) => (InodeKind::File, 1, self.stat(status, posix)),
             Inode::Draft(draft) => (InodeKind::File, 1, draft.stat()),
         };
         let (StatFields { length, permissions, modified }, uid, gid) = (stat, self.uid, self.gid);
         let (changed, ttl) = (modified, attribute_ttl(inode));
-        Stat { inode: number, kind, length, permissions, links, uid, gid, modified, changed, ttl }
+        Stat {
+            inode: number,
+            kind,
+            length,
+            permissions,
+            links,
+            uid,
+            gid,
+            device: 0,
+            modified,
+            changed,
+            ttl,
+        }
     }
 
     /// Returns the length, permissions and modification time of a stored file version. If no

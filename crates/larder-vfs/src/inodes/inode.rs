@@ -4,7 +4,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use larder_client::directory;
-use larder_core::{Attributes, Error, FileId, FileStatus, Key, Path, Result, UnixMillis};
+use larder_core::{
+    Attributes, Error, FileId, FileStatus, Key, Owners, Ownership, Path, Result, UnixMillis,
+};
 use larder_staging::{Draft, mount_journal::JournalField};
 
 use crate::refusal::too_long;
@@ -14,6 +16,49 @@ pub const ROOT: u64 = 1;
 
 /// The restored drafts, by their id.
 pub(crate) type RestoredDrafts = HashMap<u64, Arc<Draft>>;
+
+/// The type of an inode, with its bits in a mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InodeKind {
+    /// A regular file.
+    File = 0o100_000,
+    /// A directory.
+    Directory = 0o040_000,
+    /// A symbolic link.
+    Symlink = 0o120_000,
+    /// A named pipe.
+    Pipe = 0o010_000,
+    /// A socket.
+    Socket = 0o140_000,
+    /// A character device.
+    CharacterDevice = 0o020_000,
+    /// A block device.
+    BlockDevice = 0o060_000,
+}
+
+impl InodeKind {
+    /// Returns the kind of special file that `mode` names, or else that of a regular file.
+    #[must_use]
+    pub fn of_node(mode: u32) -> Self {
+        let special = [Self::Pipe, Self::Socket, Self::CharacterDevice, Self::BlockDevice];
+        special.into_iter().find(|it| *it as u32 == mode & libc::S_IFMT).unwrap_or(Self::File)
+    }
+
+    /// Returns what an object represents, as far as its attributes are known.
+    pub(crate) fn of(status: &FileStatus) -> Self {
+        match &status.attributes {
+            _ if status.is_link() => Self::Symlink,
+            Some(it) if status.length == 0 => {
+                Self::of_node(Ownership::of(it, Owners::Larder).mode.unwrap_or(0))
+            }
+            _ => Self::File,
+        }
+    }
+
+    pub(crate) fn with_mode(self, mode: u16) -> u32 {
+        self as u32 | u32::from(mode)
+    }
+}
 
 /// The object that an inode number refers to.
 #[derive(Debug, Clone)]
@@ -36,11 +81,18 @@ impl Inode {
             (Self::Root, Self::Root) => true,
             (Self::Directory(one), Self::Directory(two)) => one == two,
             (Self::File(one, status), Self::File(two, other)) => {
-                one == two && status.version == other.version && status.is_link() == other.is_link()
+                one == two
+                    && status.version == other.version
+                    && InodeKind::of(status) == InodeKind::of(other)
             }
             (Self::Draft(one), Self::Draft(two)) => Arc::ptr_eq(one, two),
             (Self::Root | Self::Directory(_) | Self::File(..) | Self::Draft(_), _) => false,
         }
+    }
+
+    /// Returns the path, or `None` for the root.
+    pub(crate) fn path(&self) -> Option<Path> {
+        if let Self::Directory(path) = self { Some(path.clone()) } else { self.file_path() }
     }
 
     /// Returns the path of a file, or `None` for a directory.
@@ -70,9 +122,12 @@ impl Inode {
                 u64::try_from(low).expect("masked to 64 bits")
             }
             // The kernel does not allow an inode to change its type, and listings do not identify
-            // symlinks, so a symlink gets a different number.
-            Self::File(path, status) if status.is_link() => !directory::inode_number(path, status),
-            Self::File(path, status) => directory::inode_number(path, status),
+            // types, so each type gets a different number.
+            Self::File(path, status) => match InodeKind::of(status) {
+                InodeKind::File => directory::inode_number(path, status),
+                InodeKind::Symlink => !directory::inode_number(path, status),
+                special => directory::inode_number(path, status) ^ special as u64,
+            },
             Self::Draft(draft) => draft.number,
         };
         number.max(ROOT + 1)

@@ -10,7 +10,7 @@ pub(crate) use attribute::{
     AttributeDefaults, DRAFT_TTL, ENTRY_TTL_MAX, IMMUTABLE_TTL, MOUNT_TTL, UsePosixMetadata,
     WRITABLE_DIRECTORY_TTL, entry_ttl,
 };
-pub use attribute::{Entry, InodeKind, Stat};
-pub use inode::ROOT;
+pub use attribute::{Entry, Stat};
 pub(crate) use inode::{Inode, RestoredDrafts, abandoned, child_path, parent_directory};
+pub use inode::{InodeKind, ROOT};
 pub(crate) use table::{InodeReference, InodeTable, Link};

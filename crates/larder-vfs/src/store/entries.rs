@@ -17,7 +17,7 @@ use larder_core::{
 
 use super::namespace::{Namespace, ResolvedEntry};
 use crate::{
-    inodes::{Inode, child_path},
+    inodes::{Inode, InodeKind, child_path},
     request::current_grant,
 };
 
@@ -114,7 +114,7 @@ impl Namespace {
         Ok(named.collect())
     }
 
-    /// Returns `page` with the objects that represent symlinks marked as such.
+    /// Returns `page` with the objects that represent symlinks or special files marked as such.
     pub(crate) async fn detect_symlinks(
         &self,
         directory: &Path,
@@ -127,11 +127,12 @@ impl Namespace {
         let detection =
             stream::iter(&mut page.entries).for_each_concurrent(CONCURRENCY, |entry| async move {
                 if let Node::File(status) = &mut entry.node
-                    && (1..=LISTED_TARGET_MAX).contains(&status.length)
+                    && status.length <= LISTED_TARGET_MAX
+                    && (status.length > 0 || self.shows_posix(directory))
                     && let Ok(path) = child_path(directory, &entry.name)
                     && let Ok(reply) =
                         filesystem.stat(larder, StatRequest::with_user_metadata(path)).await
-                    && reply.status.is_link()
+                    && InodeKind::of(&reply.status) != InodeKind::File
                 {
                     *status = reply.status;
                 }

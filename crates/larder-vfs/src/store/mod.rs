@@ -19,7 +19,7 @@ mod write_probe;
 
 pub(crate) use content_types::RecentContentTypes;
 pub(crate) use entries::LISTED_TARGET_MAX;
-pub(crate) use namespace::{Namespace, ResolvedEntry};
+pub(crate) use namespace::{Namespace, NamespaceSettings, ResolvedEntry};
 pub(crate) use prefetch::MetadataPrefetcher;
 pub(crate) use small_objects::put_small;
 pub(crate) use write_probe::WriteProbe;

@@ -17,7 +17,9 @@ use std::{
 };
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
-use larder_core::{Error, ErrorKind, FileStatus, Freshness, MountName, Path, Result, StoreKind};
+use larder_core::{
+    Error, ErrorKind, FileStatus, Freshness, MountName, Owners, Path, Result, StoreKind,
+};
 
 use crate::{
     inodes::{ENTRY_TTL_MAX, Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
@@ -39,23 +41,26 @@ pub(crate) struct ResolvedEntry {
 #[derive(Debug)]
 pub(crate) struct Namespace {
     pub(super) filesystem: Arc<Filesystem>,
-    /// Whether there is a staging directory, without which no mount is writable.
-    can_write: bool,
-    /// Whether read-only mounts also show symlinks, permissions and times.
-    always_show_posix: bool,
+    pub(crate) settings: NamespaceSettings,
     /// The other mounts on which a symlink has been found.
     pub(super) with_links: RwLock<HashSet<MountName>>,
     disputed: Mutex<HashSet<Path>>,
 }
 
+/// See [`crate::VfsParts`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NamespaceSettings {
+    /// Whether there is a staging directory, without which no mount is writable.
+    pub(crate) can_write: bool,
+    pub(crate) always_show_posix: bool,
+    pub(crate) owners: Owners,
+    pub(crate) allows_others: bool,
+}
+
 impl Namespace {
-    pub(crate) fn new(
-        filesystem: Arc<Filesystem>,
-        can_write: bool,
-        always_show_posix: bool,
-    ) -> Self {
+    pub(crate) fn new(filesystem: Arc<Filesystem>, settings: NamespaceSettings) -> Self {
         let (with_links, disputed) = Default::default();
-        Self { filesystem, can_write, always_show_posix, with_links, disputed }
+        Self { filesystem, settings, with_links, disputed }
     }
 
     pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {
@@ -64,12 +69,21 @@ impl Namespace {
 
     /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.
     pub(crate) fn is_writable(&self, path: &Path) -> bool {
-        self.can_write && self.filesystem.is_writable(&path.mount)
+        self.settings.can_write && self.filesystem.is_writable(&path.mount)
     }
 
     /// Returns whether the mount of `path` shows symlinks, permissions and times.
     pub(crate) fn shows_posix(&self, path: &Path) -> bool {
-        self.always_show_posix || self.is_writable(path)
+        self.settings.always_show_posix || self.is_writable(path)
+    }
+
+    /// Returns which owners the mount of `path` shows.
+    pub(crate) fn owners(&self, path: &Path) -> Owners {
+        if self.shows_posix(path) && self.is_object_store(path) {
+            self.settings.owners
+        } else {
+            Owners::Off
+        }
     }
 
     /// Returns whether `path` is in an object store or snapshot, which has no native directory

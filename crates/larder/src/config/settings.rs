@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use larder_core::{ByteSize, Priority};
+use larder_core::{ByteSize, Owners, Priority};
 use larder_fuse::Passthrough;
 use larder_mounts::Mount;
 use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
@@ -152,6 +152,9 @@ settings! {
         /// Show symbolic links, permissions and timestamps on read-only mounts, as writable mounts
         /// do. Costs one request per file looked up.
         metadata: bool = false,
+        /// Which stored owners, groups and directory modes apply: those set through `larder`, `all`
+        /// including those of s3fs and rclone, or none (`off`), which ignores `chown`.
+        owners: Owners = "larder",
         /// Mount that stores the mount point's `.Trash-UID` directory, where Jupyter and file
         /// managers move deleted files. Defaults to the writable mount, if there is exactly one.
         trash: Option<String>,
@@ -162,6 +165,10 @@ settings! {
         /// or no access if that is unset.
         users: Option<BTreeMap<String, String>>,
     }
+}
+
+impl SettingType<Fuse> for Owners {
+    const WORD: &'static str = "`larder`, `all` or `off`";
 }
 
 impl SettingType<Fuse> for Passthrough {

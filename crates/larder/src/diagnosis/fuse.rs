@@ -7,6 +7,7 @@ use std::{
 };
 
 use larder_control::{Check, Verdict};
+use larder_core::Owners;
 use larder_fuse::{
     MountLoss, MountWatch, Passthrough, is_placeholder, passthrough_unavailable_reason,
     resend_unavailable_reason,
@@ -35,7 +36,13 @@ pub(crate) fn availability(config: &Config) -> Check {
         (Passthrough::Auto, None) => "passthrough is available".to_owned(),
         (Passthrough::Auto, Some(why)) => format!("no passthrough ({why})"),
     };
-    let finding = format!("/dev/fuse is available; {passthrough}");
+    let owners = match config.fuse.owners {
+        _ if !config.fuse.allow_other => "",
+        Owners::Larder => "; the owners that s3fs or rclone wrote need fuse.owners = \"all\"",
+        Owners::All => "",
+        Owners::Off => "; chown is ignored, because fuse.owners is \"off\"",
+    };
+    let finding = format!("/dev/fuse is available; {passthrough}{owners}");
     if let Some(why) = resend_unavailable_reason() {
         let message = format!(
             "{finding}; a crash breaks programs on the mount, but a restart does not ({why})"

@@ -354,7 +354,8 @@ async fn mount_fuse(
     let ServerComponents { filesystem, mounts, .. } = components.clone();
     let handle = runtime::Handle::current();
     let (allow_other, passthrough) = (config.fuse.allow_other, config.fuse.passthrough);
-    let (metadata, trash) = (config.fuse.metadata, config.fuse.trash.clone());
+    let (metadata, owners, trash) =
+        (config.fuse.metadata, config.fuse.owners, config.fuse.trash.clone());
     let keep_free_percent = config.general.keep_free_percent.unwrap_or(0);
     // A writable mount can be added at any time.
     let staging = Some(state.path(STAGING));
@@ -369,6 +370,7 @@ async fn mount_fuse(
             allow_other,
             passthrough,
             metadata,
+            owners,
             trash,
             staging,
             keep_free_percent,

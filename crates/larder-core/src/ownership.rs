@@ -1,0 +1,103 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Owners, file types and the upper mode bits as object user metadata, in the format of rclone and
+//! s3fs: `uid` and `gid` in decimal, `mode` in octal, and `rdev` in hexadecimal.
+//!
+//! Other tools record the owners of whatever machine they ran on, and enforcing those would lock
+//! users out. So `larderposix` lists the fields that were set through a mount of Larder.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Attributes, posix};
+
+const OWN_FIELDS: &str = "larderposix";
+
+/// Which of the stored owners and upper mode bits a mount shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Owners {
+    /// Those that were set through Larder.
+    #[default]
+    Larder,
+    /// Also those that other tools have written.
+    All,
+    /// None, and changes to them are ignored.
+    Off,
+}
+
+/// What an object records beyond [`crate::PosixMetadata`]. A missing field has the mount's default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Ownership {
+    /// The owner.
+    pub uid: Option<u32>,
+    /// The group.
+    pub gid: Option<u32>,
+    /// The file type and all twelve mode bits.
+    pub mode: Option<u32>,
+    /// The number of a device file.
+    pub device: Option<u32>,
+}
+
+impl Ownership {
+    /// Extracts the fields that `owners` selects, ignoring malformed values.
+    #[must_use]
+    pub fn of(attributes: &Attributes, owners: Owners) -> Self {
+        let own = attributes.user_value(OWN_FIELDS).filter(|_| owners != Owners::Off);
+        let value = |name| {
+            let is_shown = owners == Owners::All || own?.split(',').any(|it| it == name);
+            is_shown.then(|| attributes.user_value(name))?
+        };
+        // The kernel refuses every change to a file whose id is -1.
+        let id = |name| value(name)?.parse().ok().filter(|it| *it != u32::MAX);
+        let device = value("rdev").and_then(|it| u32::from_str_radix(it, 16).ok());
+        Self { uid: id("uid"), gid: id("gid"), mode: value("mode").and_then(posix::mode), device }
+    }
+
+    /// Returns whether no field is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Writes the fields that are set to `attributes`, replacing existing values.
+    pub fn apply_to(&self, attributes: &mut Attributes) {
+        let (before, mut own) = (Self::of(attributes, Owners::Larder), Vec::new());
+        for (name, value) in [
+            ("mode", self.mode.or(before.mode).map(|it| format!("{it:07o}"))),
+            ("uid", self.uid.or(before.uid).map(|it| it.to_string())),
+            ("gid", self.gid.or(before.gid).map(|it| it.to_string())),
+            ("rdev", self.device.or(before.device).map(|it| format!("{it:x}"))),
+        ] {
+            let Some(value) = value else { continue };
+            attributes.set_user_value(name, value);
+            own.push(name);
+        }
+        if !own.is_empty() {
+            attributes.set_user_value(OWN_FIELDS, own.join(","));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::PosixMetadata;
+
+    #[test]
+    fn a_change_of_one_field_does_not_enable_those_of_another_tool() {
+        let mut attributes = Attributes::default();
+        attributes.set_user_value("Uid", "501".into());
+        let group = Ownership { gid: Some(7), ..Ownership::default() };
+        group.apply_to(&mut attributes);
+        assert_eq!(Ownership::of(&attributes, Owners::Larder), group);
+        assert_eq!(Ownership::of(&attributes, Owners::All), Ownership { uid: Some(501), ..group });
+        assert!(Ownership::of(&attributes, Owners::Off).is_empty());
+    }
+
+    #[test]
+    fn new_permissions_keep_the_type_and_the_upper_bits() {
+        let mut attributes = Attributes::default();
+        Ownership { mode: Some(0o12_644), ..Ownership::default() }.apply_to(&mut attributes);
+        PosixMetadata { permissions: Some(0o600), modified: None }.apply_to(&mut attributes);
+        assert_eq!(attributes.user_value("mode"), Some("0012600"));
+    }
+}
