@@ -189,6 +189,11 @@ impl Drafts {
         // If in doubt, an upload is an edit: it then fails rather than replace another's version.
         state.is_overwrite =
             state.stored.is_none() || state.is_truncated() != it.additions.is_exception;
+        if !it.bytes.are_saved() {
+            state.edits.record(it.bytes.made, 0..u64::MAX, u64::MAX);
+            state.edits.emptied =
+                if state.is_overwrite && state.is_truncated() { it.bytes.made } else { 0 };
+        }
         (state.recorded, state.progress.since) = (it.recorded, it.since);
         state.is_stored_uncertain = it.is_stored_uncertain || it.attempt.is_some();
         (state.inherited_attempt, state.slot) = (it.attempt, Some(record.slot));

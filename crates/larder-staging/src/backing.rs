@@ -84,6 +84,8 @@ impl Draft {
             let mut state = draft.lock();
             let all = 0..state.stat.length;
             state.streaming.invalidate(&all);
+            let number = state.bytes.made;
+            state.edits.record(number, all.clone(), all.end);
             if state.bytes.are_saved() {
                 draft.prepare_write(&mut state, all)?;
                 state.bytes.made += 1;
@@ -106,6 +108,11 @@ impl StagedFile {
     pub(crate) fn changed_digest(&self) -> Result<Option<Digest>> {
         let Some(recorded) = self.recorded_digest() else { return Ok(None) };
         Ok(Some(self.digest()?).filter(|it| *it != recorded))
+    }
+
+    /// Records the digest of a backing file that Larder itself has changed. Blocks.
+    pub(crate) fn update_digest(&self) -> Result<()> {
+        self.changed_digest()?.map_or(Ok(()), |it| self.record_digest(it))
     }
 
     fn digest(&self) -> Result<Digest> {

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Copies stored versions to the staging disk, for a draft's first write and for readers.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
+use larder_client::FileHandle;
 use larder_core::{
     Error, Result,
     request::{Wait, waiting},
@@ -66,7 +67,7 @@ impl Draft {
         let copied = spawn_blocking(move || {
             let filesystem = &draft.staging.filesystem;
             let staged = Arc::new(draft.staging.create()?);
-            let copied = copy(&draft.staging, &file, &staged, kept, &cancellation);
+            let copied = copy(&draft.staging, &file.handle, &staged, 0..kept, &cancellation);
             let now = filesystem.clock().now().to_system_time();
             let moved = copied
                 .and_then(|()| cancellation.run(|| draft.switch_to_staged(&staged, length, now)));
@@ -86,25 +87,30 @@ impl Staging {
         staged.is_temporary = true;
         staged.put_label(file.handle.path())?;
         let staged = Arc::new(staged);
-        copy(self, file, &staged, file.handle.status().length, &Cancellation::default())?;
+        copy(
+            self,
+            &file.handle,
+            &staged,
+            0..file.handle.status().length,
+            &Cancellation::default(),
+        )?;
         self.copies.add(file.handle.path(), &staged);
         Ok(staged)
     }
 }
 
-/// Copies the first `length` bytes of `file` to `staged`, unless cancelled.
-fn copy(
+/// Copies a range of `file` to `staged`, unless cancelled.
+pub(crate) fn copy(
     staging: &Staging,
-    file: &StoredFile,
+    file: &FileHandle,
     staged: &StagedFile,
-    length: u64,
+    Range { start: mut position, end }: Range<u64>,
     cancellation: &Cancellation,
 ) -> Result<()> {
-    let mut buffer = vec![0; CHUNK.min(usize::try_from(length).unwrap_or(CHUNK))];
-    let mut position = 0;
-    while position < length {
-        let size = usize::try_from(length - position).unwrap_or(CHUNK).min(CHUNK);
-        let count = staging.filesystem.read_at(&file.handle, position, &mut buffer[..size])?;
+    let mut buffer = vec![0; CHUNK.min(usize::try_from(end).unwrap_or(CHUNK))];
+    while position < end {
+        let size = usize::try_from(end - position).unwrap_or(CHUNK).min(CHUNK);
+        let count = staging.filesystem.read_at(file, position, &mut buffer[..size])?;
         if count == 0 {
             return Err(Error::internal("a stored version is shorter than its reported length"));
         }

@@ -17,12 +17,13 @@ use std::{
 };
 
 use larder_client::{FileHandle, Grant, LinkRequest};
-use larder_core::{Attributes, Error, FileStatus, Path, PosixMetadata, Result, Version};
+use larder_core::{Attributes, Error, FileStatus, Path, Result, Version};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::{
     adoption::StateGuard,
     claim::Claim,
+    lineage::EditLog,
     mount_journal::Slot,
     phase::{Event, Phase},
     progress::UploadProgress,
@@ -142,6 +143,7 @@ pub(crate) struct DraftState {
     pub(crate) streaming: Streaming,
     pub(crate) progress: UploadProgress,
     pub(crate) rewrite: RewriteMarks,
+    pub(crate) edits: EditLog,
     /// Why a change was refused; see [`crate::incomplete`].
     pub(crate) refusal: Option<WriteRefusal>,
     /// Whether an upload may replace only the version it is based on; see [`crate::late`].
@@ -196,9 +198,7 @@ impl Draft {
         stat: StatFields,
     ) -> Self {
         let path = file.handle.path().clone();
-        let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
-        // Otherwise the next save of a link's source would undo this draft's changes.
-        LinkRequest::remove_id(&mut attributes);
+        let attributes = attributes_to_keep(&status);
         let source = DataSource::Stored(Arc::new(file));
         let mut draft = Self::new(staging, path, source, stat, attributes);
         draft.number = number;
@@ -217,6 +217,7 @@ impl Draft {
     ) -> Self {
         let location = staging.location_of(&path);
         let state = DraftState {
+            edits: staging.edit_log(&path),
             path,
             phase: Phase::Linked,
             source,
@@ -464,15 +465,6 @@ impl DraftState {
         !self.phase.is_linked() || (self.bytes.are_saved() && self.metadata.are_saved())
     }
 
-    /// Returns the attributes to store, including permissions and modification time.
-    pub(crate) fn upload_attributes(&self) -> Attributes {
-        let mut attributes = self.attributes.clone();
-        let StatFields { permissions, modified, .. } = self.stat;
-        let posix = PosixMetadata { permissions: Some(permissions), modified: Some(modified) };
-        posix.apply_to(&mut attributes);
-        attributes
-    }
-
     /// Takes the draft's name, and discards its staged data once no program has it open.
     pub(crate) fn unlink(&mut self) {
         self.phase.apply(Event::Unlink);
@@ -490,4 +482,12 @@ impl DraftState {
             DataSource::Stored(_) => {}
         }
     }
+}
+
+/// Returns the attributes that an edit of the version `status` keeps.
+pub(crate) fn attributes_to_keep(status: &FileStatus) -> Attributes {
+    let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
+    // Otherwise the next save of a link's source would undo the edit.
+    LinkRequest::remove_id(&mut attributes);
+    attributes
 }

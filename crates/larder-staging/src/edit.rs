@@ -64,6 +64,9 @@ impl Draft {
         staged.set_length(length)?;
         state.bytes.made += 1;
         state.record_truncation(length);
+        if length == 0 {
+            state.edits.emptied = state.bytes.made;
+        }
         (state.stat.length, state.stat.modified) = (length, now);
         state.start_over_if_empty();
         Ok(Some(()))
@@ -178,6 +181,7 @@ impl Draft {
             state.recorded = Some(Completeness::Part);
         }
         state.streaming.invalidate(&range);
+        state.edits.record(state.bytes.made + 1, range, state.stat.length);
         Ok(Some(staged))
     }
 

@@ -78,6 +78,7 @@ impl Draft {
             None => self.claim.set(ClaimState::OpenOrCreate),
             Some(found) if stored.is_some_and(|it| has_same_content(kind, &it, found)) => {}
             Some(found) if self.was_sent(&path, found).await? => {}
+            Some(found) if !is_late && self.merge(found).await? => {}
             Some(_) => return Err(self.give_way("the store now has a different version")),
         }
         let mut state = self.lock();

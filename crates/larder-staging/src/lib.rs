@@ -24,6 +24,7 @@
 //! `own_upload` recognizes an upload whose response never arrived. `streaming` sends the parts of
 //! a large draft while it is written, and `body` reads a staged file for an upload.
 //! `backing` lets a draft use the file that the kernel is reading directly.
+//! An upload records its `lineage`, so that another node can `rebase` its draft on it.
 //!
 //! A mount can outlive its process. [`mount_journal`] holds the state that the next process needs,
 //! and `adoption` records and restores drafts in it.
@@ -52,11 +53,14 @@ mod journal;
 mod kept;
 mod key_directories;
 mod late;
+mod lineage;
 pub mod mount_journal;
 mod own_upload;
 mod phase;
 mod progress;
 mod purge;
+mod rebase;
+
 mod recover;
 mod refusal;
 mod rewrite;
@@ -82,6 +86,7 @@ pub use kept::{KeptFile, KeptOrigin, list_kept};
 pub use key_directories::{
     key_directory_name, key_staging, keys_with_leftovers, staging_directories,
 };
+pub use lineage::{Lineage, Succession};
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;
 pub use staging::{StagedFile, Staging};

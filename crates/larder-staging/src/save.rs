@@ -202,6 +202,9 @@ impl Draft {
         state.is_overwrite &= state.writers <= 1 && !state.is_late;
         (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
         state.is_stored_uncertain = false;
+        if state.bytes.are_saved() {
+            state.edits.unsaved.clear();
+        }
         let is_saved = state.is_saved();
         match &state.source {
             DataSource::Staged(staged) if state.recorded.is_some() && is_saved => {

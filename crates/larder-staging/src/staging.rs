@@ -28,7 +28,7 @@ use std::{
 
 use larder_atomic_file::{AtomicFile, Durability, TEMPORARY_EXTENSION};
 use larder_client::{
-    Filesystem,
+    Filesystem, directory,
     waiting::{WaitingFile, WaitingState},
 };
 use larder_core::{Attributes, Error, Path, Random, Result, Version};
@@ -36,7 +36,7 @@ use rustix::fs::{StatVfs, statvfs};
 use serde::{Deserialize, Serialize};
 use tokio::runtime;
 
-use crate::mount_journal::MountJournal;
+use crate::{lineage::EditLog, mount_journal::MountJournal};
 
 /// The file that holds the kernel's boot id.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -68,6 +68,8 @@ pub struct Staging {
     /// The key whose rights apply to all uploads, instead of those of the writing user.
     pub(crate) key: Option<Arc<str>>,
     pub(crate) keep_free_percent: u32,
+    /// Whether uploads record their lineage, for the other nodes of a cluster.
+    pub(crate) is_shared: bool,
 }
 
 /// The on-disk description of a staged file.
@@ -141,6 +143,7 @@ impl Staging {
             lost: OnceLock::new(),
             key: None,
             keep_free_percent: 0,
+            is_shared: false,
         })
     }
 
@@ -160,6 +163,19 @@ impl Staging {
     #[must_use]
     pub fn keeping_free(self, percent: u32) -> Self {
         Self { keep_free_percent: percent, ..self }
+    }
+
+    /// Records the lineage of uploads if `is_shared`.
+    #[must_use]
+    pub fn shared(self, is_shared: bool) -> Self {
+        Self { is_shared, ..self }
+    }
+
+    /// Returns the empty log of a new draft of `path`.
+    pub(crate) fn edit_log(&self, path: &Path) -> EditLog {
+        let mount = self.filesystem.mount(&path.mount).ok().filter(|_| self.is_shared);
+        let mount = mount.map(|it| it.store_uri(&directory::root(path.mount.clone()).key));
+        EditLog { mount, seed: self.number(), ..EditLog::default() }
     }
 
     pub(crate) fn now(&self) -> SystemTime {

@@ -11,13 +11,15 @@ use larder_client::{
     write::{CopyRequest, Precondition, WriteRequest},
 };
 use larder_core::{
-    Error, ErrorKind, FileStatus, Path, Result, RetryPolicy, TransferProgress,
+    Attributes, Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
+    TransferProgress,
     request::{Wait, waiting},
 };
 
 use crate::{
     draft::{ChangeCounter, DataSource, Draft, DraftState, SaveTrigger},
     late::may_be_conflict,
+    lineage::Lineage,
     streaming::{Completion, PartSender},
 };
 
@@ -297,6 +299,26 @@ impl Draft {
 }
 
 impl DraftState {
+    /// Returns the attributes to store, including permissions and modification time.
+    pub(crate) fn upload_attributes(&self) -> Attributes {
+        self.attributes_at(self.stat.modified)
+    }
+
+    /// Returns the attributes to store, with the modification time `time`.
+    pub(crate) fn attributes_at(&self, time: SystemTime) -> Attributes {
+        let mut attributes = self.attributes.clone();
+        PosixMetadata { permissions: Some(self.stat.permissions), modified: Some(time) }
+            .apply_to(&mut attributes);
+        if let Some((base, uri)) = self.stored.as_ref().zip(self.edits.uri(&self.path)) {
+            let lineage = match self.bytes.are_saved() {
+                true => Lineage::of(&uri, base),
+                false => self.edits.next(&uri, (&self.path, base), self.bytes.saved),
+            };
+            lineage.apply_to(&uri, &mut attributes);
+        }
+        attributes
+    }
+
     /// Returns whether there is something to upload. A background save skips a file that has a
     /// writer again, because a write may be in progress.
     fn is_due(&self, purpose: Purpose<'_>) -> bool {

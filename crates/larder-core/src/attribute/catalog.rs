@@ -169,7 +169,7 @@ impl Attribute {
     fn of_user_metadata(name: &str) -> Self {
         match name.to_ascii_lowercase().as_str() {
             "mode" | "larderposix" => Self::Permissions,
-            "mtime" => Self::ModificationTime,
+            "mtime" | "larderedit" => Self::ModificationTime,
             _ => Self::UserMetadata,
         }
     }

@@ -11,8 +11,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_core::{Attributes, PosixMetadata};
-
 use super::{
     layout::{Layout, PART_SIZE},
     parts::PartTable,
@@ -87,7 +85,7 @@ impl Draft {
             && !is_too_old(time, state.stat.modified, (length / PART_SIZE) as u32)
             && length <= Layout::Growing.capacity()
             && sender.spec.path == to.path
-            && sender.spec.attributes == attributes_at(state, time)
+            && sender.spec.attributes == state.attributes_at(time)
         {
             state.stat.modified = time;
             return Some(sender);
@@ -106,7 +104,7 @@ impl Draft {
             staged: Arc::clone(staged),
             writer: self.staging.grant_of(state.user),
             path: state.path.clone(),
-            attributes: attributes_at(state, time),
+            attributes: state.attributes_at(time),
         })
     }
 }
@@ -121,11 +119,4 @@ impl DraftState {
 /// Returns whether `time` is too far before `modified` to stand for it, in a file of `parts` parts.
 fn is_too_old(time: SystemTime, modified: SystemTime, parts: u32) -> bool {
     modified.duration_since(time).is_ok_and(|it| it > TIME_ERROR_MAX + TIME_ERROR_PER_PART * parts)
-}
-
-/// Returns the attributes to store, with the modification time `time`.
-fn attributes_at(state: &DraftState, time: SystemTime) -> Attributes {
-    let mut attributes = state.upload_attributes();
-    PosixMetadata { permissions: None, modified: Some(time) }.apply_to(&mut attributes);
-    attributes
 }

@@ -1,0 +1,170 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Tells a file that was changed in place from one that was replaced.
+//!
+//! A store sees a new version either way. So the upload of an edit records its *lineage* in the
+//! metadata `larderedit`. A checksum ties that to the object's name and modification time, because
+//! copies and other writers keep metadata that they don't know. A version without a valid record
+//! is the start of a lineage.
+
+use std::ops::Range;
+
+use larder_client::directory;
+use larder_core::{Attributes, FileStatus, Path};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+const FIELD: &str = "larderedit";
+/// Maximum number of unsaved ranges that are tracked. Beyond it, the whole file counts as written.
+const RANGES_MAX: usize = 1024;
+
+/// How a version relates to an earlier one, from the most distant relation to the closest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Succession {
+    /// It is another file: renamed over it, created after its removal, or put over S3.
+    Replaced,
+    /// The file was truncated to zero and written again.
+    Overwritten,
+    /// Some of its bytes were changed.
+    Edited,
+    /// All of its bytes are still there.
+    Appended,
+}
+
+/// The ancestry of a version. Each token changes with one kind of [`Succession`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lineage {
+    file: u64,
+    content: u64,
+    prefix: u64,
+    /// The number of saves since the start.
+    serial: u64,
+    /// The inode number of the version that the edits began with, or zero if this is that version.
+    pub inode: u64,
+}
+
+/// What a draft has changed. The marks are values of its data change counter.
+#[derive(Debug, Default)]
+pub(crate) struct EditLog {
+    /// The URI of the mount, if uploads record their lineage.
+    pub(crate) mount: Option<String>,
+    /// Makes the tokens of this draft differ from those of others.
+    pub(crate) seed: u64,
+    /// When it was last truncated to zero.
+    pub(crate) emptied: u64,
+    /// When existing bytes were last changed.
+    pub(crate) edited: u64,
+    /// The disjoint ranges with unsaved data.
+    pub(crate) unsaved: Vec<Range<u64>>,
+    /// The ranges that no other node may write.
+    pub(crate) locked: Vec<Range<u64>>,
+}
+
+impl Lineage {
+    /// Returns the lineage of a version of the object `uri`.
+    #[must_use]
+    pub fn of(uri: &str, status: &FileStatus) -> Self {
+        status
+            .attributes
+            .as_ref()
+            .and_then(|it| Self::parse(uri, it))
+            .unwrap_or_else(|| Self::start(status))
+    }
+
+    /// Returns how the version `later` of the object `uri` came from `earlier`.
+    #[must_use]
+    pub fn succession(uri: &str, earlier: &FileStatus, later: &FileStatus) -> Succession {
+        let new = Self::of(uri, later);
+        let from = |old: Self| match new {
+            _ if new.file != old.file => Succession::Replaced,
+            _ if new == old && earlier.length == later.length => Succession::Appended,
+            _ if new.content != old.content || new.serial <= old.serial => Succession::Overwritten,
+            _ if new.prefix != old.prefix || later.length < earlier.length => Succession::Edited,
+            _ => Succession::Appended,
+        };
+        from(Self::of(uri, earlier)).max(from(Self::start(earlier)))
+    }
+
+    /// Records the lineage in `attributes`, which must have their final modification time.
+    pub fn apply_to(self, uri: &str, attributes: &mut Attributes) {
+        let Self { file, content, prefix, serial, inode } = self;
+        if serial > 0 {
+            let fields = [file, content, prefix, serial, inode, checksum(uri, attributes)];
+            attributes.set_user_value(FIELD, fields.map(|it| format!("{it:x}")).join("."));
+        }
+    }
+
+    fn parse(uri: &str, attributes: &Attributes) -> Option<Self> {
+        let fields =
+            attributes.user_value(FIELD)?.split('.').map(|it| u64::from_str_radix(it, 16).ok());
+        let [file, content, prefix, serial, inode, sum] = fields.collect::<Option<Vec<_>>>()?[..]
+        else {
+            return None;
+        };
+        (sum == checksum(uri, attributes)).then_some(Self { file, content, prefix, serial, inode })
+    }
+
+    fn start(status: &FileStatus) -> Self {
+        let token = xxh3_64(status.version.as_str().as_bytes());
+        Self { file: token, content: token, prefix: token, serial: 0, inode: 0 }
+    }
+}
+
+impl EditLog {
+    /// Returns the URI of the object `path`, if uploads record their lineage.
+    pub(crate) fn uri(&self, path: &Path) -> Option<String> {
+        Some([self.mount.as_deref()?, path.key.name()].concat())
+    }
+
+    /// Returns the lineage after the changes that follow `saved` are applied to `base`.
+    pub(crate) fn next(
+        &self,
+        uri: &str,
+        (path, base): (&Path, &FileStatus),
+        saved: u64,
+    ) -> Lineage {
+        let mut next = Lineage::of(uri, base);
+        next.serial = next.serial.saturating_add(1);
+        let token = self.seed ^ next.serial;
+        if self.emptied > saved {
+            (next.content, next.inode) = (token, 0);
+        } else if next.inode == 0 {
+            next.inode = directory::inode_number(path, base);
+        }
+        Lineage { prefix: if self.edited > saved { token } else { next.prefix }, ..next }
+    }
+
+    /// Records that the change `number` writes `range` of a file with `length` bytes.
+    pub(crate) fn record(&mut self, number: u64, mut range: Range<u64>, length: u64) {
+        if range.start < length {
+            self.edited = number;
+        }
+        if self.mount.is_none() || range.is_empty() {
+            return;
+        }
+        if self.unsaved.len() == RANGES_MAX {
+            range = 0..u64::MAX;
+        }
+        let first = self.unsaved.partition_point(|it| it.end < range.start);
+        let last = self.unsaved.partition_point(|it| it.start <= range.end);
+        let joined = self
+            .unsaved
+            .drain(first..last)
+            .fold(range, |all, it| all.start.min(it.start)..all.end.max(it.end));
+        self.unsaved.insert(first, joined);
+    }
+
+    /// Returns whether all unsaved data is under locks, and can be merged with another node's.
+    pub(crate) fn is_mergeable(&self) -> bool {
+        let is_locked = |range: &Range<u64>| {
+            self.locked.iter().any(|it| it.start <= range.start && range.end <= it.end)
+        };
+        self.unsaved.last().is_some_and(|it| it.end < u64::MAX)
+            && self.unsaved.iter().all(is_locked)
+    }
+}
+
+fn checksum(uri: &str, attributes: &Attributes) -> u64 {
+    xxh3_64_with_seed(
+        attributes.user_value("mtime").unwrap_or_default().as_bytes(),
+        xxh3_64(uri.as_bytes()),
+    )
+}

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves a draft to the version that another node has made by changing the same file in place.
+//!
+//! A draft without unsaved data just reads the new version from then on. If the kernel reads its
+//! staged file directly, or it has unsaved data under a lock, the new bytes are copied into it.
+
+use std::{ops::Range, sync::Arc};
+
+use larder_client::Caller;
+use larder_core::{Error, FileStatus, Result};
+use tokio::task::spawn_blocking;
+
+use crate::{
+    cancellation::Cancellation,
+    claim::ClaimState,
+    download::copy,
+    draft::{DataSource, Draft, DraftState, StatFields, StoredFile, attributes_to_keep},
+    lineage::{Lineage, Succession},
+    staging::join_error,
+};
+
+impl Draft {
+    /// Returns the metadata of the last known version in the store.
+    pub fn stored_status(&self) -> Option<FileStatus> {
+        self.lock().stored.clone()
+    }
+
+    /// Sets the ranges that no other node may write.
+    pub fn set_locked(&self, ranges: Vec<Range<u64>>) {
+        if self.lock().edits.locked != ranges {
+            self.lock().edits.locked = ranges;
+        }
+    }
+
+    /// Returns whether [`Draft::rebase`] would lose nothing.
+    pub fn can_rebase(&self) -> bool {
+        let state = self.lock();
+        state.phase.is_linked() && (self.is_unwritten(&state) || state.edits.is_mergeable())
+    }
+
+    /// Takes the owners and permissions that another writer has given to the draft's `base`.
+    pub fn rebase_metadata(&self, base: &FileStatus, found: &FileStatus, stat: StatFields) {
+        let mut state = self.lock();
+        if state.stored.as_ref() == Some(base) && state.attempt.is_none() {
+            state.take_base(found, stat);
+        }
+    }
+
+    /// Replaces the draft's `base` with the version of `next`, unless that would lose data or the
+    /// draft has another base by now. Must not be cancelled.
+    ///
+    /// # Errors
+    /// If reading from the store or writing to the staging disk fails.
+    pub async fn rebase(
+        self: &Arc<Self>,
+        base: Option<FileStatus>,
+        next: StoredFile,
+        stat: StatFields,
+    ) -> Result<()> {
+        self.detect_mapped_writes().await?;
+        let _lock = self.operation_lock.lock().await;
+        let (found, is_backing) = (next.handle.status().clone(), self.backing_number().is_some());
+        {
+            let mut state = self.lock();
+            let is_same = state.base() == base.as_ref().map(|it| &it.version)
+                && state.path == *next.handle.path();
+            if !is_same || !state.phase.is_linked() {
+                return Ok(());
+            }
+            if self.is_unwritten(&state) && !is_backing {
+                let before =
+                    std::mem::replace(&mut state.source, DataSource::Stored(Arc::new(next)));
+                (state.bytes.saved, state.recorded, state.is_overwrite) =
+                    (state.bytes.made, None, false);
+                (state.stat.length, state.stat.modified) = (stat.length, stat.modified);
+                state.take_base(&found, stat);
+                self.claim.set(ClaimState::Overwrite);
+                drop(state);
+                if let DataSource::Staged(staged) = before {
+                    staged.remove();
+                }
+                return Ok(());
+            }
+        }
+        if self.merge(&found).await? {
+            self.lock().take_base(&found, stat);
+        }
+        Ok(())
+    }
+
+    /// Copies the bytes of `found` around the unsaved ranges, and returns whether that was possible.
+    /// The caller holds the operation lock.
+    pub(crate) async fn merge(&self, found: &FileStatus) -> Result<bool> {
+        let handle =
+            self.staging.filesystem.reopen(&Caller::larder(), &self.path(), found.clone())?;
+        let (DataSource::Staged(staged), staging) = (self.source(), Arc::clone(&self.staging))
+        else {
+            return Ok(false);
+        };
+        let Some((gaps, length)) = self.lock().begin_merge(found) else { return Ok(false) };
+        let copied = spawn_blocking(move || {
+            let never = Cancellation::default();
+            let copied =
+                gaps.into_iter().try_for_each(|gap| copy(&staging, &handle, &staged, gap, &never));
+            copied.and_then(|()| staged.set_length(length)).and(staged.update_digest())
+        });
+        let copied = copied.await.unwrap_or_else(|error| Err(join_error(error)));
+        let mut state = self.lock();
+        state.sending = 0..0;
+        self.upload_advanced.notify_waiters();
+        copied
+            .map_err(|it| Error::unavailable("cannot read another node's edit").with_source(it))?;
+        (state.stat.length, state.stat.modified) = (length, self.staging.now());
+        (state.stored, state.is_overwrite) = (Some(found.clone()), false);
+        self.update_record(&state);
+        Ok(true)
+    }
+
+    /// Returns whether the draft has no data of its own. That includes an empty new file whose
+    /// creator would have opened an existing one.
+    fn is_unwritten(&self, state: &DraftState) -> bool {
+        let is_new = self.claim.get() == ClaimState::OpenOrCreate
+            && state.bytes.made == 1
+            && state.stat.length == 0;
+        (state.bytes.are_saved() || is_new) && !state.is_stored_uncertain
+    }
+}
+
+impl DraftState {
+    /// Holds off writes, and returns the ranges to copy from `found` and the resulting length.
+    fn begin_merge(&mut self, found: &FileStatus) -> Option<(Vec<Range<u64>>, u64)> {
+        let base = self.stored.as_ref()?;
+        let succession = Lineage::succession(&self.edits.uri(&self.path)?, base, found);
+        let unsaved = match self.bytes.are_saved() {
+            true => &[][..],
+            false if succession >= Succession::Edited && self.edits.is_mergeable() => {
+                &self.edits.unsaved
+            }
+            false => return None,
+        };
+        let (mut start, mut gaps) =
+            (if succession == Succession::Appended { base.length } else { 0 }, Vec::new());
+        for range in unsaved {
+            gaps.push(start..range.start.min(found.length));
+            start = start.max(range.end);
+        }
+        gaps.push(start..found.length);
+        self.sending = 0..u64::MAX;
+        self.streaming.disable();
+        Some((gaps, start.max(found.length)))
+    }
+
+    fn take_base(&mut self, found: &FileStatus, stat: StatFields) {
+        if self.metadata.are_saved() {
+            (self.attributes.user, self.stat.permissions) =
+                (attributes_to_keep(found).user, stat.permissions);
+            if self.bytes.are_saved() {
+                self.stat.modified = stat.modified;
+            }
+        }
+        self.stored = Some(found.clone());
+    }
+}
