@@ -207,7 +207,7 @@ impl FuseFrontEnd {
                 "requests may be unanswered, and only Linux 6.9 or later can resend them",
             ));
         }
-        let server = builder.build((&mount.device, &mount.line), journal, Some(record.mounted))?;
+        let server = builder.build((&mount.device, &mount.line), journal, Some(record))?;
         let session = IdleSession::negotiate(server.clone(), builder.settings, &record.init);
         let session = session.map_err(session_error)?;
         if session.init_reply != record.init_reply {

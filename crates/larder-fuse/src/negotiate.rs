@@ -21,12 +21,24 @@ use crate::{buffer::READ_MAX, channel::KernelChannel};
 /// read-ahead requests too, so this limit is far above the number of read permits per mount.
 const BACKGROUND_MAX: u16 = 4096;
 
+/// What a node of a cluster needs. Each costs requests, so a node on its own has none of them.
+pub(crate) const SHARING: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
+/// The offset of `flags` in the reply: after `struct fuse_out_header` and three 32-bit fields.
+const FLAGS_OFFSET: usize = 16 + 12;
+
+/// Returns whether the mount with this reply to `FUSE_INIT` has [`SHARING`].
+pub(crate) fn has_sharing(reply: &[u8]) -> bool {
+    let flags = reply.get(FLAGS_OFFSET..).and_then(<[u8]>::first_chunk).copied();
+    InitFlags::from_bits_retain(flags.map_or(0, u32::from_ne_bytes).into()).contains(SHARING)
+}
+
 pub(crate) fn configure(
     config: &mut KernelConfig,
     channel: &KernelChannel,
-    is_id_mappable: bool,
+    required: InitFlags,
 ) -> io::Result<()> {
-    if is_id_mappable && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
+    // Every kernel has the other capabilities that can be required.
+    if config.add_capabilities(required).is_err() {
         return Err(io::Error::other("id mappings require Linux 6.12 or later"));
     }
     // `max_write` also limits the number of pages per read.

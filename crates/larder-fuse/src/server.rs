@@ -12,9 +12,10 @@ use std::{
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    Generation, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
+    WriteFlags,
 };
 use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, Vfs, WriteArgs, XATTR_PREFIX};
 use rustix::fs::{Access, FallocateFlags, OFlags};
@@ -45,7 +46,8 @@ pub(crate) struct FuseServer {
     /// so that reads are still served if that disk hangs.
     pub(crate) disk_permits: Arc<Semaphore>,
     pub(crate) prefault: Arc<Prefault>,
-    pub(crate) is_id_mappable: bool,
+    /// The capabilities that depend on the settings.
+    pub(crate) required: InitFlags,
 }
 
 impl FuseServer {
@@ -57,7 +59,7 @@ impl FuseServer {
 
 impl Filesystem for FuseServer {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        negotiate::configure(config, &self.channel, self.is_id_mappable)
+        negotiate::configure(config, &self.channel, self.required)
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -397,17 +399,14 @@ impl Filesystem for FuseServer {
         offset: u64,
         data: &[u8],
         write_flags: WriteFlags,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let is_writeback = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        self.write_data(
-            request(req),
-            WriteArgs { handle: fh.0, offset, is_writeback },
-            data,
-            reply,
-        );
+        let is_append = flags.0 & libc::O_APPEND != 0;
+        let args = WriteArgs { handle: fh.0, offset, is_writeback, is_append };
+        self.write_data(request(req), args, data, reply);
     }
 
     fn create(

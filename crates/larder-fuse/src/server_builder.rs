@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Composes the server of a new or an adopted mount from the settings.
 
-use std::{sync::Arc, time::SystemTime};
+use std::sync::Arc;
 
+use fuser::InitFlags;
 use larder_client::Filesystem;
 use larder_core::{Owners, Result};
 use larder_staging::mount_journal::MountJournal;
@@ -11,10 +12,12 @@ use tokio::{runtime, sync::Semaphore};
 
 use crate::{
     Settings,
+    adoption::MountRecord,
     channel::KernelChannel,
     device::{Device, MountOptions},
     executor::Executor,
     mountpoint::MountLine,
+    negotiate,
     server::FuseServer,
 };
 
@@ -39,15 +42,19 @@ impl ServerBuilder<'_> {
         }
     }
 
-    /// Builds a server with no inodes. `mounted` is the mount time, if the mount is adopted.
+    /// Builds a server with no inodes. An `adopted` mount keeps its capabilities.
     pub(crate) fn build(
         &self,
         (device, line): (&Arc<Device>, &MountLine),
         journal: &MountJournal,
-        mounted: Option<SystemTime>,
+        adopted: Option<&MountRecord>,
     ) -> Result<FuseServer> {
         let Self { settings, filesystem, runtime } = self;
         let channel = Arc::new(KernelChannel::new(Arc::clone(device), settings.passthrough));
+        let is_shared =
+            adopted.map_or(settings.is_clustered, |it| negotiate::has_sharing(&it.init_reply));
+        let mut required = if is_shared { negotiate::SHARING } else { InitFlags::empty() };
+        required.set(InitFlags::FUSE_ALLOW_IDMAP, settings.is_id_mappable);
         let vfs = Vfs::new(VfsParts {
             filesystem: Arc::clone(filesystem),
             runtime: runtime.clone(),
@@ -55,7 +62,8 @@ impl ServerBuilder<'_> {
             journal: journal.clone(),
             device: line.device.clone(),
             is_writable: line.is_writable,
-            mounted,
+            mounted: adopted.map(|it| it.mounted),
+            is_shared,
             staging: settings.staging.clone(),
             keep_free_percent: settings.keep_free_percent,
             key: settings.key.clone(),
@@ -75,7 +83,7 @@ impl ServerBuilder<'_> {
             buffers: Arc::default(),
             disk_permits: Arc::new(Semaphore::new(usize::from(settings.threads.get()).div_ceil(2))),
             prefault: Arc::default(),
-            is_id_mappable: settings.is_id_mappable,
+            required,
         })
     }
 }

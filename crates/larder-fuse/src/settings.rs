@@ -45,6 +45,9 @@ pub struct Settings {
     /// the mode bits itself, and then hides the caller's id.
     #[serde(skip)]
     pub is_id_mappable: bool,
+    /// Whether the node is part of a cluster.
+    #[serde(skip)]
+    pub is_clustered: bool,
 }
 
 impl Default for Settings {
@@ -64,6 +67,7 @@ impl Default for Settings {
             starts_read_only: false,
             key: None,
             is_id_mappable: false,
+            is_clustered: false,
         }
     }
 }

@@ -19,7 +19,8 @@
 //!   transparently repeats the lookup and opens the new inode.
 //! - **A file that is written on this mount keeps its inode**, so all descriptors share its data,
 //!   mappings and locks. Its data is staged on local disk and uploaded on `fsync` and `close`.
-//!   After the last close, the inode refers to the new version.
+//!   After the last close, the inode refers to the new version. So does a file that another node
+//!   changes in place.
 //! - The kernel caches a name for its remaining freshness, up to 60 s. Files on an `immutable`
 //!   mount are cached for an hour, and `always` disables the caching. On other writable mounts it
 //!   caches directories for a second, and files under a lease that a change revokes.
@@ -32,6 +33,7 @@
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
 //! | around them | `authorization`, `owners`, `mount_changes`, `adoption`, `pending_requests` |
 //! | for read-only mounts; for writable ones | `link_discovery`; `cached_names/` |
+//! | in a cluster | `in_place/` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
@@ -41,6 +43,7 @@ mod cached_names;
 mod changes;
 mod directories;
 mod handles;
+mod in_place;
 mod inodes;
 mod kernel;
 mod link_discovery;

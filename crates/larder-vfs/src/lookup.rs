@@ -26,7 +26,7 @@ impl Vfs {
         let resolve = pin!(async {
             let resolved = match self.is_retrying(request) {
                 true => Box::pin(self.lookup_in_retry(request, name)).await?,
-                false => self.lookup_visible(name).await?,
+                false => self.as_followed(self.lookup_visible(name).await?).await,
             };
             match &resolved.inode {
                 Inode::Directory(path) => Box::pin(self.prefetcher.refresh_time(path)).await,
@@ -42,10 +42,21 @@ impl Vfs {
         Ok(self.lease_name(request, &inode, entry, began))
     }
 
+    /// Replaces a version that is an edit of a known inode with that inode.
+    async fn as_followed(&self, mut resolved: ResolvedEntry) -> ResolvedEntry {
+        if let (Inode::File(path, status), true) = (&resolved.inode, self.is_shared)
+            && let Some(inode) = Box::pin(self.follow_name(path, status)).await
+        {
+            resolved.inode = Inode::clone(&inode);
+        }
+        resolved
+    }
+
     /// Drops `count` of the kernel's references to an inode.
     pub fn forget(&self, number: u64, count: u64) {
         self.inodes.forget(number, count);
         self.end_lease(number);
+        self.unindex(number);
     }
 
     /// Returns the attributes of an inode. `is_open` says whether they are requested for a handle.
@@ -58,6 +69,7 @@ impl Vfs {
         if !is_open {
             self.check_name(request, number).await?;
         }
+        let retry = if self.is_shared { Box::pin(self.try_follow(number)).await } else { None };
         let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
@@ -87,7 +99,8 @@ impl Vfs {
             }
             _ => {}
         }
-        Ok(self.uncached_if_revoked(self.stat_of(request, number, &inode)))
+        let stat = self.stat_of(request, number, &inode);
+        Ok(self.uncached_if_revoked(Stat { ttl: retry.unwrap_or(stat.ttl), ..stat }))
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.
@@ -130,7 +143,9 @@ impl Vfs {
 
     /// Increments the lookup count of `inode` and returns its attributes.
     pub(crate) fn remember(&self, request: Request, inode: &Inode) -> Stat {
-        let number = self.inodes.remember(inode);
+        let former = self.former_number(inode).filter(|it| self.inodes.remember_as(*it, inode));
+        let number = former.unwrap_or_else(|| self.inodes.remember(inode));
+        self.index_name(number, inode);
         if let Some(candidates) = self.inodes.prune_candidates() {
             self.kernel.prune(&candidates);
         }
@@ -174,6 +189,7 @@ impl Vfs {
                 stat.links = 0;
             }
         }
+        stat.ttl = stat.ttl.min(self.follow_ttl(inode));
         self.show_ownership(request, inode, &mut stat);
         stat
     }

@@ -130,6 +130,9 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<Opened> {
         self.check_opener(request, number)?;
+        if self.is_retrying(request) {
+            Box::pin(self.follow_if_bound(request, number)).await?;
+        }
         let pin = self.finish_retry(request, number);
         if !is_read_only(flags) {
             let grant = self.authorize_open(request, number, flags)?;

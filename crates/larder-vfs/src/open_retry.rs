@@ -20,7 +20,7 @@ use futures::TryStreamExt;
 use larder_client::{FileHandle, ReadOptions};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX};
 use larder_staging::{
-    journal_field,
+    Succession, journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
 use rustix::fs::OFlags;
@@ -186,6 +186,23 @@ impl Vfs {
         });
     }
 
+    /// Moves an inode to the current version if the kernel retries its open without a lookup, as
+    /// for a file that is bind-mounted.
+    pub(crate) async fn follow_if_bound(&self, request: Request, number: u64) -> Result<()> {
+        let Some(path) = self.inode(number)?.file_path() else { return Ok(()) };
+        if self
+            .open_retries
+            .update(|all| all.iter().any(|it| it.is_of(request, &path) && it.pin.is_none()))
+        {
+            let is_open = self.files.inodes().contains(&number)
+                || !self.draft_handles.find(|it| it.draft.number == number).is_empty();
+            self.follow(number, if is_open { Succession::Edited } else { Succession::Replaced })
+                .await?;
+            self.kernel.expire_attributes(number);
+        }
+        Ok(())
+    }
+
     /// Ends the retry, if `request` was retrying the open of the inode `number`, and returns its
     /// pin of that inode.
     pub(crate) fn finish_retry(&self, request: Request, number: u64) -> Option<Pin> {
@@ -285,6 +302,7 @@ impl Vfs {
         // A lookup has the attributes, which a read may lack.
         let status = if handle.status().version == found.version { found } else { handle.status() };
         let inode = Inode::File(path.clone(), status.clone());
+        self.follow_name(path, status).await;
         let reference = self.inodes.reference(&inode);
         let opening = self.files.begin_open(request, reference.number, handle);
         bytes.into_iter().for_each(|bytes| self.files.hold(&opening.file, bytes));

@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use larder_core::{ByteRange, Error, Result};
-use larder_staging::{DataSource, StagedFile, StoredFile};
+use larder_staging::{DataSource, StagedFile, StoredFile, Succession};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -73,6 +73,14 @@ impl Vfs {
         Ok(ReadSource::Stored(StoredRead { vfs, request, handle, offset, file, buffered }))
     }
 
+    /// Returns the inode of an open file.
+    pub(crate) fn inode_of(&self, handle: u64) -> Result<u64> {
+        self.files
+            .get(handle)
+            .map(|it| it.inode)
+            .or_else(|_| Ok(self.draft_handles.get(handle)?.draft.number))
+    }
+
     /// Returns where the data of a handle is, and its open file unless it is a draft's handle.
     fn source(&self, handle: u64) -> Result<(DataSource, Option<Arc<OpenFile>>)> {
         if handle >= DRAFT_HANDLE_BASE {
@@ -82,7 +90,7 @@ impl Vfs {
         Ok((self.files.source(&open)?, Some(open)))
     }
 
-    /// Returns where the data of a handle is now, if this mount has moved it away from `old`.
+    /// Returns where the data of a handle is now, if it has moved away from `old`.
     async fn moved_source(&self, handle: u64, old: &Arc<StoredFile>) -> Option<DataSource> {
         let find = || {
             self.files.get(handle).and_then(|open| self.files.follow_inode(&open)).ok();
@@ -91,6 +99,10 @@ impl Vfs {
         };
         if find().is_none() {
             self.files.changes.all_settled(old.handle.path()).await;
+            let number = self.inode_of(handle).ok()?;
+            if self.follow(number, Succession::Edited).await.unwrap_or(false) {
+                self.kernel.expire_attributes(number);
+            }
         }
         find()
     }

@@ -20,6 +20,7 @@ use crate::{
     changes::BulkChanges,
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
+    in_place::NameIndex,
     inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
     kernel::Kernel,
     listing::OpenDirectory,
@@ -48,6 +49,9 @@ pub struct Vfs {
     pub(crate) device: String,
     /// Whether a previous process mounted the file system.
     pub(crate) is_adopted: bool,
+    /// See [`VfsParts::is_shared`].
+    pub(crate) is_shared: bool,
+    pub(crate) name_index: parking_lot::Mutex<NameIndex>,
     pub(crate) requests: PendingRequests,
     pub(crate) rename_locks: Arc<RenameLocks>,
     /// The locks of the copied directories whose inodes a previous process may not have moved.
@@ -109,6 +113,9 @@ pub struct VfsParts {
     pub owners: Owners,
     /// Whether other users than that of Larder can use the mount.
     pub allows_others: bool,
+    /// Whether the node is part of a cluster, and the kernel drops the pages of a file whose time
+    /// has changed.
+    pub is_shared: bool,
     /// The mount that holds the trash, if configured.
     pub trash: Option<String>,
 }
@@ -129,13 +136,9 @@ impl Vfs {
     /// # Errors
     /// If the staging directory cannot be created.
     pub fn new(parts: VfsParts) -> Result<Arc<Self>> {
-        let namespace = Arc::new(parts.namespace());
+        let (namespace, drafts) = (Arc::new(parts.namespace()), parts.drafts()?);
         let VfsParts { filesystem, runtime, kernel, journal, key, mounted, .. } = parts;
-        let open = |directory| Staging::open(directory, Arc::clone(&filesystem), runtime.clone());
-        let staging = parts.staging.map(open).transpose()?;
-        let staging = staging.map(|it| it.with_key(key.clone()).with_journal(journal.clone()));
-        let staging = staging.map(|it| it.keeping_free(parts.keep_free_percent));
-        let drafts = staging.map(|it| Arc::new(Drafts::new(it)));
+
         let callers = Callers { filesystem: Arc::clone(&filesystem), key };
         let staging = drafts.as_ref().map(|drafts| Arc::clone(&drafts.staging));
         let inodes = InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune());
@@ -167,6 +170,8 @@ impl Vfs {
             namespace,
             device: parts.device,
             is_adopted: mounted.is_some(),
+            is_shared: parts.is_shared,
+            name_index: Default::default(),
             requests: PendingRequests::new(journal.clone()),
             rename_locks: Default::default(),
             adopted_renames: Default::default(),
@@ -308,6 +313,15 @@ impl Vfs {
 }
 
 impl VfsParts {
+    fn drafts(&self) -> Result<Option<Arc<Drafts>>> {
+        let Some(directory) = self.staging.clone() else { return Ok(None) };
+        let staging = Staging::open(directory, Arc::clone(&self.filesystem), self.runtime.clone())?;
+        let staging = staging.with_key(self.key.clone()).with_journal(self.journal.clone());
+        Ok(Some(Arc::new(Drafts::new(
+            staging.keeping_free(self.keep_free_percent).shared(self.is_shared),
+        ))))
+    }
+
     fn namespace(&self) -> Namespace {
         let Self { always_show_posix, owners, allows_others, .. } = *self;
         let can_write = self.staging.is_some();

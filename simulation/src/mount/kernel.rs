@@ -255,7 +255,12 @@ impl Kernel {
             Some(offset) => offset,
             None => self.stat(inode).await?.length as usize,
         };
-        let args = WriteArgs { handle: opened.handle, offset: start as u64, is_writeback: false };
+        let args = WriteArgs {
+            handle: opened.handle,
+            offset: start as u64,
+            is_writeback: false,
+            is_append: offset.is_none(),
+        };
         let pages = self.pages(inode).take();
         self.server
             .request(WRITER, async |vfs, request| match vfs.try_write(request, args, bytes)? {

@@ -272,6 +272,7 @@ impl Server {
             always_show_posix: false,
             owners: Default::default(),
             allows_others: false,
+            is_shared: self.network.size > 1,
             trash: None,
         })
         .expect("the staging directory is usable");

@@ -188,6 +188,7 @@ impl ChangeListener for Vfs {
     }
 
     fn on_changed(&self, path: &Path) {
+        self.expire_inodes(path);
         if let Some(directory) = self.directories.on_changed(path) {
             self.kernel.expire_attributes(self.inodes.number(&Inode::Directory(directory)));
         }

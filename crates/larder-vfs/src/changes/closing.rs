@@ -57,6 +57,10 @@ impl Vfs {
     }
 
     async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
+        // The upload would undo a `chmod` on another node.
+        if draft.has_unsaved_data() {
+            self.try_follow(draft.number).await;
+        }
         self.at_fixed_path(draft, self.save(draft, SaveTrigger::Program)).await
     }
 

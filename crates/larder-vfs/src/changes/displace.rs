@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use larder_client::message::StatRequest;
 use larder_core::{Error, FileStatus, Path, Result};
-use larder_staging::{Draft, Drafts};
+use larder_staging::{Draft, Drafts, Succession};
 
 use crate::vfs::Vfs;
 
@@ -37,6 +37,7 @@ impl Vfs {
         let request = StatRequest::new(path.clone());
         if self.namespace.is_replaced(request, &saved, draft.has_no_writer()).await.unwrap_or(false)
         {
+            _ = self.follow(draft.number, Succession::Edited).await;
             let _idle = draft.operation_lock.lock().await;
             displace_if_at(drafts, draft, path, saved);
         }
@@ -69,6 +70,7 @@ impl Vfs {
             && let Some(saved) = draft.saved_version()
             && self.namespace.is_superseded(path, &saved, true).await?
         {
+            _ = self.follow(draft.number, Succession::Edited).await;
             let _idle = draft.operation_lock.lock().await;
             displace_if_at(drafts, &draft, path, saved);
         }

@@ -204,6 +204,9 @@ impl Vfs {
         if known.iter().any(|(_, it)| matches!(&**it, Inode::Directory(path) if path == from)) {
             self.detach_directory(&rename.to);
         }
+        for (_, draft) in self.drafts.iter().flat_map(|it| it.below(&rename.to)) {
+            self.index_name(draft.number, &Inode::Draft(draft));
+        }
         // Of several inodes for one file, the one that lookups return must get the new alias.
         known.sort_by_cached_key(|(number, inode)| self.inodes.number(inode) == *number);
         for (number, inode) in known {
@@ -220,6 +223,7 @@ impl Vfs {
             // Skip an inode whose new path would exceed the key length limit; its file was not
             // copied either.
             if let Ok(rebound) = rebound {
+                self.index_name(number, &rebound);
                 self.inodes.rebind(number, rebound);
             }
         }

@@ -165,6 +165,7 @@ impl Vfs {
     ) {
         self.open_links.rename(&from.file, &to.file);
         self.touch_ctime(number);
+        self.inodes.get(number).inspect(|it| self.index_name(number, it));
         self.directories.on_added(&to.directory);
         self.directories.on_removed(&from.directory);
     }

@@ -17,13 +17,13 @@ use larder_core::{
     Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, Version,
     link::EntryOperation,
 };
-use larder_staging::{Draft, SaveTrigger, StatFields};
+use larder_staging::{Draft, Lineage, SaveTrigger, StatFields};
 use rustix::fs::{Access, OFlags};
 
-use crate::owners::{PERMISSIONS, without_set_id};
 use crate::{
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
+    owners::{PERMISSIONS, without_set_id},
     rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
@@ -314,6 +314,8 @@ impl Vfs {
         };
         PosixMetadata { permissions, modified }.apply_to(&mut attributes);
         changes.ownership.apply_to(&mut attributes);
+        let uri = self.uri_of(path);
+        Lineage::of(&uri, &status).apply_to(&uri, &mut attributes);
         let (attributes, source) = (Some(attributes), Some(status));
         let request =
             CopyRequest { attributes, source, ..CopyRequest::new(path.clone(), path.clone()) };

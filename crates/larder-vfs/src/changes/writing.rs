@@ -34,6 +34,8 @@ pub struct WriteArgs {
     pub offset: u64,
     /// Whether the kernel is writing back pages of a memory mapping.
     pub is_writeback: bool,
+    /// Whether the descriptor has `O_APPEND`.
+    pub is_append: bool,
 }
 
 impl Vfs {
@@ -104,6 +106,7 @@ impl Vfs {
             let start = self.files.changes.settled(path).await;
             let (mut status, handle) = self.namespace.open_current(path).await?;
             Box::pin(self.namespace.complete_attributes(path, &mut status)).await?;
+            self.follow_name(path, &status).await;
             self.start_draft(handle, status, start).await
         };
         self.retry_while_stale(attempt).await
@@ -114,7 +117,7 @@ impl Vfs {
     ///
     /// # Errors
     /// `Stale` if this mount has changed the file since, or has another draft of it.
-    pub(super) async fn start_draft(
+    pub(crate) async fn start_draft(
         self: &Arc<Self>,
         handle: FileHandle,
         status: FileStatus,
@@ -165,7 +168,7 @@ impl Vfs {
     pub fn try_write(&self, request: Request, args: WriteArgs, bytes: &[u8]) -> Result<Option<()>> {
         let draft = &self.admit_write(request, args)?.draft;
         // A resent request must be supervised.
-        if request.id.is_resent() {
+        if request.id.is_resent() || self.may_be_behind(draft, args) {
             return Ok(None);
         }
         draft.write(args.offset, bytes, self.now()).inspect_err(|it| record_refusal(draft, it))
@@ -174,7 +177,8 @@ impl Vfs {
     /// Writes to an open file.
     pub async fn write(&self, request: Request, args: WriteArgs, bytes: Arc<[u8]>) -> Result<()> {
         let handle = self.admit_write(request, args)?;
-        let write = move |draft: &Draft, now| draft.write(args.offset, &bytes, now);
+        let offset = self.write_offset(request, &handle.draft, args, &bytes).await;
+        let write = move |draft: &Draft, now| draft.write(offset, &bytes, now);
         self.change_through(request, &handle, write).await
     }
 

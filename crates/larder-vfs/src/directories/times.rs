@@ -22,9 +22,9 @@ use std::{
 };
 
 use larder_client::{Caller, Filesystem, Grant, directory, message::StatRequest};
-use larder_core::{Attributes, Key, Owners, Ownership, path::SNAPSHOTS};
 use larder_core::{
-    MountName, Path, PosixMetadata, Result, StoreKind, UnixMillis, link::EntryOperation,
+    Attributes, Key, MountName, Owners, Ownership, Path, PosixMetadata, Result, StoreKind,
+    UnixMillis, link::EntryOperation, path::SNAPSHOTS,
 };
 use larder_staging::mount_journal::MountJournal;
 use tokio::runtime;

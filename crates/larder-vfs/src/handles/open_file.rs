@@ -3,7 +3,7 @@
 
 use std::sync::{
     Arc, Mutex, OnceLock, PoisonError,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use larder_core::{ContentId, FileStatus, Path};
@@ -34,8 +34,10 @@ pub(crate) struct OpenFile {
     /// The draft that the inode has become since, which takes the place of the version.
     pub(crate) draft: OnceLock<DraftHold>,
     /// A local copy of the data, made before the version is replaced or removed in the store.
-    pub(super) copy: OnceLock<Arc<StagedFile>>,
+    pub(super) copy: parking_lot::Mutex<Option<Arc<StagedFile>>>,
     pub(super) held: OnceLock<HeldBytes>,
+    /// Whether the inode has followed an edit, so that the held bytes are outdated.
+    pub(super) is_edited: AtomicBool,
     pub(crate) faults: FaultFilter,
 }
 
@@ -62,13 +64,17 @@ impl OpenFile {
         (number, inode): (u64, u64),
         user: u32,
     ) -> Self {
-        let (slot, restored, draft, copy, held, faults) = Default::default();
+        let (slot, restored, draft, copy, held, is_edited, faults) = Default::default();
         let (number, stored) = (number.into(), Mutex::new(stored));
-        Self { slot, number, inode, user, stored, restored, draft, copy, held, faults }
+        Self { slot, number, inode, user, stored, restored, draft, copy, held, is_edited, faults }
     }
 
     pub(super) fn number(&self) -> u64 {
         self.number.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn copy(&self) -> Option<Arc<StagedFile>> {
+        self.copy.lock().clone()
     }
 
     pub(super) fn stored(&self) -> Option<Arc<StoredFile>> {
@@ -94,7 +100,7 @@ impl OpenFile {
             (self.inode, self.user).encode(out);
             path.encode(out);
             status.encode(out);
-            (content, (backing, self.copy.get().map(|copy| copy.name()))).encode(out);
+            (content, (backing, self.copy().map(|copy| copy.name()))).encode(out);
         })
     }
 }

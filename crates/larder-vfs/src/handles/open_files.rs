@@ -114,9 +114,9 @@ impl OpenFiles {
 
     /// Returns where the data of `file` is now.
     pub(crate) fn source(&self, file: &OpenFile) -> Result<DataSource> {
-        match (file.draft.get().map(|draft| draft.source()), file.copy.get()) {
+        match (file.draft.get().map(|draft| draft.source()), file.copy()) {
             (Some(staged @ DataSource::Staged(_)), _) => Ok(staged),
-            (_, Some(copy)) => Ok(DataSource::Staged(Arc::clone(copy))),
+            (_, Some(copy)) => Ok(DataSource::Staged(copy)),
             (Some(stored), None) => Ok(stored),
             (None, None) => {
                 file.stored().map_or_else(|| self.follow_inode(file), Ok).map(DataSource::Stored)

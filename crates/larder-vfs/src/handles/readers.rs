@@ -8,7 +8,7 @@
 //!
 //! If it is too late for a copy, the open fails with `Stale` and the kernel retries it.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use larder_core::{ByteRange, Error, Path, Result};
 use larder_staging::{StagedFile, StoredFile};
@@ -37,7 +37,7 @@ impl OpenFiles {
                 // Readers are left with the cached parts.
                 tracing::debug!(%error, "failed to copy an open file before it changes");
             }
-            copies.extend(file.copy.get().map(|copy| (file.inode, Arc::clone(copy))));
+            copies.extend(file.copy().map(|copy| (file.inode, copy)));
         }
         guard
     }
@@ -59,11 +59,11 @@ impl OpenFiles {
         // Boxed to keep the future of every open small. The change may make a copy meanwhile.
         if self.changes.affects(path)
             && Box::pin(self.preserve(file)).await.is_err()
-            && file.copy.get().is_none()
+            && file.copy().is_none()
         {
             return Err(Error::stale(format!("{path} was replaced while it was being opened")));
         }
-        Ok(!self.changes.may_have_changed(path, start) || file.copy.get().is_some())
+        Ok(!self.changes.may_have_changed(path, start) || file.copy().is_some())
     }
 
     /// Returns the path of `file`, unless it has lost it.
@@ -76,13 +76,13 @@ impl OpenFiles {
         let others = self.table.find(|other| other.inode == file.inode);
         others
             .iter()
-            .find_map(|other| other.copy.get())
+            .find_map(|other| other.copy())
             .inspect(|it| self.set_copy(file, Arc::clone(it)));
     }
 
     /// Gives `file` a local copy, if it needs one to stay readable and is not too large for one.
     async fn preserve(&self, file: &OpenFile) -> Result<()> {
-        let is_safe = file.copy.get().is_some()
+        let is_safe = file.copy().is_some()
             || file.draft.get().is_some()
             || self.io_modes.backing(file.inode).is_some();
         let Some(staging) = self.staging.clone().filter(|_| !is_safe) else { return Ok(()) };
@@ -109,9 +109,23 @@ impl OpenFiles {
 
     /// Makes all further reads use `copy`, unless there is a copy already. Both have the same data.
     fn set_copy(&self, file: &OpenFile, copy: Arc<StagedFile>) {
-        if file.copy.set(copy).is_ok() {
-            let backing = || self.io_modes.backing(file.inode).map(|backing| backing.id);
-            file.slot.update(|| file.write(&self.journal, backing()));
+        file.copy.lock().get_or_insert(copy);
+        self.update_record(file);
+    }
+
+    /// Makes the files that are open on `inode` read the version to which it has moved.
+    pub(crate) fn follow_edit(&self, inode: u64) {
+        for file in self.table.find(|it| it.inode == inode) {
+            // After a failure, the next read finds its version gone and tries again.
+            _ = self.follow_inode(&file);
+            file.is_edited.store(true, Ordering::Release);
+            file.copy.lock().take();
+            self.update_record(&file);
         }
+    }
+
+    fn update_record(&self, file: &OpenFile) {
+        let backing = || self.io_modes.backing(file.inode).map(|backing| backing.id);
+        file.slot.update(|| file.write(&self.journal, backing()));
     }
 }

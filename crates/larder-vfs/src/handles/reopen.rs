@@ -4,10 +4,7 @@
 //!
 //! Both happen when the file is read. Right after a restart, its mount may not be known yet.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use larder_core::{Error, Result};
 use larder_staging::{
@@ -44,8 +41,7 @@ impl OpenFiles {
             let (numbers, user) = ((found.key, record.inode), record.user);
             let mut file = OpenFile::new(None, numbers, user);
             file.restored = Some(Box::new(record));
-            (file.copy, file.slot) =
-                (copy.map_or_else(OnceLock::new, OnceLock::from), found.slot.into());
+            (file.copy, file.slot) = (copy.into(), found.slot.into());
             self.table.insert(found.key, file);
         }
         Ok(self.io_modes.restore(opens, records.take(RecordKind::Backing)))

@@ -91,7 +91,7 @@ impl OpenFiles {
     /// Reads a file into memory, if it is small.
     pub(crate) async fn hold_if_small(&self, opening: &PendingOpen) -> Result<()> {
         let (file, length) = (&opening.file, opening.stored.handle.status().length);
-        if !is_small(length) || file.held.get().is_some() || file.copy.get().is_some() {
+        if !is_small(length) || file.held.get().is_some() || file.copy().is_some() {
             return Ok(());
         }
         let content = opening.stored.handle.content_id();
@@ -162,7 +162,8 @@ impl OpenFile {
         (offset, size): (u64, usize),
         is_buffered: bool,
     ) -> Option<(Bytes, bool)> {
-        let HeldBytes { bytes, cached, .. } = self.held.get()?;
+        let HeldBytes { bytes, cached, .. } =
+            self.held.get().filter(|_| !self.is_edited.load(Ordering::Acquire))?;
         let rest = usize::try_from(offset).ok().and_then(|it| bytes.get(it..)).unwrap_or_default();
         let part = &rest[..rest.len().min(size)];
         let length = if is_buffered { part.len() as u64 } else { 0 };

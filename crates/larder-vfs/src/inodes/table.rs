@@ -246,6 +246,11 @@ impl InodeTable {
         number
     }
 
+    /// Like [`Self::remember`], with this `number`. Returns `false` if another inode has it.
+    pub(crate) fn remember_as(&self, number: u64, inode: &Inode) -> bool {
+        self.try_remember(number, inode).then(|| self.set_alias(inode.number(), number)).is_some()
+    }
+
     /// Like [`Self::remember`], until the result is dropped.
     pub(crate) fn reference(self: &Arc<Self>, inode: &Inode) -> InodeReference {
         InodeReference { table: Arc::clone(self), number: self.remember(inode) }

@@ -353,30 +353,26 @@ async fn mount_fuse(
     let mountpoint = config.fuse.mountpoint.clone();
     let ServerComponents { filesystem, mounts, .. } = components.clone();
     let handle = runtime::Handle::current();
-    let (allow_other, passthrough) = (config.fuse.allow_other, config.fuse.passthrough);
-    let (metadata, owners, trash) =
-        (config.fuse.metadata, config.fuse.owners, config.fuse.trash.clone());
-    let keep_free_percent = config.general.keep_free_percent.unwrap_or(0);
-    // A writable mount can be added at any time.
-    let staging = Some(state.path(STAGING));
+
     let configured = config.mount.iter().map(|it| it.writable);
     let writable: Vec<_> =
         configured.chain(filesystem.mounts().iter().map(|it| it.is_writable)).collect();
     // A node without mounts cannot know yet, and may lack the privilege to remount.
     let starts_read_only = !writable.is_empty() && !writable.contains(&true);
+    let settings = larder_fuse::Settings {
+        allow_other: config.fuse.allow_other,
+        passthrough: config.fuse.passthrough,
+        metadata: config.fuse.metadata,
+        owners: config.fuse.owners,
+        trash: config.fuse.trash.clone(),
+        // A writable mount can be added at any time.
+        staging: Some(state.path(STAGING)),
+        keep_free_percent: config.general.keep_free_percent.unwrap_or(0),
+        starts_read_only,
+        is_clustered: config.cluster.listen.is_some(),
+        ..Default::default()
+    };
     let mounted = tokio::task::spawn_blocking(move || {
-        let defaults = larder_fuse::Settings::default();
-        let settings = larder_fuse::Settings {
-            allow_other,
-            passthrough,
-            metadata,
-            owners,
-            trash,
-            staging,
-            keep_free_percent,
-            starts_read_only,
-            ..defaults
-        };
         let fuse = mountpoint.map(|it| (settings, it));
         let mount = takeover.finish(fuse, &filesystem, &backlog, handle)?;
         mount.iter().for_each(|it| mounts.set_observer(it.observer()));

@@ -1,0 +1,284 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves an inode to a later version of its file.
+//!
+//! | call | follows |
+//! |---|---|
+//! | a lookup, `stat`, read or write | an append or an edit |
+//! | a lock | also an overwrite, since the writer has waited for the readers' locks |
+//! | an open without a lookup, as of a bind mount | any version, unless the inode is open |
+//!
+//! Locking: the index is locked before the inode table.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use larder_client::{Caller, message::StatRequest};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_staging::{Lineage, Succession};
+
+use crate::{
+    handles::{DraftHold, has_small_base},
+    inodes::{DRAFT_TTL, Inode, InodeKind, Link, ROOT, UsePosixMetadata},
+    vfs::Vfs,
+};
+
+/// How long a read or `stat` waits for the store. An open file stays usable during an outage.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long the attributes are cached after that.
+const OUTAGE_TTL: Duration = Duration::from_secs(10);
+
+impl Vfs {
+    /// Records the name of an inode.
+    pub(crate) fn index_name(&self, number: u64, inode: &Inode) {
+        if let Some(path) = self.followed_path(inode) {
+            self.name_index.lock().insert(number, &path);
+        }
+    }
+
+    /// Removes an inode from the index if the kernel has forgotten it.
+    pub(crate) fn unindex(&self, number: u64) {
+        let mut index = self.name_index.lock();
+        if self.inodes.get(number).is_none() {
+            index.remove(number);
+        }
+    }
+
+    /// Makes the kernel ask for the attributes of a file that has changed. It asks for nothing
+    /// while it reads a file directly, so such a file follows at once.
+    pub(crate) fn expire_inodes(&self, path: &Path) {
+        let numbers = self.name_index.lock().get(path);
+        for number in numbers {
+            self.kernel.expire_attributes(number);
+            if let Some(vfs) = self.files.io_modes.backing(number).and(self.this.upgrade()) {
+                self.runtime.spawn(async move { vfs.follow(number, Succession::Edited).await });
+            }
+        }
+    }
+
+    /// Returns how long the kernel may cache the attributes of `inode` and still notice an edit.
+    /// A node is told of changes only while its metadata is fresh.
+    pub(crate) fn follow_ttl(&self, inode: &Inode) -> Duration {
+        let lifetime = |path| self.namespace.filesystem().lifetime(&path, Duration::ZERO);
+        self.followed_path(inode).map_or(Duration::MAX, lifetime).max(DRAFT_TTL)
+    }
+
+    /// Follows edits unless the store fails. In that case, returns when to try again.
+    pub(crate) async fn try_follow(&self, number: u64) -> Option<Duration> {
+        self.followed_path(&*self.inodes.get(number)?)?;
+        tokio::select! {
+        biased;
+        followed = self.follow(number, Succession::Edited) => followed.err().map(|_| DRAFT_TTL),
+        () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => Some(OUTAGE_TTL),
+        }
+    }
+
+    /// Moves an inode to the current version, if that is at least as close as `least`. Returns
+    /// whether it has moved.
+    pub(crate) fn follow(&self, number: u64, least: Succession) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let Some((path, first)) = self.version_of(number) else { return Ok(false) };
+            let (version, mut base) =
+                (|it: &Option<FileStatus>| it.as_ref().map(|it| it.version.clone()), first.clone());
+            // A new file has no edits, and asking for it would cost a request.
+            if (first.is_none() && least >= Succession::Edited)
+                || !(self.is_shared || least == Succession::Replaced)
+            {
+                return Ok(false);
+            }
+            loop {
+                let request = StatRequest::with_user_metadata(path.clone());
+                let found = match self.namespace.filesystem().stat(&Caller::larder(), request).await
+                {
+                    Err(error) if error.kind() == ErrorKind::NotFound => break,
+                    found => found?.status,
+                };
+                self.advance(number, (&path, base.as_ref()), &found, least).await?;
+                // Another call may have moved the inode meanwhile, but not as far.
+                let before =
+                    std::mem::replace(&mut base, self.version_of(number).and_then(|it| it.1));
+                if [version(&before), Some(found.version)].contains(&version(&base)) {
+                    break;
+                }
+            }
+            Ok(version(&base) != version(&first))
+        })
+    }
+
+    /// Moves the inodes of `path` to `found` if it is an edit of theirs. Returns the inode that
+    /// stands for it: another one if that is a draft, or has a later edit already.
+    pub(crate) async fn follow_name(&self, path: &Path, found: &FileStatus) -> Option<Arc<Inode>> {
+        let (numbers, mut successor) = (self.name_index.lock().get(path), None);
+        for number in numbers {
+            let Some((_, Some(base))) = self.version_of(number).filter(|it| it.0 == *path) else {
+                continue;
+            };
+            if base.version == found.version {
+                continue;
+            }
+            // An inode that can't follow keeps its version, and the name gets another.
+            _ = Box::pin(self.advance(number, (path, Some(&base)), found, Succession::Edited))
+                .await;
+            if let Some((_, Some(now))) = self.version_of(number)
+                && self.succession(path, found, &now) >= Succession::Edited
+            {
+                successor = self
+                    .inodes
+                    .get(number)
+                    .filter(|it| !matches!(&**it, Inode::Draft(it) if it.is_displaced()));
+            }
+        }
+        successor
+    }
+
+    /// Returns the number that an edited file had before, if the kernel has forgotten it since.
+    pub(crate) fn former_number(&self, inode: &Inode) -> Option<u64> {
+        let (Inode::File(_, status), path) = (inode, self.followed_path(inode)?) else {
+            return None;
+        };
+        let is_known = self.name_index.lock().get(&path).contains(&self.inodes.number(inode));
+        (!is_known).then(|| Lineage::of(&self.uri_of(&path), status).inode).filter(|it| *it > ROOT)
+    }
+
+    pub(crate) fn uri_of(&self, path: &Path) -> String {
+        self.namespace
+            .filesystem()
+            .mount(&path.mount)
+            .map(|it| it.store_uri(&path.key))
+            .unwrap_or_default()
+    }
+
+    async fn advance(
+        &self,
+        number: u64,
+        (path, base): (&Path, Option<&FileStatus>),
+        found: &FileStatus,
+        least: Succession,
+    ) -> Result<()> {
+        let is_file = found.attributes.is_some() && InodeKind::of(found) == InodeKind::File;
+        let Some((vfs, inode)) =
+            self.this.upgrade().zip(self.inodes.get(number)).filter(|_| is_file)
+        else {
+            return Ok(());
+        };
+        let succession = match base {
+            Some(base) if base.version == found.version => {
+                self.follow_metadata((number, &inode), base, found);
+                return Ok(());
+            }
+            Some(base) if base.length > 0 => self.succession(path, base, found),
+            // Two nodes may each have created the file that their programs then lock.
+            Some(empty) => self.succession(path, empty, found).max(Succession::Overwritten),
+            None => Succession::Overwritten,
+        };
+        if succession < least {
+            return Ok(());
+        }
+        let draft = match &*inode {
+            Inode::Draft(draft) if draft.can_rebase() => match vfs.hold_or_release(draft) {
+                None if draft.retired_version().is_some() => {
+                    return Box::pin(self.advance(number, (path, base), found, least)).await;
+                }
+                hold => hold,
+            },
+            Inode::File(_, status) if base.is_some_and(|it| it.version == status.version) => {
+                vfs.advance_stored(number, (path, status), found).await?
+            }
+            _ => None,
+        };
+        let Some(draft) = draft else { return Ok(()) };
+        let handle = self.namespace.filesystem().reopen(&Caller::larder(), path, found.clone())?;
+        let (base, stat) = (base.cloned(), self.defaults.stat(found, UsePosixMetadata::Yes));
+        let rebase = self.runtime.spawn(async move {
+            let version = handle.status().version.clone();
+            draft.rebase(base, vfs.files.stored_file(handle), stat).await?;
+            if draft.stored() == Some(version) {
+                vfs.drafts.as_ref().inspect(|it| it.reinstate(&draft));
+                vfs.on_followed(number);
+                // After a failure, reads go to the store.
+                if has_small_base(&draft) {
+                    _ = draft.preserve().await;
+                }
+            }
+            Ok(())
+        });
+        rebase.await.map_err(|error| Error::internal("rebase task failed").with_source(error))?
+    }
+
+    /// Rebinds a stored version. If the kernel reads it directly, returns it as a draft instead.
+    async fn advance_stored(
+        self: &Arc<Self>,
+        number: u64,
+        (path, base): (&Path, &FileStatus),
+        found: &FileStatus,
+    ) -> Result<Option<DraftHold>> {
+        let (old, start) = (Inode::File(path.clone(), base.clone()), self.files.changes.count());
+        let rebind = || {
+            self.inodes
+                .rebind_if(number, Inode::File(path.clone(), found.clone()), |it| it.is_same(&old))
+        };
+        if self.files.io_modes.unless_passthrough(number, None, rebind).is_some() {
+            self.inodes.set_exposed(number, false);
+            self.on_followed(number);
+            return Ok(None);
+        }
+        let handle = self.namespace.filesystem().reopen(&Caller::larder(), path, base.clone())?;
+        let started = self.start_draft(handle, base.clone(), start).await;
+        match self.inodes.get(number).as_deref() {
+            Some(Inode::Draft(draft)) => Ok(DraftHold::new(self, draft)),
+            _ => started.map(|_| None),
+        }
+    }
+
+    /// Shows the owners, permissions and time that another writer has given to the same version.
+    fn follow_metadata(
+        &self,
+        (number, inode): (u64, &Inode),
+        base: &FileStatus,
+        found: &FileStatus,
+    ) {
+        match inode {
+            _ if base.attributes == found.attributes => {}
+            Inode::Draft(draft) => {
+                draft.rebase_metadata(base, found, self.defaults.stat(found, UsePosixMetadata::Yes))
+            }
+            Inode::File(path, _) if self.inodes.is_current(number, inode) => {
+                let is_unchanged =
+                    |it: &Inode| matches!(it, Inode::File(at, it) if at == path && it == base);
+                self.inodes.rebind_if(
+                    number,
+                    Inode::File(path.clone(), found.clone()),
+                    is_unchanged,
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn on_followed(&self, number: u64) {
+        self.files.follow_edit(number);
+        // The edit may have kept the length and the time.
+        self.inodes.update_state(number, |state| state.is_copied = true);
+    }
+
+    /// Returns the path of a file that has not lost it on this mount, and its stored version.
+    fn version_of(&self, number: u64) -> Option<(Path, Option<FileStatus>)> {
+        match &*self.inodes.get_with_link(number).filter(|it| it.1 == Link::Named)?.0 {
+            Inode::File(path, status) if InodeKind::of(status) == InodeKind::File => {
+                Some((path.clone(), Some(status.clone())))
+            }
+            Inode::Draft(draft) if draft.is_linked() => Some((draft.path(), draft.stored_status())),
+            _ => None,
+        }
+    }
+
+    fn followed_path(&self, inode: &Inode) -> Option<Path> {
+        let is_listed = matches!(inode, Inode::File(_, status) if status.attributes.is_none());
+        (self.is_shared && !is_listed)
+            .then(|| inode.file_path())?
+            .filter(|it| self.namespace.shows_posix(it))
+    }
+
+    fn succession(&self, path: &Path, earlier: &FileStatus, later: &FileStatus) -> Succession {
+        Lineage::succession(&self.uri_of(path), earlier, later)
+    }
+}
