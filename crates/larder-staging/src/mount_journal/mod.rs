@@ -75,6 +75,8 @@ pub enum RecordKind {
     OpenLinks,
     /// An open that the kernel is expected to retry.
     OpenRetry,
+    /// A lock session, or its locks on one file.
+    Locks,
 }
 
 /// A handle to a mount's journal. The default value is disabled, and records nothing.

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Grants claims, so that those of different sessions never conflict.
+//!
+//! The arbiter's state is disposable. It begins by having every session report its locks, and does
+//! so again to forget the claims that are no longer used.
+//!
+//! Locking: the requests for one file take turns, so no claim is granted during a recall.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use larder_core::{Error, Result};
+use tokio::sync::{Mutex, MutexGuard};
+
+use crate::{
+    protocol::{ClaimRequest, Member, Message, Name, within},
+    register::Membership,
+    span::Span,
+};
+
+/// After this many more files than were reported, the arbiter starts over.
+const NEW_FILES_MAX: usize = 100_000;
+/// A session with this many claims on one file has them recalled.
+const SPANS_MAX: usize = 256;
+/// How long a request waits for its turn before its sender is told to repeat it.
+const TURN_TIMEOUT: Duration = Duration::from_millis(500);
+
+type Claims = BTreeMap<Member, SessionClaims>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Arbiter(Mutex<Ledger>);
+
+#[derive(Debug, Default)]
+struct Ledger {
+    files: HashMap<Name, Arc<Mutex<Claims>>>,
+    /// Zero until all sessions have reported.
+    files_max: usize,
+}
+
+/// At least the claims that one session has on one file.
+#[derive(Debug, Default)]
+struct SessionClaims {
+    spans: Vec<Span>,
+    granted: u64,
+}
+
+impl Arbiter {
+    /// Grants a claim, or returns a locked span that prevents it.
+    pub(crate) async fn decide(
+        &self,
+        membership: &Arc<Membership>,
+        request: ClaimRequest,
+    ) -> Result<Option<Span>> {
+        let ClaimRequest { from, name, span, ticket } = request;
+        let file = self.file(membership, name).await?;
+        let mut claims = take_turn(membership, &file).await?;
+        let conflict = |member: &Member, claims: &SessionClaims| {
+            claims.spans.iter().copied().find(|it| *member != from && it.conflicts_with(span))
+        };
+        let is_due = |member: &Member, claims: &SessionClaims| {
+            conflict(member, claims).is_some()
+                || (*member == from && claims.spans.len() >= SPANS_MAX)
+        };
+        let mut recalls = Vec::new();
+        for (member, claims) in claims.iter_mut().filter(|it| is_due(it.0, it.1)) {
+            recalls.push(async move {
+                let kept = membership
+                    .ask(*member, Message::Recall { name, granted: claims.granted })
+                    .await?;
+                claims.spans = kept.into_iter().flatten().map(|it| it.1).collect();
+                Ok(conflict(member, claims))
+            });
+        }
+        let recalled: Vec<Result<_>> = join_all(recalls).await;
+        claims.retain(|_, it| !it.spans.is_empty());
+        if let Some(locked) = recalled.iter().flatten().find_map(|it| *it) {
+            return Ok(Some(locked));
+        }
+        recalled.into_iter().try_for_each(|it| it.map(drop))?;
+        if let Some(ticket) = ticket {
+            let own = claims.entry(from).or_default();
+            own.spans.retain(|it| !span.covers(*it));
+            own.spans.push(span);
+            own.granted = own.granted.max(ticket);
+        }
+        Ok(None)
+    }
+
+    async fn file(&self, membership: &Arc<Membership>, name: Name) -> Result<Arc<Mutex<Claims>>> {
+        let mut ledger = take_turn(membership, &self.0).await?;
+        if ledger.files.len() >= ledger.files_max {
+            *ledger = recover(membership).await?;
+        }
+        Ok(Arc::clone(ledger.files.entry(name).or_default()))
+    }
+}
+
+/// Collects the locks of all sessions.
+async fn recover(membership: &Arc<Membership>) -> Result<Ledger> {
+    membership.sync(&[]).await?;
+    let members = membership.members();
+    if members.first() != Some(&membership.own) {
+        return Err(Error::unavailable("another node has become the arbiter"));
+    }
+    let reports = join_all(members.iter().map(|it| membership.ask(*it, Message::Report))).await;
+    let mut files: HashMap<Name, Claims> = HashMap::new();
+    for (member, report) in members.into_iter().zip(reports) {
+        for (name, span) in report?.into_iter().flatten() {
+            files.entry(name).or_default().entry(member).or_default().spans.push(span);
+        }
+    }
+    let files_max = files.len() + NEW_FILES_MAX;
+    Ok(Ledger {
+        files: files.into_iter().map(|(name, it)| (name, Arc::new(it.into()))).collect(),
+        files_max,
+    })
+}
+
+async fn take_turn<'a, T>(
+    membership: &Membership,
+    turns: &'a Mutex<T>,
+) -> Result<MutexGuard<'a, T>> {
+    let turn =
+        within(&membership.environment.clock, TURN_TIMEOUT, async { Ok(turns.lock().await) });
+    turn.await.map_err(|_| Error::unavailable("the arbiter is waiting for another node"))
+}

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+//! File locks that hold across a cluster. `docs/development/locks.md` has the safety argument.
+//!
+//! A FUSE mount has a `session` for each store in which its programs lock files. The sessions of a
+//! store are listed in a `register` there, which gives each of them a lease. The oldest is the
+//! `arbiter`. It grants *claims*: the rights to lock a `span` of a file. A session keeps its claims
+//! until they are recalled, and decides between its own programs in a `table`.
+//!
+//! `mount` holds the sessions of one FUSE mount, and `service` those of a node. All I/O goes
+//! through the host that `protocol` defines. Nothing here knows the data of a file.
+
+mod arbiter;
+mod mount;
+mod protocol;
+mod register;
+mod service;
+mod session;
+mod span;
+mod table;
+
+pub use mount::MountLocks;
+pub use protocol::{Domain, LockHost};
+pub use service::LockService;
+pub use session::{Blocking, Session};
+pub use span::Span;
+pub use table::Lock;

@@ -1,0 +1,68 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The sessions of a node, and the reasons why some of its locks are not shared.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, OnceLock, Weak},
+};
+
+use bytes::Bytes;
+use larder_core::{Clock, Random};
+use parking_lot::Mutex;
+
+use crate::{
+    protocol::{LockHost, decode, encode},
+    register::Environment,
+    session::Session,
+};
+
+/// Connects the locks of all FUSE mounts of a node to its cluster.
+#[derive(Debug, Default)]
+pub struct LockService {
+    pub(crate) environment: OnceLock<Arc<Environment>>,
+    sessions: Mutex<HashMap<u64, Weak<Session>>>,
+    warnings: Mutex<BTreeMap<String, String>>,
+}
+
+impl LockService {
+    /// Shares the locks of the mounts that start from here on.
+    pub fn connect(&self, host: Arc<dyn LockHost>, clock: Clock, random: Random) {
+        self.environment.get_or_init(|| Arc::new(Environment { host, clock, random }));
+    }
+
+    /// Returns whether the node is part of a cluster.
+    pub fn is_connected(&self) -> bool {
+        self.environment.get().is_some()
+    }
+
+    /// Answers a message from [`LockHost::call`]. Errors are part of the reply.
+    pub async fn serve(&self, message: Bytes) -> Bytes {
+        let reply = async {
+            let (to, message) = decode("a message", &message).ok()?;
+            let session = self.sessions.lock().get::<u64>(&to)?.upgrade()?;
+            // The sender may give up, but a recovery or an eviction should get on.
+            tokio::spawn(async move { session.serve(message).await }).await.ok()?
+        };
+        encode(&reply.await)
+    }
+
+    /// Returns a sentence for each place whose locks hold on this machine only.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().values().cloned().collect()
+    }
+
+    /// Records why the locks of `place` are not shared, or that they are.
+    pub fn set_obstacle(&self, place: &str, obstacle: Option<&str>) {
+        let Some(obstacle) = obstacle else { return drop(self.warnings.lock().remove(place)) };
+        let warning = format!("locks on {place} are not shared with other nodes: {obstacle}");
+        if self.warnings.lock().insert(place.to_owned(), warning.clone()).is_none() {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    pub(crate) fn add(&self, session: &Arc<Session>) {
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|_, it| it.strong_count() > 0);
+        sessions.insert(session.id, Arc::downgrade(session));
+    }
+}

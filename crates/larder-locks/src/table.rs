@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The locks of one session's programs, and the claims that allow them. No I/O.
+//!
+//! A change is in the mount journal before any other session can learn of it.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use larder_staging::{
+    journal_field,
+    mount_journal::{JournalField, MountJournal, RecordKind, Slot},
+};
+
+use crate::{protocol::Name, span::Span};
+
+/// Maximum number of locks of one session. All of them must fit in one report.
+const LOCKS_MAX: usize = 50_000;
+/// Above this many files with claims, the unused claims are dropped.
+const CLAIMED_MAX: usize = 50_000;
+
+/// A lock that a program holds or asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lock {
+    /// What is locked.
+    pub span: Span,
+    /// The kernel's id of the descriptor table or the open file that owns it.
+    pub owner: u64,
+    /// The inode number. One name can have had several, which then share their locks.
+    pub inode: u64,
+    /// The handle through which it was taken.
+    pub handle: u64,
+    /// The process that took it, or zero if that is not known.
+    pub process: u32,
+    /// Whether this mount has removed the file, so that a new one of its name is free here.
+    pub is_unlinked: bool,
+    /// Whether it keeps other nodes from all fcntl(2) locks while this one has any on the file.
+    pub is_monopoly: bool,
+}
+
+journal_field!(struct Lock { span, owner, inode, handle, process, is_unlinked, is_monopoly });
+
+#[derive(Debug, Default)]
+pub(crate) struct LockTable {
+    journal: MountJournal,
+    session: u64,
+    held: BTreeMap<Name, (Vec<Lock>, Slot)>,
+    count: usize,
+    claims: HashMap<Name, FileClaims>,
+}
+
+/// The claims on one file. Every held lock counts as a claim too.
+#[derive(Debug, Default)]
+pub(crate) struct FileClaims {
+    pub(crate) spans: Vec<Span>,
+    /// The ticket and the span of the request in progress, which holds `turn`.
+    pub(crate) pending: Option<(u64, Span)>,
+    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
+    /// Since when another session has wanted a span that was in use.
+    wanted: Option<Duration>,
+}
+
+impl Lock {
+    /// Returns a lock of `span` that belongs to no known program.
+    #[must_use]
+    pub fn of(span: Span) -> Self {
+        Self {
+            span,
+            owner: 0,
+            inode: 0,
+            handle: 0,
+            process: 0,
+            is_unlinked: false,
+            is_monopoly: false,
+        }
+    }
+
+    /// Returns whether setting or releasing `other` changes this lock.
+    #[must_use]
+    pub fn is_changed_by(&self, other: &Self) -> bool {
+        (self.owner, self.inode) == (other.owner, other.inode) && self.span.overlaps(other.span)
+    }
+
+    /// Returns the claim that the lock needs.
+    pub(crate) fn claim(&self) -> Span {
+        if self.is_monopoly { Span::WHOLE } else { self.span }
+    }
+}
+
+impl LockTable {
+    pub(crate) fn new(journal: MountJournal, session: u64) -> Self {
+        Self { journal, session, ..Self::default() }
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (Name, Lock)> {
+        self.held.iter().flat_map(|(name, (locks, _))| locks.iter().map(|it| (*name, *it)))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.count >= LOCKS_MAX
+    }
+
+    /// Returns a lock of another owner that prevents `lock`.
+    pub(crate) fn conflict(&self, name: Name, lock: &Lock) -> Option<Lock> {
+        let mut others = self
+            .of(name)
+            .filter(|it| it.owner != lock.owner && (it.inode == lock.inode || !it.is_unlinked));
+        others.find(|it| it.span.conflicts_with(lock.span)).copied()
+    }
+
+    pub(crate) fn has_claim(&self, name: Name, span: Span) -> bool {
+        let cached = self.claims.get(&name).into_iter().flat_map(|it| &it.spans).copied();
+        cached.chain(self.of(name).map(Lock::claim)).any(|it| it.covers(span))
+    }
+
+    pub(crate) fn claims(&mut self, name: Name) -> &mut FileClaims {
+        if self.claims.len() > CLAIMED_MAX {
+            self.claims.retain(|_, it| Arc::strong_count(&it.turn) > 1);
+        }
+        self.claims.entry(name).or_default()
+    }
+
+    /// Returns since when another session has waited for a file that is free now.
+    pub(crate) fn take_wanted(&mut self, name: Name) -> Option<Duration> {
+        self.claims.get_mut(&name).filter(|_| !self.held.contains_key(&name))?.wanted.take()
+    }
+
+    /// Drops the unused claims on a file, and returns the others. A grant that is on its way
+    /// counts as used.
+    pub(crate) fn recall(&mut self, name: Name, granted: u64, now: Duration) -> Vec<(Name, Span)> {
+        let mut kept: Vec<_> = self.of(name).map(|it| (name, it.claim())).collect();
+        let claims = self.claims(name);
+        kept.extend(claims.pending.filter(|it| it.0 <= granted).map(|it| (name, it.1)));
+        claims.spans.clear();
+        claims.wanted = claims.wanted.or(Some(now)).filter(|_| !kept.is_empty());
+        kept
+    }
+
+    /// Drops all unused claims and requests, and returns what is locked.
+    pub(crate) fn report(&mut self) -> Vec<(Name, Span)> {
+        self.claims.values_mut().for_each(|it| (it.spans, it.pending) = (Vec::new(), None));
+        self.all().map(|(name, it)| (name, it.claim())).collect()
+    }
+
+    /// Sets a lock. It replaces its owner's locks in that range, and joins adjacent ones.
+    pub(crate) fn insert(&mut self, name: Name, mut lock: Lock) {
+        self.update(name, |locks| {
+            lock.is_monopoly |= !lock.span.is_flock && locks.iter().any(|it| it.is_monopoly);
+            cut(locks, &lock);
+            locks.retain(|it| {
+                let (start, end) = (it.span.start, it.span.end);
+                let is_adjacent = (start == lock.span.end || end == lock.span.start)
+                    && *it == Lock { span: Span { start, end, ..lock.span }, ..lock };
+                if is_adjacent {
+                    (lock.span.start, lock.span.end) =
+                        (start.min(lock.span.start), end.max(lock.span.end));
+                }
+                !is_adjacent
+            });
+            locks.push(lock);
+        });
+    }
+
+    /// Changes the locks of a file, in a way that needs no claim.
+    pub(crate) fn update(&mut self, name: Name, change: impl FnOnce(&mut Vec<Lock>)) {
+        let (mut locks, _replaced) = self.held.remove(&name).unwrap_or_default();
+        self.count -= locks.len();
+        change(&mut locks);
+        self.count += locks.len();
+        if !locks.is_empty() {
+            let slot =
+                self.journal.put((RecordKind::Locks, self.session ^ name), self.session, |out| {
+                    locks.encode(out)
+                });
+            self.held.insert(name, (locks, slot));
+        }
+    }
+
+    fn of(&self, name: Name) -> impl Iterator<Item = &Lock> {
+        self.held.get(&name).into_iter().flat_map(|it| &it.0)
+    }
+}
+
+/// Removes the range of `gone` from the locks of its owner.
+pub(crate) fn cut(locks: &mut Vec<Lock>, gone: &Lock) {
+    let cut: Vec<_> = locks.extract_if(.., |it| it.is_changed_by(gone)).collect();
+    locks.extend(
+        cut.into_iter()
+            .flat_map(|it| it.span.without(gone.span).map(move |span| Lock { span, ..it })),
+    );
+}
