@@ -160,7 +160,7 @@ pub fn exempt<F: Future>(cleanup: F) -> impl Future<Output = F::Output> {
 }
 
 fn refusal() -> Error {
-    Error::internal("the job's lease has ended")
+    Error::internal("the lease of the job or lock has ended")
 }
 
 #[cfg(test)]

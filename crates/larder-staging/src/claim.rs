@@ -17,8 +17,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use larder_client::Caller;
 use larder_client::write::Precondition;
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
 
 use crate::draft::{DataSource, Draft};
 
@@ -112,6 +113,21 @@ impl Draft {
 
     /// Updates the claim from the result of an upload, and returns the effective result.
     pub(crate) async fn resolve_claim(&self, sent: Result<FileStatus>) -> Result<FileStatus> {
+        // Another node's program may have created the file only to wait for this one's lock.
+        if sent.as_ref().is_err_and(|it| it.kind() == ErrorKind::AlreadyExists)
+            && self.claim.get() == ClaimState::OpenOrCreate
+            && Fence::current().is_some()
+            && let Some(empty) = self
+                .staging
+                .current_status(&Caller::larder(), &self.path())
+                .await?
+                .filter(|it| it.length == 0)
+        {
+            self.claim.set(ClaimState::Overwrite);
+            let mut state = self.lock();
+            (state.stored, state.is_overwrite) = (Some(empty), false);
+            return Err(Error::unavailable("the file was created during its upload"));
+        }
         let sent = match sent {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && self.may_be_stored() => {
                 // The response to an earlier upload may have been lost.

@@ -107,6 +107,13 @@ impl Draft {
         self.staging.starts_with(&staged, stored).await
     }
 
+    /// Keeps the draft aside if it has data to upload.
+    pub fn forfeit(&self, reason: &str) {
+        if self.has_own_data() {
+            self.give_way(reason);
+        }
+    }
+
     /// Keeps the draft aside, and returns the error for its save. If the data cannot be moved, the
     /// draft stays pending.
     fn give_way(&self, reason: &str) -> Error {

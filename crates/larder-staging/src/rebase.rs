@@ -32,6 +32,14 @@ impl Draft {
         }
     }
 
+    /// Returns whether a program has changed the data since the last save.
+    pub fn has_own_data(&self) -> bool {
+        let state = self.lock();
+        state.phase.is_linked()
+            && !state.bytes.are_saved()
+            && (state.base().is_some() || state.bytes.made > 1)
+    }
+
     /// Returns whether [`Draft::rebase`] would lose nothing.
     pub fn can_rebase(&self) -> bool {
         let state = self.lock();

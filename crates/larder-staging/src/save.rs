@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
-    Attributes, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, RetryPolicy,
+    Attributes, ErrorKind, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
+    RetryPolicy,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
@@ -186,7 +187,8 @@ impl Draft {
     /// Marks the file as complete in its on-disk record, if `trigger` shows that the program has
     /// finished writing.
     pub(crate) async fn mark_complete(self: &Arc<Self>, trigger: SaveTrigger) {
-        if !self.lock().is_completed_by(trigger) {
+        // What was written under a lock must not be uploaded after a crash has ended the lock.
+        if !self.lock().is_completed_by(trigger) || Fence::current().is_some() {
             return;
         }
         let draft = Arc::clone(self);

@@ -11,7 +11,7 @@ use larder_client::{
     write::{CopyRequest, Precondition, WriteRequest},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
+    Attributes, Error, ErrorKind, Fence, FileStatus, Path, PosixMetadata, Result, RetryPolicy,
     TransferProgress,
     request::{Wait, waiting},
 };
@@ -274,7 +274,13 @@ impl Draft {
             SaveRequest::Parts(number, length, sender) => {
                 let (draft, only_if) = (Arc::clone(self), to.only_if.clone());
                 let advance = Box::new(move |position| draft.advance_upload(number, position));
-                let completion = Completion { writer: writer.clone(), length, only_if, advance };
+                let completion = Completion {
+                    writer: writer.clone(),
+                    length,
+                    only_if,
+                    fence: Fence::current(),
+                    advance,
+                };
                 let written = waiting(Wait::Store, sender.complete(completion)).await;
                 self.advance_upload(number, u64::MAX);
                 written

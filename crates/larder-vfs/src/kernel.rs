@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, fs::File};
 
-/// The kernel's side of a mount. No method may wait for a request of the file system.
+/// The kernel's side of a mount. Only [`Kernel::drop_pages`] waits for requests.
 pub trait Kernel: Debug + Send + Sync {
     /// Returns whether [`Kernel::prune`] has any effect.
     fn supports_prune(&self) -> bool;
@@ -14,6 +14,9 @@ pub trait Kernel: Debug + Send + Sync {
     /// Invalidates the cached attributes of an inode, also those in a reply that is on its way.
     /// Returns whether the kernel knows the inode.
     fn expire_attributes(&self, inode: u64) -> bool;
+
+    /// Writes back and drops the cached pages of an inode, also those that are mapped. Blocks.
+    fn drop_pages(&self, inode: u64);
 
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;

@@ -33,7 +33,7 @@
 //! | calls | `lookup`, `open`, `open_retry`, `read`, `readdir`, `listing`, `xattr`, `changes/` |
 //! | around them | `authorization`, `owners`, `mount_changes`, `adoption`, `pending_requests` |
 //! | for read-only mounts; for writable ones | `link_discovery`; `cached_names/` |
-//! | in a cluster | `in_place/` |
+//! | in a cluster | `in_place/`, `locks/` |
 //! | state, composed by `vfs` | `inodes/`, `handles/`, `directories/`, `rename_locks` |
 //! | outside | `store/`, `kernel`, and the `request` of a `process` |
 
@@ -48,6 +48,7 @@ mod inodes;
 mod kernel;
 mod link_discovery;
 mod listing;
+mod locks;
 mod lookup;
 mod mount_changes;
 mod open;

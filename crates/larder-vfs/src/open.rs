@@ -87,7 +87,7 @@ impl Vfs {
             };
             with_grant(grant.clone(), Box::pin(self.retry_while_stale(attempt))).await
         });
-        let (handle, draft) = self.serve(request, create).await?;
+        let (handle, draft) = self.serve_change(request, None, create).await?;
         let opened = opened_draft(&handle, self.keeps_cache(draft.number));
         let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&draft)));
         self.finish_retry(request, entry.stat.inode);
@@ -99,6 +99,9 @@ impl Vfs {
         match handle < DRAFT_HANDLE_BASE {
             true => self.files.release(handle),
             false => self.release_draft(handle),
+        }
+        if self.is_shared {
+            self.unlock_handle(handle);
         }
     }
 

@@ -99,6 +99,26 @@ impl ProcessTask {
         has_kill(&self.read("status"))
     }
 
+    /// Returns whether a signal waits for this thread. One for its process goes to the main thread.
+    pub(crate) fn has_signal_pending(self) -> bool {
+        let status = self.read("status");
+        let set = |name| {
+            field(&status, name).and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(0)
+        };
+        let is_main = field(&status, "Tgid:") == field(&status, "Pid:");
+        (set("SigPnd:") | if is_main { set("ShdPnd:") } else { 0 }) & !set("SigBlk:") != 0
+    }
+
+    /// Returns whether a thread that was visible has exited.
+    pub(crate) fn is_gone(self) -> bool {
+        self.0 != 0 && self.read("status").is_empty()
+    }
+
+    /// Returns whether this task has such a mapping of a file with this inode number.
+    pub(crate) fn maps(self, inode: u64, kind: Mappings) -> bool {
+        self.lines("maps").any(|line| is_mapping(&line, inode, kind))
+    }
+
     /// Returns whether this task is exiting because of a signal; `false` if Larder may not see it.
     ///
     /// # Errors

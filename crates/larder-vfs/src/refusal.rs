@@ -27,6 +27,8 @@ pub enum Refusal {
     TooLarge,
     /// The staging disk is full.
     NoSpace,
+    /// A lock can neither be granted nor refused.
+    NoLocks,
     /// The calling program was killed.
     Interrupted,
 }

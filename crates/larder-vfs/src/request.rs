@@ -65,6 +65,16 @@ impl Request {
         }
     }
 
+    /// Completes when any signal waits for the program. One that another of its threads takes is
+    /// pending only for a moment, so it must be seen twice.
+    pub async fn signalled(self, clock: &Clock) {
+        let mut seen = 0;
+        while seen < 2 {
+            clock.sleep(KILL_POLL_INITIAL).await;
+            seen = if self.task().has_signal_pending() { seen + 1 } else { 0 };
+        }
+    }
+
     /// Returns the calling thread.
     pub(crate) fn task(self) -> ProcessTask {
         ProcessTask(self.thread)

@@ -11,6 +11,7 @@ use std::{
 
 use larder_client::Filesystem;
 use larder_core::{Error, Owners, Path, Result};
+use larder_locks::{LockService, MountLocks};
 use larder_staging::{Draft, Drafts, Staging, mount_journal::MountJournal};
 use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
@@ -24,6 +25,7 @@ use crate::{
     inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
     kernel::Kernel,
     listing::OpenDirectory,
+    locks::FencedCalls,
     mount_changes::CachedMounts,
     open_retry::OpenRetries,
     pending_requests::PendingRequests,
@@ -51,6 +53,8 @@ pub struct Vfs {
     pub(crate) is_adopted: bool,
     /// See [`VfsParts::is_shared`].
     pub(crate) is_shared: bool,
+    pub(crate) locks: MountLocks,
+    pub(crate) fenced_calls: FencedCalls,
     pub(crate) name_index: parking_lot::Mutex<NameIndex>,
     pub(crate) requests: PendingRequests,
     pub(crate) rename_locks: Arc<RenameLocks>,
@@ -113,9 +117,11 @@ pub struct VfsParts {
     pub owners: Owners,
     /// Whether other users than that of Larder can use the mount.
     pub allows_others: bool,
-    /// Whether the node is part of a cluster, and the kernel drops the pages of a file whose time
-    /// has changed.
+    /// Whether the node is part of a cluster, so that the kernel passes on locks, and drops the
+    /// pages of a file whose time has changed.
     pub is_shared: bool,
+    /// Shares those locks with the other nodes.
+    pub locks: Arc<LockService>,
     /// The mount that holds the trash, if configured.
     pub trash: Option<String>,
 }
@@ -171,6 +177,8 @@ impl Vfs {
             device: parts.device,
             is_adopted: mounted.is_some(),
             is_shared: parts.is_shared,
+            locks: MountLocks::new(parts.locks, journal.clone(), filesystem.clock().clone()),
+            fenced_calls: Default::default(),
             name_index: Default::default(),
             requests: PendingRequests::new(journal.clone()),
             rename_locks: Default::default(),

@@ -272,6 +272,7 @@ impl Server {
             always_show_posix: false,
             owners: Default::default(),
             allows_others: false,
+            locks: Arc::default(),
             is_shared: self.network.size > 1,
             trash: None,
         })
@@ -348,6 +349,8 @@ impl Kernel for PlainKernel {
     fn expire_attributes(&self, _inode: u64) -> bool {
         true
     }
+
+    fn drop_pages(&self, _inode: u64) {}
 
     fn supports_passthrough(&self) -> bool {
         false

@@ -12,7 +12,7 @@ use larder_client::{
     Filesystem, Grant, PartUpload,
     write::{FilePart, Precondition, ReadPart},
 };
-use larder_core::{Attributes, ByteRange, Error, FileStatus, Path, Result};
+use larder_core::{Attributes, ByteRange, Error, Fence, FileStatus, Path, Result};
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
@@ -52,6 +52,7 @@ pub(crate) struct Completion {
     pub(crate) writer: Grant,
     pub(crate) length: u64,
     pub(crate) only_if: Option<Precondition>,
+    pub(crate) fence: Option<Fence>,
     /// Receives the offset before which the file may change again.
     pub(crate) advance: Box<dyn Fn(u64) + Send + Sync>,
 }
@@ -133,7 +134,11 @@ async fn run(
         }
     };
     drop(sending);
-    upload.complete(&completion.writer, completion.length, completion.only_if).await
+    let complete = upload.complete(&completion.writer, completion.length, completion.only_if);
+    match completion.fence {
+        Some(fence) => fence.scope(complete).await,
+        None => complete.await,
+    }
 }
 
 /// Sends one part. Its body fails as soon as the part changes, so the store never accepts a mix of

@@ -191,9 +191,7 @@ pub(super) fn errno_to_error(errno: Errno, what: &str) -> Error {
         Errno::MFILE | Errno::NFILE | Errno::NOMEM => {
             Error::unavailable(format!("out of file descriptors or memory while accessing {what}"))
         }
-        Errno::CANCELED => {
-            Error::internal(format!("the job's lease has ended; {what} is unchanged"))
-        }
+        Errno::CANCELED => Error::internal(format!("the lease has ended; {what} is unchanged")),
         Errno::TOOBIG => Error::invalid(format!("the metadata of {what} is too long; shorten it")),
         Errno::NOSYS => Error::unsupported(
             "local mounts require the openat2 system call; use Linux 5.6 or later",

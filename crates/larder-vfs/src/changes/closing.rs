@@ -39,14 +39,20 @@ impl Vfs {
         let handle = self.draft_handles.get(handle).ok().filter(|it| it.access == OpenMode::Write);
         let Some(handle) = handle else { return Ok(()) };
         let close = Box::pin(self.close_descriptor(&handle, request));
-        self.serve(request, pin!(with_grant(handle.grant.clone(), close))).await
+        let (draft, close) = (&handle.draft, pin!(with_grant(handle.grant.clone(), close)));
+        let closed = self.serve_change(request, Some(draft.number), close).await;
+        if closed.is_err() && !self.sessions_of(request, Some(draft.number)).is_empty() {
+            self.forfeit(draft);
+        }
+        closed
     }
 
     /// Uploads a file, for fsync(2).
     pub async fn sync(&self, request: Request, handle: u64) -> Result<()> {
         let Ok(handle) = self.draft_handles.get(handle) else { return Ok(()) };
         let save = Box::pin(self.save_for_program(&handle.draft));
-        let saved = self.serve(request, pin!(with_grant(handle.grant.clone(), save))).await;
+        let save = pin!(with_grant(handle.grant.clone(), save));
+        let saved = self.serve_change(request, Some(handle.draft.number), save).await;
         // Programs take these two kinds to mean that the file needs no syncing, and go on.
         saved.map_err(|error| match error.kind() {
             ErrorKind::Invalid | ErrorKind::Unsupported => {
@@ -56,7 +62,7 @@ impl Vfs {
         })
     }
 
-    async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
+    pub(crate) async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
         // The upload would undo a `chmod` on another node.
         if draft.has_unsaved_data() {
             self.try_follow(draft.number).await;
@@ -115,7 +121,7 @@ impl Vfs {
     }
 
     /// Removes an abandoned draft from the namespace, and returns whether it is one.
-    pub(super) fn forget_if_abandoned(&self, draft: &Arc<Draft>) -> bool {
+    pub(crate) fn forget_if_abandoned(&self, draft: &Arc<Draft>) -> bool {
         let Some(drafts) = self.drafts.as_ref().filter(|_| draft.is_abandoned()) else {
             return false;
         };

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use larder_client::message::{ListRequest, Precondition};
+use larder_client::{message::ListRequest, write::Precondition};
 use larder_core::{Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result};
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
@@ -322,7 +322,7 @@ impl Vfs {
         change: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
         let work = pin!(async { with_grant(self.authorize(action, name).await?, change).await });
-        self.serve(request, work).await
+        self.serve_change(request, None, work).await
     }
 
     async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {

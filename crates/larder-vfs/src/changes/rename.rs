@@ -41,7 +41,9 @@ impl Vfs {
             let grant = self.authorize_rename(old, new).await?;
             with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await
         });
-        self.serve(request, rename).await
+        self.serve_change(request, None, rename).await?;
+        Box::pin(self.rename_locks_of_files()).await;
+        Ok(())
     }
 
     /// Moves a file or directory. With `only_if`, the new name must not exist, or have the copy

@@ -72,7 +72,7 @@ impl Vfs {
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
         let changes = self.changes_to_store(request, number, changes).await?;
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
-        let applied = self.serve(request, apply).await;
+        let applied = self.serve_change(request, Some(number), apply).await;
         applied.map_err(|error| match changes.length {
             Some(_) => self.retry_if_stale(error, request, (number, OFlags::WRONLY)),
             None => error,

@@ -1,0 +1,234 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes and releases locks. Taking one brings the file up to date, and giving up an exclusive one
+//! saves it first.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures::FutureExt;
+use larder_client::{
+    Caller,
+    message::{CacheOutcome, StatRequest},
+};
+use larder_core::{Error, ErrorKind, Result};
+use larder_locks::{Blocking, Lock, Session, Span};
+use larder_staging::{OpenMode, Succession};
+use tokio::task::spawn_blocking;
+
+use crate::{
+    inodes::Inode,
+    process::{INSPECTION_TIMEOUT, Mappings, ProcessTask},
+    refusal::Refusal,
+    request::{Request, with_grant},
+    vfs::Vfs,
+};
+
+/// How long an unmount waits for the store.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl Vfs {
+    /// Sets a lock, or returns one that prevents it. May be cancelled.
+    pub async fn lock(
+        self: &Arc<Self>,
+        request: Request,
+        lock: Lock,
+        blocking: Blocking,
+    ) -> Result<Option<Lock>> {
+        let changed = self.locks.find(|it| it.is_changed_by(&lock) && blocking != Blocking::Test);
+        if !lock.span.is_exclusive
+            && changed.iter().any(|it| it.2.span.is_exclusive && it.0.domain().is_some())
+        {
+            let vfs = Arc::clone(self);
+            let save = self.runtime.spawn(async move { vfs.save_locked(request, &lock).await });
+            save.await
+                .map_err(|error| Error::internal("save task failed").with_source(error))??;
+        }
+        // As in the kernel, so that two programs can both upgrade.
+        for (session, name, held) in changed
+            .iter()
+            .filter(|it| lock.span.is_flock && lock.span.is_exclusive && !it.2.span.is_exclusive)
+        {
+            session.unlock(*name, held);
+        }
+        let conflict = self.acquire(lock, blocking).await;
+        conflict.map_err(|error| Refusal::NoLocks.error(format!("cannot lock a file: {error}")))
+    }
+
+    /// Releases the range of `lock` for its owner, even if this fails.
+    ///
+    /// # Errors
+    /// If the file could not be saved, or the lock had lapsed.
+    pub async fn unlock(self: &Arc<Self>, request: Request, lock: Lock) -> Result<()> {
+        let held = self.locks.find(|it| it.is_changed_by(&lock));
+        let mut result = Ok(());
+        if let Some((.., exclusive)) =
+            held.iter().find(|it| it.2.span.is_exclusive && it.0.domain().is_some())
+        {
+            result = self.save_locked(request, exclusive).await;
+            self.wait_for_killed_writers().await;
+        }
+        for (session, name, _) in &held {
+            // After a freeze, only the store knows whether the lock has held.
+            if let (Err(error), true) = (session.fence().await, session.has_ended()) {
+                self.forfeit_lapsed();
+                result = Err(error);
+            }
+            session.unlock(*name, &lock);
+        }
+        self.update_locked_ranges(lock.inode);
+        result
+    }
+
+    /// Releases the fcntl(2) locks of a process that has closed a descriptor of the file.
+    pub async fn unlock_owner(
+        self: &Arc<Self>,
+        request: Request,
+        inode: u64,
+        owner: u64,
+    ) -> Result<()> {
+        if !self.is_shared {
+            return Ok(());
+        }
+        self.unlock(request, Lock { inode, owner, ..Lock::of(Span::WHOLE) }).await
+    }
+
+    /// Releases the locks that were taken through a handle that is gone.
+    pub(crate) fn unlock_handle(self: &Arc<Self>, handle: u64) {
+        let Some((session, _, lock)) = self
+            .locks
+            .find(|it| it.handle == handle)
+            .into_iter()
+            .max_by_key(|it| it.2.span.is_exclusive)
+        else {
+            return;
+        };
+        let vfs = Arc::clone(self);
+        let mut release = Box::pin(async move {
+            if lock.span.is_exclusive && session.domain().is_some() {
+                vfs.wait_for_killed_writers().await;
+                if session.fence().await.is_err() {
+                    vfs.forfeit_lapsed();
+                }
+                let request =
+                    Request { thread: lock.process, ..Request::as_user(vfs.defaults.uid) };
+                if let Err(error) = vfs.save_locked(request, &lock).await {
+                    tracing::warn!(%error, "failed to save a file before its lock was released");
+                }
+            }
+            for (session, name, _) in vfs.locks.find(|it| it.handle == handle) {
+                session.update(name, |locks| locks.retain(|it| it.handle != handle));
+            }
+            vfs.update_locked_ranges(lock.inode);
+        });
+        let _entered = self.runtime.enter();
+        if release.as_mut().now_or_never().is_none() {
+            self.runtime.spawn(release);
+        }
+    }
+
+    /// Ends the lock sessions of a mount that is gone. Blocks for up to two seconds.
+    pub fn close_locks(self: &Arc<Self>) {
+        let (vfs, (done, ended)) = (Arc::clone(self), std::sync::mpsc::channel::<()>());
+        if self.is_shared {
+            self.runtime.spawn(async move {
+                vfs.locks.close().await;
+                drop(done);
+            });
+            _ = ended.recv_timeout(CLOSE_WAIT_MAX);
+        }
+    }
+
+    async fn acquire(self: &Arc<Self>, lock: Lock, blocking: Blocking) -> Result<Option<Lock>> {
+        if let Some(conflict) = self.monopolize_database(&lock).await? {
+            return Ok(Some(conflict));
+        }
+        loop {
+            let own = self.locks.find(|it| (it.inode, it.owner) == (lock.inode, lock.owner));
+            let (session, name) = match own.first() {
+                Some((session, name, _)) => (Arc::clone(session), *name),
+                None => self.lock_name(lock.inode).await?,
+            };
+            match session.lock(name, lock, blocking, || self.revalidate_locked(lock.inode)).await {
+                Err(_) if session.has_ended() && own.is_empty() => continue,
+                Ok(None) if blocking != Blocking::Test && session.domain().is_some() => {}
+                decided => return decided,
+            }
+            // A conversion stays, because another node may have taken what it gave up.
+            let is_new = !own.iter().any(|it| it.2.is_changed_by(&lock));
+            let mut undo = UndoLock(is_new.then_some((&session, name, lock)));
+            self.update_locked_ranges(lock.inode);
+            self.follow(lock.inode, Succession::Overwritten).await?;
+            if self.inodes.state(lock.inode).is_copied {
+                self.kernel.expire_attributes(lock.inode);
+                self.sync_mapping(&lock, Mappings::Shared).await;
+            }
+            undo.0.take();
+            return Ok(None);
+        }
+    }
+
+    /// Asks the store for the version of a file, in case the news of its last change was lost.
+    async fn revalidate_locked(&self, number: u64) -> Result<()> {
+        let Some(path) = self.inode(number)?.file_path() else { return Ok(()) };
+        let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path) };
+        match self.namespace.filesystem().stat(&Caller::larder(), request).await {
+            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
+                Err(Error::unavailable("its store is unreachable"))
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Saves the data of a locked file. If that fails, the data must not arrive later.
+    async fn save_locked(self: &Arc<Self>, request: Request, lock: &Lock) -> Result<()> {
+        let Some(Inode::Draft(draft)) = self.inodes.get(lock.inode).as_deref().cloned() else {
+            return Ok(());
+        };
+        if draft.stat().length > 0 && self.inode_of(lock.handle).is_ok() {
+            self.sync_mapping(lock, Mappings::SharedWritable).await;
+        }
+        draft.detect_mapped_writes().await?;
+        if !draft.has_own_data() || draft.is_interrupted() {
+            return Ok(());
+        }
+        let writers =
+            self.draft_handles.find(|it| it.draft.id == draft.id && it.access == OpenMode::Write);
+        let grant =
+            writers.first().map_or_else(|| self.callers.grant(request.user), |it| it.grant.clone());
+        let save = pin!(with_grant(grant, Box::pin(self.save_for_program(&draft))));
+        self.serve_change(request, Some(draft.number), save)
+            .await
+            .inspect_err(|_| self.forfeit(&draft))
+    }
+
+    /// Has the kernel write back and drop the pages of a file that the lock's process has mapped.
+    async fn sync_mapping(self: &Arc<Self>, lock: &Lock, kind: Mappings) {
+        let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.kernel));
+        let is_mapped = tokio::select! {
+        found = spawn_blocking(move || ProcessTask(process).maps(inode, kind)) => found.ok(),
+        () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
+        };
+        if is_mapped == Some(true) {
+            _ = spawn_blocking(move || kernel.drop_pages(inode)).await;
+        }
+    }
+
+    fn update_locked_ranges(&self, number: u64) {
+        if let Some(Inode::Draft(draft)) = self.inodes.get(number).as_deref() {
+            let locks = self
+                .locks
+                .find(|it| it.inode == number && it.span.is_exclusive && !it.span.is_flock);
+            let shared = locks.iter().filter(|it| it.0.domain().is_some() && !it.0.has_ended());
+            draft.set_locked(shared.map(|it| it.2.span.start..it.2.span.end).collect());
+        }
+    }
+}
+
+/// Takes back a lock whose call has failed or was cancelled.
+struct UndoLock<'a>(Option<(&'a Session, u64, Lock)>);
+
+impl Drop for UndoLock<'_> {
+    fn drop(&mut self) {
+        self.0.inspect(|(session, name, lock)| session.unlock(*name, lock));
+    }
+}

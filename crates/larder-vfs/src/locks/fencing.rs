@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps a program from changing a store after it has lost its lock.
+//!
+//! A lock file usually stands for other files. So all changes by the holder of an exclusive lock,
+//! and by its descendants, run under the session's fence. The process that has opened the file
+//! counts as a holder too, for a shell's `flock 9`. Such a change is never repeated later.
+
+use std::{
+    iter::successors,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use larder_core::Result;
+use larder_locks::Session;
+use larder_staging::{Draft, OpenMode};
+use parking_lot::Mutex;
+
+use crate::{process::ProcessTask, request::Request, vfs::Vfs};
+
+const ANCESTORS_MAX: usize = 32;
+/// How often the calls of killed programs are checked, and how many checks wait for their next
+/// close to begin.
+const KILLED_POLL: Duration = Duration::from_millis(5);
+const CLOSE_CHECKS_MAX: u32 = 400;
+
+/// The threads whose changes under a lock are in progress.
+#[derive(Debug, Default)]
+pub(crate) struct FencedCalls(Mutex<Vec<ProcessTask>>);
+
+struct FencedCall<'a>(&'a FencedCalls, ProcessTask);
+
+impl Vfs {
+    /// Like [`Vfs::serve`], for `work` that changes a store, or the file `inode`.
+    pub(crate) async fn serve_change<T>(
+        &self,
+        request: Request,
+        inode: Option<u64>,
+        work: Pin<&mut impl Future<Output = Result<T>>>,
+    ) -> Result<T> {
+        let (sessions, mut fence) = (self.sessions_of(request, inode), None);
+        let _call =
+            (!sessions.is_empty()).then(|| FencedCall::new(&self.fenced_calls, request.task()));
+        for session in &sessions {
+            fence = Box::pin(session.fence()).await?;
+        }
+        let work = pin!(self.serve(request, work));
+        match fence {
+            Some(fence) => fence.scope(work).await,
+            None => work.await,
+        }
+    }
+
+    /// Returns the sessions whose exclusive locks guard a change by `request`, or of `inode`.
+    pub(crate) fn sessions_of(&self, request: Request, inode: Option<u64>) -> Vec<Arc<Session>> {
+        let mut locks = self.locks.find(|it| it.span.is_exclusive);
+        locks.retain(|it| it.0.domain().is_some());
+        let caller = (!locks.is_empty()).then(|| request.task().process());
+        let ancestors: Vec<_> = successors(caller, |it| Some(it.parent()).filter(|it| it.0 > 1))
+            .take(ANCESTORS_MAX)
+            .collect();
+        let guards = locks.into_iter().filter(|(session, _, lock)| {
+            let opener = self.draft_handles.get(lock.handle).map(|it| it.opener);
+            ancestors.contains(&ProcessTask(lock.process))
+                || opener.is_ok_and(|it| ancestors.contains(&it))
+                || (inode == Some(lock.inode) && !session.has_ended())
+        });
+        let mut sessions: Vec<_> = guards.map(|it| it.0).collect();
+        sessions.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        sessions
+    }
+
+    /// Keeps aside what a program has written under a lock and could not save.
+    pub(crate) fn forfeit(&self, draft: &Arc<Draft>) {
+        draft.forfeit("it was written under a lock, and could not be saved while that held");
+        self.forget_if_abandoned(draft);
+    }
+
+    /// Keeps aside the unsaved files of a holder whose lock has lapsed, before it releases that.
+    pub(super) fn forfeit_lapsed(&self) {
+        for handle in
+            self.draft_handles.find(|it| it.access == OpenMode::Write && it.draft.has_own_data())
+        {
+            let writer = Request {
+                thread: handle.last_writer().unwrap_or(handle.opener).0,
+                ..Request::as_user(0)
+            };
+            if self.sessions_of(writer, None).iter().any(|it| it.has_ended()) {
+                self.forfeit(&handle.draft);
+            }
+        }
+    }
+
+    /// Waits for the last changes of the holders that were killed. Their calls have been answered
+    /// early, and they close a locked file before its journal.
+    pub(super) async fn wait_for_killed_writers(&self) {
+        let is_killed = |task: ProcessTask| {
+            task.has_fatal_signal_pending() || task.is_killed().unwrap_or(false)
+        };
+        for checks in 0.. {
+            let running = self.fenced_calls.0.lock().clone();
+            let unsaved =
+                self.draft_handles.find(|it| checks < CLOSE_CHECKS_MAX && it.draft.has_own_data());
+            if !running.iter().any(|it| is_killed(*it) || it.is_gone())
+                && !unsaved.iter().any(|it| is_killed(it.opener))
+            {
+                return;
+            }
+            self.namespace.filesystem().clock().sleep(KILLED_POLL).await;
+        }
+    }
+}
+
+impl<'a> FencedCall<'a> {
+    fn new(calls: &'a FencedCalls, thread: ProcessTask) -> Self {
+        calls.0.lock().push(thread);
+        Self(calls, thread)
+    }
+}
+
+impl Drop for FencedCall<'_> {
+    fn drop(&mut self) {
+        let mut calls = self.0.0.lock();
+        calls.iter().position(|it| *it == self.1).map(|at| calls.swap_remove(at));
+    }
+}
