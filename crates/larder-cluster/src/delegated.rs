@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Peer routes that other crates implement: node statistics, mounts and multipart uploads. This
+//! Peer routes that other crates implement: node statistics, mounts, locks and uploads. This
 //! crate authenticates and transports their messages without parsing them.
 
 use std::fmt::Debug;
@@ -7,9 +7,13 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use larder_core::Result;
+use larder_protocol::member::WorkerId;
 use serde::de::DeserializeOwned;
 
-use crate::{nodes::Cluster, wire::VIEW};
+use crate::{
+    nodes::Cluster,
+    wire::{LOCKS, VIEW},
+};
 
 /// Serves the peer routes whose messages other crates define. Calls run on the main runtime.
 pub trait DelegatedRoutes: Debug + Send + Sync {
@@ -20,6 +24,9 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
     /// Returns the reply to a message from [`Cluster::send_upload_message`]. Errors are encoded in
     /// the reply.
     fn upload_message(&self, message: Bytes) -> BoxFuture<'_, Bytes>;
+
+    /// Returns the reply to a message from [`Cluster::send_lock_message`].
+    fn lock_message(&self, message: Bytes) -> BoxFuture<'_, Bytes>;
 
     /// Returns the serialized shared mounts of this node's configuration, or an empty text.
     fn configured_mounts(&self) -> String;
@@ -35,6 +42,14 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
 }
 
 impl Cluster {
+    /// Delivers a message about file locks to `node`, and returns its reply. It has no timeout.
+    ///
+    /// # Errors
+    /// If the node is unknown or can't be reached.
+    pub async fn send_lock_message(&self, node: WorkerId, message: Bytes) -> Result<Bytes> {
+        self.post_message(&self.peer(node)?.address, LOCKS, message).await
+    }
+
     /// Fetches the statistics of the node at `address` for the last `seconds` seconds.
     ///
     /// # Errors

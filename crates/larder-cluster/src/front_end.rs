@@ -56,7 +56,7 @@ use crate::{
     timing,
     tls::ClusterTls,
     wire::{
-        ASK, BATCH, BODY_PROOF, CACHED, HELLO, Hello, JOB_FILES, JOBS, MARKS, MISSING,
+        ASK, BATCH, BODY_PROOF, CACHED, HELLO, Hello, JOB_FILES, JOBS, LOCKS, MARKS, MISSING,
         MOUNT_CHANGE, MOUNTS, MountSource, PIECE, PROOF, REGISTER, REPLICATE, REQUEST_MAX, UPLOADS,
         VIEW,
     },
@@ -261,6 +261,7 @@ impl PeerServer {
                     | REPLICATE
                     | VIEW
                     | UPLOADS
+                    | LOCKS
             )
         {
             return error_response(
@@ -292,7 +293,7 @@ impl PeerServer {
                 JOB_FILES => self.job_files(&body).await,
                 REGISTER | REPLICATE => self.replicate(&path, &body).await,
                 VIEW => self.view(&body).await,
-                UPLOADS => self.uploads(body, reply_proof.clone()).await,
+                UPLOADS | LOCKS => self.delegate(path.clone(), body, reply_proof.clone()).await,
                 _ => self.peer_request(&body).await,
             };
             answered.unwrap_or_else(|error| error_response(status_code(&error), error.message()))
@@ -349,10 +350,20 @@ impl PeerServer {
         Ok(Response::new(Either::Left(Full::from(view.await.map_err(join_error)??))))
     }
 
-    async fn uploads(&self, message: Bytes, reply_proof: String) -> Result<Response<Body>> {
+    async fn delegate(
+        &self,
+        route: String,
+        message: Bytes,
+        reply_proof: String,
+    ) -> Result<Response<Body>> {
         let (routes, key) = (Arc::clone(&self.services.delegated), self.key.clone());
         let response = self.runtime.spawn(async move {
-            let reply = routes.upload_message(message).await;
+            let reply = if route == LOCKS {
+                routes.lock_message(message)
+            } else {
+                routes.upload_message(message)
+            }
+            .await;
             let proof = key.sign(&reply_proof, &reply).parse().expect("hexadecimal digits");
             let mut response = Response::new(Either::Left(Full::from(reply)));
             response.headers_mut().insert(BODY_PROOF, proof);

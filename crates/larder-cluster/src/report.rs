@@ -111,8 +111,15 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
     }
     let (mine, its) = (&members.about, &peer.about);
     if mine.version != its.version {
-        differs
-            .push(format!("it runs larder {}, but this node runs {}", its.version, mine.version));
+        let locks = if mine.shares_locks && !its.shares_locks {
+            "; its file locks are not shared yet"
+        } else {
+            ""
+        };
+        differs.push(format!(
+            "it runs larder {}, but this node runs {}{locks}",
+            its.version, mine.version
+        ));
     }
     let ahead = peer.clock_ahead_ms.unsigned_abs() / 1000;
     if ahead > CLOCK_MAX_S {

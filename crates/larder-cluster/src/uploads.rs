@@ -71,7 +71,7 @@ impl Cluster {
         };
         let reply = tokio::select! {
             biased;
-            reply = self.post_upload_message(&address, message) => reply,
+            reply = self.post_message(&address, UPLOADS, message) => reply,
             () = silence => Err(Error::unavailable("the node stopped responding")),
             () = clock.sleep(RESPONSE_TIMEOUT) => Err(Error::unavailable("request timed out")),
         };
@@ -96,8 +96,14 @@ impl Cluster {
         })
     }
 
-    async fn post_upload_message(&self, address: &str, message: Bytes) -> Result<Bytes> {
-        let (head, body) = self.post(&self.client, address, UPLOADS, message).await?.into_parts();
+    /// Sends a message whose reply has a signed body.
+    pub(crate) async fn post_message(
+        &self,
+        address: &str,
+        route: &str,
+        message: Bytes,
+    ) -> Result<Bytes> {
+        let (head, body) = self.post(&self.client, address, route, message).await?.into_parts();
         let body = Limited::new(body, REPLY_MAX).collect().await;
         let broken = |error| Error::unavailable("the reply was interrupted").with_source(error);
         let body = body.map_err(broken)?.to_bytes();

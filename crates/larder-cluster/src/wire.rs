@@ -31,6 +31,8 @@ pub(crate) const JOB_FILES: &str = "/v1/job-files";
 pub(crate) const REGISTER: &str = "/v1/register";
 /// Route for a node's statistics.
 pub(crate) const VIEW: &str = "/v1/view";
+/// Route for the messages of file locks.
+pub(crate) const LOCKS: &str = "/v1/locks";
 /// Route for storing and fetching the parts of multipart uploads started on the node.
 pub(crate) const UPLOADS: &str = "/v1/uploads";
 /// Header with the HMAC of an upload reply's body, which also binds the reply to its request.
@@ -109,6 +111,9 @@ pub struct NodeInfo {
     /// Whether the node's release serves batched requests.
     #[serde(default)]
     pub serves_batches: bool,
+    /// Whether the node's release shares file locks.
+    #[serde(default)]
+    pub shares_locks: bool,
     /// The URL of the node's S3 front end, if other machines can reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3_url: Option<String>,

@@ -8,7 +8,8 @@
 //! Older kernels are never asked to evict inodes, because they only have `FUSE_NOTIFY_INVAL_ENTRY`.
 //! That notification waits for the directory lock, whose holder may be waiting for a reply from
 //! this process. If this process is killed at that moment, it can hang. Expiring attributes takes
-//! no such lock and works on any kernel.
+//! no such lock and works on any kernel. Dropping pages can hang in the same way, so it is done
+//! only for a program that has both locked and mapped a file.
 
 use std::{
     fs::File,
@@ -110,6 +111,10 @@ impl Kernel for KernelChannel {
         // `struct fuse_notify_inval_inode_out`. A negative offset leaves the page cache alone.
         let body = [number.to_ne_bytes(), (-1_i64).to_ne_bytes(), [0; 8]].concat();
         self.notify(FUSE_NOTIFY_INVAL_INODE, &body)
+    }
+
+    fn drop_pages(&self, number: u64) {
+        self.notify(FUSE_NOTIFY_INVAL_INODE, &[number.to_ne_bytes(), [0; 8], [0; 8]].concat());
     }
 
     fn supports_passthrough(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::{
     buffer::ReplyBuffer,
     errno::ErrnoCode,
     executor::{FuseOperation, ReadPaths},
-    server::FuseServer,
+    state::FuseServer,
 };
 
 const READ: FuseOperation = FuseOperation("read");

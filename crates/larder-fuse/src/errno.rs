@@ -44,9 +44,10 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::Busy => (Errno::ETXTBSY, "ETXTBSY"),
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
+        Refusal::NoLocks => (Errno::ENOLCK, "ENOLCK"),
         Refusal::Interrupted => (INTERRUPTED.errno, INTERRUPTED.name),
     };
-    let is_logged = matches!(refusal, Refusal::NoSpace | Refusal::Busy);
+    let is_logged = matches!(refusal, Refusal::NoSpace | Refusal::Busy | Refusal::NoLocks);
     let logging = if is_logged { ErrorLogging::Log } else { ErrorLogging::Skip };
     (ErrnoCode { errno, name }, logging)
 }

@@ -35,8 +35,10 @@ use larder_core::{
     Error, Result,
     request::{RequestTimer, Wait},
 };
+use larder_locks::Blocking;
 use larder_staging::Cancellation;
-use larder_vfs::{Request, Vfs, with_cancellation};
+use larder_vfs::{Refusal, Request, Vfs, with_cancellation};
+use tokio::sync::SetOnce;
 use tokio::{
     runtime,
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -89,6 +91,8 @@ pub(crate) struct Executor {
     log_limiter: LogRateLimiter,
     /// Each mutation that is waiting holds a clone.
     mutations: Arc<()>,
+    /// Set if the requests that wait for a lock must be answered before a handover.
+    pub(crate) is_draining: SetOnce<()>,
 }
 
 impl Executor {
@@ -98,8 +102,8 @@ impl Executor {
         runtime: runtime::Handle,
         timeout: Duration,
     ) -> Self {
-        let (counters, log_limiter, mutations) = Default::default();
-        Self { filesystem, vfs, runtime, timeout, counters, log_limiter, mutations }
+        let (counters, log_limiter, mutations, is_draining) = Default::default();
+        Self { filesystem, vfs, runtime, timeout, counters, log_limiter, mutations, is_draining }
     }
 
     /// Returns whether any mutation is in progress.
@@ -176,6 +180,33 @@ impl Executor {
             let _ = executor.finish(call.operation, work.await);
             executor.vfs.answered(request);
         });
+    }
+
+    /// Runs a request for a lock. It may wait for as long as programs like, so it is not timed, and
+    /// a blocking one ends at any signal.
+    pub(crate) fn run_lock<T: Send + 'static>(
+        self: &Arc<Self>,
+        FuseCall { operation, request }: FuseCall,
+        blocking: Blocking,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+        reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
+    ) {
+        let executor = Arc::clone(self);
+        let mut call = Box::pin(async move {
+            let (clock, waits) = (executor.filesystem.clock(), blocking == Blocking::Wait);
+            let result = tokio::select! {
+            biased;
+            result = work => result,
+            () = request.signalled(clock), if waits => Err(interrupted()),
+            () = request.killed(clock), if !waits => Err(interrupted()),
+            _ = executor.is_draining.wait() => Err(Refusal::NoLocks.error("Larder restarts")),
+            };
+            reply(executor.finish(operation, result));
+        });
+        let _entered = self.runtime.enter();
+        if call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            self.runtime.spawn(call);
+        }
     }
 
     /// Runs `work`, which reads or writes a local file, on the current thread.

@@ -12,7 +12,7 @@
 //! `server` has one function per FUSE operation, and passes each to `executor`, which runs it
 //! inline or on the runtime. Reads and writes go through `data`. `arguments`, `reply` and `errno`
 //! translate, and `buffer` pools the memory of replies. `channel` carries notifications and backing
-//! files to the kernel.
+//! files to the kernel. `locks` translates file locks, and `state` is what all handlers share.
 //!
 //! `mount_updater` switches from `ro` to `rw`, and `mount_watch` tells whether programs still reach
 //! the mount. `counters` and `timing` feed the metrics. `prefault` keeps a kill from failing the
@@ -30,6 +30,7 @@ mod drain;
 mod errno;
 mod executor;
 mod kernel_version;
+mod locks;
 mod mount;
 mod mount_updater;
 mod mount_watch;
@@ -43,6 +44,7 @@ mod server;
 mod server_builder;
 mod session;
 mod settings;
+mod state;
 mod timing;
 
 pub use adoption::{MountDescriptors, resend_unavailable_reason};

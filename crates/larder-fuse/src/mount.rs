@@ -31,9 +31,10 @@ use crate::{
     mount_updater::MountUpdater,
     mount_watch::MountWatch,
     mountpoint::{self, MountLine, UnmountMode},
-    server::FuseServer,
+    negotiate,
     server_builder::ServerBuilder,
     session::{IdleSession, RunningSession, offers_resend},
+    state::FuseServer,
 };
 
 /// How long a handover waits for the changes in progress.
@@ -217,6 +218,13 @@ impl FuseFrontEnd {
         if !is_drained {
             server.channel.resend().map_err(session_error)?;
         }
+        if builder.settings.locks.is_connected() && !negotiate::has_sharing(&record.init_reply) {
+            let obstacle = "it was mounted without that ability; stop and start Larder";
+            builder
+                .settings
+                .locks
+                .set_obstacle(&mount.mountpoint.display().to_string(), Some(obstacle));
+        }
         slot.set_counter(0);
         Self::serve(mount, (server, session), recovery, (journal, slot))
     }
@@ -273,6 +281,9 @@ impl FuseFrontEnd {
             }
             thread::park_timeout(HANDOVER_WAIT_STEP);
         }
+        if resend_unavailable_reason().is_some() {
+            _ = self.server.executor.is_draining.set(());
+        }
         self.server.vfs.hand_over();
         let bound =
             resend_unavailable_reason().map_or(DRAIN_WAIT_MAX, |_| DRAIN_WAIT_WITHOUT_RESEND_MAX);
@@ -316,7 +327,7 @@ impl FuseFrontEnd {
         self.server.vfs.drafts().cloned()
     }
 
-    /// Unmounts the file system. Blocks for at most about eight seconds, even if files are open.
+    /// Unmounts the file system. Blocks for at most about ten seconds, even if files are open.
     /// Open files keep working until they are closed, but the mount point is freed.
     ///
     /// # Errors
@@ -347,6 +358,7 @@ impl FuseFrontEnd {
         if remaining == DetachedMount::Nothing {
             self.session.wait_for_end(END_WAIT_MAX);
         }
+        self.server.vfs.close_locks();
         tracing::info!(mountpoint = %shown, "unmounted");
         Ok(())
     }

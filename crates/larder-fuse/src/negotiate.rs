@@ -22,7 +22,9 @@ use crate::{buffer::READ_MAX, channel::KernelChannel};
 const BACKGROUND_MAX: u16 = 4096;
 
 /// What a node of a cluster needs. Each costs requests, so a node on its own has none of them.
-pub(crate) const SHARING: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
+pub(crate) const SHARING: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA
+    .union(InitFlags::FUSE_POSIX_LOCKS)
+    .union(InitFlags::FUSE_FLOCK_LOCKS);
 /// The offset of `flags` in the reply: after `struct fuse_out_header` and three 32-bit fields.
 const FLAGS_OFFSET: usize = 16 + 12;
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! FUSE request handlers, one per operation. Each parses the request, passes a call of the file
-//! system to the [`Executor`] and replies with the result.
+//! system to the executor and replies with the result.
 
 use std::{
     ffi::OsStr,
@@ -12,50 +12,26 @@ use std::{
 
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags,
-    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
+    Generation, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
     WriteFlags,
 };
-use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, Vfs, WriteArgs, XATTR_PREFIX};
+use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX};
 use rustix::fs::{Access, FallocateFlags, OFlags};
-use tokio::sync::Semaphore;
 
 use crate::{
     arguments::{entry, permissions, request},
-    buffer::ReplyBuffers,
-    channel::KernelChannel,
     data::is_buffered,
-    executor::{Executor, FuseOperation, METADATA_TIMEOUT},
+    executor::{FuseOperation, METADATA_TIMEOUT},
     negotiate,
-    prefault::{PREFAULT_INODE, Prefault},
+    prefault::PREFAULT_INODE,
     reply::{
         file_attr, file_type, reply_created, reply_empty, reply_entry, reply_opened, reply_stat,
         reply_statfs, reply_xattr,
     },
+    state::FuseServer,
 };
-
-/// The [`fuser::Filesystem`] implementation that serves kernel requests.
-#[derive(Debug, Clone)]
-pub(crate) struct FuseServer {
-    pub(crate) vfs: Arc<Vfs>,
-    pub(crate) executor: Arc<Executor>,
-    pub(crate) channel: Arc<KernelChannel>,
-    pub(crate) buffers: Arc<ReplyBuffers>,
-    /// Permits for FUSE threads to block on the staging disk. There are fewer permits than threads,
-    /// so that reads are still served if that disk hangs.
-    pub(crate) disk_permits: Arc<Semaphore>,
-    pub(crate) prefault: Arc<Prefault>,
-    /// The capabilities that depend on the settings.
-    pub(crate) required: InitFlags,
-}
-
-impl FuseServer {
-    /// Returns what the work of a request needs to own.
-    fn begin(&self, req: &Request) -> (Arc<Vfs>, larder_vfs::Request) {
-        (Arc::clone(&self.vfs), request(req))
-    }
-}
 
 impl Filesystem for FuseServer {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
@@ -130,9 +106,11 @@ impl Filesystem for FuseServer {
         reply.ok();
     }
 
-    fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {
+    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, by: LockOwner, reply: ReplyEmpty) {
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.flush(request, fh.0).await };
+        let work = async move {
+            vfs.flush(request, fh.0).await.and(vfs.unlock_owner(request, ino.0, by.0).await)
+        };
         self.executor.run_mutation(FuseOperation("flush").by(request), work, reply_empty(reply));
     }
 
@@ -140,6 +118,37 @@ impl Filesystem for FuseServer {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.sync(request, fh.0).await };
         self.executor.run_mutation(FuseOperation("fsync").by(request), work, reply_empty(reply));
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        last: u64,
+        kind: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        self.test_lock(req, (ino, fh, owner, [start, last], kind, pid), reply);
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        last: u64,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.set_lock(req, (ino, fh, owner, [start, last], kind, pid), waits, reply);
     }
 
     fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {

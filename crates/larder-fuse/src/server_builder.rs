@@ -18,7 +18,7 @@ use crate::{
     executor::Executor,
     mountpoint::MountLine,
     negotiate,
-    server::FuseServer,
+    state::FuseServer,
 };
 
 /// What a server is built from.
@@ -51,8 +51,8 @@ impl ServerBuilder<'_> {
     ) -> Result<FuseServer> {
         let Self { settings, filesystem, runtime } = self;
         let channel = Arc::new(KernelChannel::new(Arc::clone(device), settings.passthrough));
-        let is_shared =
-            adopted.map_or(settings.is_clustered, |it| negotiate::has_sharing(&it.init_reply));
+        let is_shared = adopted
+            .map_or(settings.locks.is_connected(), |it| negotiate::has_sharing(&it.init_reply));
         let mut required = if is_shared { negotiate::SHARING } else { InitFlags::empty() };
         required.set(InitFlags::FUSE_ALLOW_IDMAP, settings.is_id_mappable);
         let vfs = Vfs::new(VfsParts {
@@ -64,6 +64,7 @@ impl ServerBuilder<'_> {
             is_writable: line.is_writable,
             mounted: adopted.map(|it| it.mounted),
             is_shared,
+            locks: Arc::clone(&settings.locks),
             staging: settings.staging.clone(),
             keep_free_percent: settings.keep_free_percent,
             key: settings.key.clone(),

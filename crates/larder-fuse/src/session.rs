@@ -20,7 +20,7 @@ use std::{
 use fuser::{Config, InitFlags, Notifier, Session, SessionACL};
 use rustix::{io::Errno, process::Pid};
 
-use crate::{Settings, device::Device, drain::ReplyRelay, prefault::Prefault, server::FuseServer};
+use crate::{Settings, device::Device, drain::ReplyRelay, prefault::Prefault, state::FuseServer};
 
 /// The offset of `flags2` in `FUSE_INIT`: after `struct fuse_in_header` and four 32-bit fields.
 const FLAGS2_OFFSET: usize = 40 + 16;

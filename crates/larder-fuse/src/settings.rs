@@ -4,12 +4,13 @@
 use std::{num::NonZeroU16, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use larder_core::Owners;
+use larder_locks::LockService;
 use serde::{Deserialize, Serialize};
 
 use crate::Passthrough;
 
 /// Settings of the FUSE front end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// Number of threads that receive kernel requests and serve cached data. They never wait for a
@@ -45,9 +46,9 @@ pub struct Settings {
     /// the mode bits itself, and then hides the caller's id.
     #[serde(skip)]
     pub is_id_mappable: bool,
-    /// Whether the node is part of a cluster.
+    /// Shares locks with the other nodes, if this one is part of a cluster.
     #[serde(skip)]
-    pub is_clustered: bool,
+    pub locks: Arc<LockService>,
 }
 
 impl Default for Settings {
@@ -67,7 +68,7 @@ impl Default for Settings {
             starts_read_only: false,
             key: None,
             is_id_mappable: false,
-            is_clustered: false,
+            locks: Arc::default(),
         }
     }
 }

@@ -39,12 +39,13 @@ pub struct HealthCheck {
 }
 
 /// All health checks.
-pub static CHECKS: [HealthCheck; 12] = [
+pub static CHECKS: [HealthCheck; 13] = [
     check("server", "Larder is not serving", server).stops_serving(),
     check("fuse", "The FUSE mount is lost", |_, _| {}).stops_serving(),
     check("state", "The state directory is not usable", |_, _| {}),
     check("writes", "Written files are not reaching their store", writes),
     check("mount", "The definition of a mount is not in effect", mounts),
+    check("locks", "File locks are not shared with other nodes", |_, _| {}),
     check("cache", "A cache directory is not usable", disks),
     check(MEMBERS, "The cluster is inconsistent", nodes),
     check("requests", "Requests are slow", requests),
@@ -63,7 +64,7 @@ pub fn problems(status: &StatusDocument, observed: &[Check]) -> Vec<HealthProble
     for check in &CHECKS {
         report.check = check;
         for failed in observed.iter().filter(|it| it.subject == check.name) {
-            report.add(Fail, &failed.finding);
+            report.add(failed.verdict, &failed.finding);
         }
         (check.run)(&mut report, status);
     }

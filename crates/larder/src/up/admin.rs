@@ -88,15 +88,13 @@ impl NodeAdmin for Admin {
             let (mut checks, stores) =
                 tokio::join!(self.inspector.inspect(Depth::Full), self.check_stores());
             checks.extend(self.mount.as_ref().map(fuse::served_mount));
-            checks.extend(stores.into_iter().chain(self.check_definitions()));
+            checks.extend(stores.into_iter().chain(self.check_mounts()));
             Diagnosis { file: self.reloader.running().absolute_file(), checks }
         })
     }
 
     fn failed_checks(self: Arc<Self>) -> BoxFuture<'static, Vec<Check>> {
-        Box::pin(
-            async move { [self.inspector.failures().await, self.check_definitions()].concat() },
-        )
+        Box::pin(async move { [self.inspector.failures().await, self.check_mounts()].concat() })
     }
 
     fn outages(&self) -> Vec<Check> {
@@ -123,11 +121,17 @@ impl Admin {
         stores::reachability(&opened, results, Verdict::Fail)
     }
 
-    fn check_definitions(&self) -> Vec<Check> {
+    fn check_mounts(&self) -> Vec<Check> {
         let problems = self.components.mounts.problems().into_iter();
         let describe =
             |(name, why)| format!("mount {name}: its definition is not in effect: {why}");
-        problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).collect()
+        let locks = self
+            .components
+            .locks
+            .warnings()
+            .into_iter()
+            .map(|it| Check::new(Verdict::Warn, "locks", it));
+        problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).chain(locks).collect()
     }
 }
 

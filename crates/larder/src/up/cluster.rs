@@ -81,6 +81,7 @@ pub(super) fn join(
         now: clock.now(),
         has_replicator: true,
         serves_batches: true,
+        shares_locks: true,
         ..NodeInfo::default()
     };
     let secret = key.is_secret().then(|| key.clone());
@@ -175,6 +176,7 @@ impl PendingJoin {
         let client = Arc::new(PeerRouteClient(Arc::clone(&nodes)));
         uploads.share(Arc::clone(&client) as _);
         observer.set_peers(client);
+        super::lock_host::connect(components, &nodes, secret.as_ref());
         components.replicator.set_transport(Arc::clone(&nodes) as _);
         key_store.set_cluster(Arc::clone(&nodes) as _);
         let services = LocalServices {
@@ -187,6 +189,7 @@ impl PendingJoin {
                 filesystem: Arc::clone(filesystem),
                 stats: Arc::clone(observer),
                 uploads: Arc::clone(uploads),
+                locks: Arc::clone(&components.locks),
                 mounts: Arc::clone(mounts),
             }),
         };

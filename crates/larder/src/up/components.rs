@@ -22,6 +22,7 @@ pub(super) struct ServerComponents {
     pub(super) purge_targets: Arc<super::purge_targets::PurgeTargets>,
     pub(super) observer: Arc<StatsRecorder>,
     pub(super) endpoints: Arc<larder_s3::Endpoints>,
+    pub(super) locks: Arc<larder_locks::LockService>,
     pub(super) uploads: Arc<larder_staging::Uploads>,
 }
 

@@ -369,7 +369,7 @@ async fn mount_fuse(
         staging: Some(state.path(STAGING)),
         keep_free_percent: config.general.keep_free_percent.unwrap_or(0),
         starts_read_only,
-        is_clustered: config.cluster.listen.is_some(),
+        locks: Arc::clone(&components.locks),
         ..Default::default()
     };
     let mounted = tokio::task::spawn_blocking(move || {

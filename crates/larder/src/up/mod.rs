@@ -21,6 +21,7 @@ mod feeds;
 mod front_ends;
 mod handover;
 mod inspection;
+mod lock_host;
 mod mounts;
 mod own_files;
 mod peer_routes;
@@ -323,6 +324,7 @@ async fn open(
         uploads,
         admin: larder_http::AdminSlot::default(),
         endpoints: Arc::default(),
+        locks: Arc::default(),
     })
 }
 

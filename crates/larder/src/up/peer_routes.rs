@@ -26,6 +26,7 @@ pub(super) struct PeerRouteServer {
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) stats: Arc<StatsRecorder>,
     pub(super) uploads: Arc<Uploads>,
+    pub(super) locks: Arc<larder_locks::LockService>,
     pub(super) mounts: Arc<MountRegistry>,
 }
 
@@ -61,6 +62,10 @@ impl DelegatedRoutes for PeerRouteServer {
 
     fn upload_message(&self, message: Bytes) -> BoxFuture<'_, Bytes> {
         self.uploads.serve(&self.filesystem, message).boxed()
+    }
+
+    fn lock_message(&self, message: Bytes) -> BoxFuture<'_, Bytes> {
+        self.locks.serve(message).boxed()
     }
 
     fn configured_mounts(&self) -> String {

@@ -1,0 +1,134 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gives `larder-locks` its stores and peers. The register bypasses all caches.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use larder_async_trait::async_trait;
+use larder_client::Filesystem;
+use larder_cluster::{Cluster, ClusterKey};
+use larder_core::{
+    Attributes, Error, ErrorKind, Key, Random, RangeSpec, Result, StoreKind, Version,
+    path::SNAPSHOTS,
+};
+use larder_locks::{Domain, LockHost, LockService};
+use larder_protocol::member::WorkerId;
+use larder_ufs::{
+    Condition, NewFile, ReadOutcome, WritePrecondition,
+    mount::{MountedStore, PreconditionKind},
+};
+use larder_worker::Worker;
+
+use super::components::ServerComponents;
+
+#[derive(Debug)]
+struct NodeLockHost {
+    cluster: Arc<Cluster>,
+    worker: Arc<Worker>,
+    filesystem: Arc<Filesystem>,
+    service: Weak<LockService>,
+    register: Key,
+}
+
+/// Shares the node's locks with its cluster. Clusters that use one bucket can't reach each other,
+/// so each key has its own register.
+pub(super) fn connect(
+    components: &ServerComponents,
+    cluster: &Arc<Cluster>,
+    key: Option<&ClusterKey>,
+) {
+    let ServerComponents { worker, filesystem, locks, .. } = components.clone();
+    let name = key.map_or_else(|| "keyless".to_owned(), |it| hex::encode(&it.derive("locks")[..8]));
+    let register =
+        Key::new(&format!("{SNAPSHOTS}locks/{name}")).expect("the key is short and plain");
+    let (clock, service) = (filesystem.clock().clone(), Arc::downgrade(&locks));
+    let host = NodeLockHost { cluster: Arc::clone(cluster), worker, filesystem, service, register };
+    locks.connect(Arc::new(host), clock, Random::new());
+}
+
+impl NodeLockHost {
+    fn store(&self, Domain { mount, location }: &Domain) -> Result<MountedStore> {
+        if self.filesystem.mount(mount)?.location_id() != *location {
+            return Err(Error::stale(format!("mount {mount} points to another store")));
+        }
+        self.worker.storage(mount)
+    }
+}
+
+#[async_trait]
+impl LockHost for NodeLockHost {
+    fn node(&self) -> u64 {
+        self.cluster.local_node().0
+    }
+
+    async fn obstacle(&self, domain: &Domain) -> Result<Option<String>> {
+        if self.filesystem.kind(&domain.mount) != StoreKind::Objects {
+            return Ok(Some("only an object store has the conditional writes for that".to_owned()));
+        }
+        match self.read(domain).await {
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                return Ok(Some(format!("its store denies access to {SNAPSHOTS}; allow that")));
+            }
+            // Other nodes share their locks, so this one must not go its own way.
+            Ok(Some(_)) => return Ok(None),
+            read => read?,
+        };
+        let store = self.store(domain)?;
+        let is_atomic = store.confirms(PreconditionKind::PutAbsent).await
+            && store.confirms(PreconditionKind::PutVersion).await;
+        Ok((!is_atomic)
+            .then(|| "its store was not seen to enforce If-Match and If-None-Match".to_owned()))
+    }
+
+    async fn read(&self, domain: &Domain) -> Result<Option<(Bytes, Version)>> {
+        match self
+            .store(domain)?
+            .foreground()
+            .read(&self.register, RangeSpec::All, &Condition::None)
+            .await
+        {
+            Ok(ReadOutcome::Content(found)) => {
+                let chunks: Vec<Bytes> = found.body.try_collect().await?;
+                Ok(Some((chunks.concat().into(), found.status.version)))
+            }
+            Ok(_) => Err(Error::corrupt(format!("{} is empty; remove it", self.register))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn write(
+        &self,
+        domain: &Domain,
+        content: Bytes,
+        expected: Option<Version>,
+    ) -> Result<bool> {
+        let precondition =
+            expected.as_ref().map_or(WritePrecondition::IfAbsent, WritePrecondition::IfVersion);
+        let (length, attributes) = (content.len() as u64, &Attributes::default());
+        let file =
+            NewFile { length, body: stream::iter([Ok(content)]).boxed(), attributes, precondition };
+        match self.store(domain)?.foreground().write(&self.register, file).await {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::AlreadyExists
+                        | ErrorKind::Stale
+                        | ErrorKind::NotFound
+                        | ErrorKind::Exhausted
+                ) =>
+            {
+                Ok(false)
+            }
+            written => written.map(|_| true),
+        }
+    }
+
+    async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
+        match self.service.upgrade().filter(|_| node == self.node()) {
+            Some(service) => Ok(service.serve(message).await),
+            None => self.cluster.send_lock_message(WorkerId(node), message).await,
+        }
+    }
+}
