@@ -12,6 +12,7 @@ mod copy;
 mod open;
 mod removal;
 mod store;
+mod swap;
 
 pub use self::{
     compatibility::Compatibility,

@@ -55,6 +55,7 @@ mod resumable;
 mod sqs;
 mod step;
 mod store;
+mod swap;
 mod transcoding;
 mod unicode;
 mod upload;

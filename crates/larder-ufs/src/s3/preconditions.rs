@@ -229,7 +229,10 @@ impl S3Store {
     }
 
     /// Runs a sequence of requests under one permit of the request budget.
-    async fn with_permit<T>(&self, requests: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn with_permit<T>(
+        &self,
+        requests: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let Some(share) = self.share.get() else { return requests.await };
         share.with_permit(&Priority::new(Urgency::Foreground), SNAPSHOTS, requests).await
     }

@@ -1,26 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives `larder-locks` its stores and peers. The register bypasses all caches.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::TryStreamExt;
 use larder_async_trait::async_trait;
 use larder_client::Filesystem;
 use larder_cluster::{Cluster, ClusterKey};
 use larder_core::{
-    Attributes, Error, ErrorKind, Key, Random, RangeSpec, Result, StoreKind, Version,
+    Error, ErrorKind, Key, Random, RangeSpec, Result, RetryPolicy, StoreKind, Version,
     path::SNAPSHOTS,
 };
 use larder_locks::{Domain, LockHost, LockService};
 use larder_protocol::member::WorkerId;
-use larder_ufs::{
-    Condition, NewFile, ReadOutcome, WritePrecondition,
-    mount::{MountedStore, PreconditionKind},
-};
+use larder_ufs::{Condition, ReadOutcome, mount::MountedStore};
 use larder_worker::Worker;
 
 use super::components::ServerComponents;
+
+const TEST_RETRIES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_millis(200), Duration::from_secs(2))
+        .with_retries_max(4);
 
 #[derive(Debug)]
 struct NodeLockHost {
@@ -63,22 +67,23 @@ impl LockHost for NodeLockHost {
     }
 
     async fn obstacle(&self, domain: &Domain) -> Result<Option<String>> {
-        if self.filesystem.kind(&domain.mount) != StoreKind::Objects {
-            return Ok(Some("only an object store has the conditional writes for that".to_owned()));
-        }
-        match self.read(domain).await {
-            Err(error) if error.kind() == ErrorKind::Denied => {
-                return Ok(Some(format!("its store denies access to {SNAPSHOTS}; allow that")));
-            }
-            // Other nodes share their locks, so this one must not go its own way.
-            Ok(Some(_)) => return Ok(None),
-            read => read?,
+        let (store, scratch) = (self.store(domain)?, Key::new(&format!("{SNAPSHOTS}locks/probe"))?);
+        let is_objects = self.filesystem.kind(&domain.mount) == StoreKind::Objects;
+        // A register shows that another node has tested the store.
+        let test = || async {
+            Ok(is_objects
+                && (self.read(domain).await?.is_some() || store.can_swap(&scratch).await?))
         };
-        let store = self.store(domain)?;
-        let is_atomic = store.confirms(PreconditionKind::PutAbsent).await
-            && store.confirms(PreconditionKind::PutVersion).await;
-        Ok((!is_atomic)
-            .then(|| "its store was not seen to enforce If-Match and If-None-Match".to_owned()))
+        match TEST_RETRIES.retry(self.filesystem.clock(), test).await {
+            Ok(true) => Ok(None),
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                Ok(Some(format!("its store denies access to {SNAPSHOTS}; allow that")))
+            }
+            Err(error) if error.kind() != ErrorKind::Unsupported => Err(error),
+            _ => {
+                Ok(Some("that needs an object store which enforces conditional writes".to_owned()))
+            }
+        }
     }
 
     async fn read(&self, domain: &Domain) -> Result<Option<(Bytes, Version)>> {
@@ -104,25 +109,7 @@ impl LockHost for NodeLockHost {
         content: Bytes,
         expected: Option<Version>,
     ) -> Result<bool> {
-        let precondition =
-            expected.as_ref().map_or(WritePrecondition::IfAbsent, WritePrecondition::IfVersion);
-        let (length, attributes) = (content.len() as u64, &Attributes::default());
-        let file =
-            NewFile { length, body: stream::iter([Ok(content)]).boxed(), attributes, precondition };
-        match self.store(domain)?.foreground().write(&self.register, file).await {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::AlreadyExists
-                        | ErrorKind::Stale
-                        | ErrorKind::NotFound
-                        | ErrorKind::Exhausted
-                ) =>
-            {
-                Ok(false)
-            }
-            written => written.map(|_| true),
-        }
+        self.store(domain)?.swap(&self.register, content, expected.as_ref()).await
     }
 
     async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {

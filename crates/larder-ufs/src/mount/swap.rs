@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Compare-and-swap of a small object, which only the store itself can make atomic.
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use larder_core::{Attributes, ErrorKind, Key, Result, Version};
+
+use super::store::MountedStore;
+use crate::{NewFile, WritePrecondition};
+
+impl MountedStore {
+    /// Writes `key` if it has the version `expected`, or is absent if there is none. Returns whether
+    /// it did. See [`Self::can_swap`].
+    ///
+    /// # Errors
+    /// If the store fails. It may have written the object.
+    pub async fn swap(
+        &self,
+        key: &Key,
+        content: Bytes,
+        expected: Option<&Version>,
+    ) -> Result<bool> {
+        let written = if let Some(s3) = &self.s3 {
+            s3.swap(key, content, expected).await
+        } else {
+            let precondition =
+                expected.map_or(WritePrecondition::IfAbsent, WritePrecondition::IfVersion);
+            let (length, attributes) = (content.len() as u64, &Attributes::default());
+            let file = NewFile {
+                length,
+                body: stream::iter([Ok(content)]).boxed(),
+                attributes,
+                precondition,
+            };
+            self.foreground().write(key, file).await.map(drop)
+        };
+        match written.as_ref().map_err(|it| it.kind()) {
+            Err(ErrorKind::AlreadyExists | ErrorKind::Stale | ErrorKind::NotFound) => Ok(false),
+            _ => written.map(|()| true),
+        }
+    }
+
+    /// Returns whether an object store enforces the conditions of a swap. On S3 that is tested
+    /// with the object `scratch`, which stays, so that several nodes can test at once.
+    ///
+    /// # Errors
+    /// If the store fails or refuses the requests.
+    pub async fn can_swap(&self, scratch: &Key) -> Result<bool> {
+        if !self.is_s3() {
+            return Ok(true);
+        }
+        let (store, wrong) = (self.foreground(), Version::new("0".repeat(32)));
+        let swap = |expected| self.swap(scratch, Bytes::from_static(b"x"), expected);
+        swap(None).await?;
+        let right = store.stat(scratch).await?.version;
+        Ok(!swap(None).await?
+            && !swap(Some(&wrong)).await?
+            && (swap(Some(&right)).await? || store.stat(scratch).await?.version != right))
+    }
+}
