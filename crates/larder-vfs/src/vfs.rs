@@ -55,6 +55,8 @@ pub struct Vfs {
     pub(crate) is_shared: bool,
     pub(crate) locks: MountLocks,
     pub(crate) fenced_calls: FencedCalls,
+    /// Each task that brings a backing file up to date holds a clone.
+    pub(crate) following: Arc<()>,
     pub(crate) name_index: parking_lot::Mutex<NameIndex>,
     pub(crate) requests: PendingRequests,
     pub(crate) rename_locks: Arc<RenameLocks>,
@@ -179,6 +181,7 @@ impl Vfs {
             is_shared: parts.is_shared,
             locks: MountLocks::new(parts.locks, journal.clone(), filesystem.clock().clone()),
             fenced_calls: Default::default(),
+            following: Arc::default(),
             name_index: Default::default(),
             requests: PendingRequests::new(journal.clone()),
             rename_locks: Default::default(),

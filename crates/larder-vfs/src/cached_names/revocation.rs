@@ -163,12 +163,12 @@ impl Vfs {
             && self.namespace.is_object_store(path)
     }
 
-    /// Repeats the revocations that came too early, and returns whether none is left.
+    /// Repeats the revocations that came too early, and returns whether the kernel is up to date.
     fn confirm_revocations(&self) -> bool {
         let unconfirmed = &mut self.leases().unconfirmed;
         unconfirmed
             .retain(|it| self.inodes.get(*it).is_some() && !self.kernel.expire_attributes(*it));
-        unconfirmed.is_empty()
+        unconfirmed.is_empty() && Arc::strong_count(&self.following) == 1
     }
 
     fn leases(&self) -> MutexGuard<'_, NameLeases> {

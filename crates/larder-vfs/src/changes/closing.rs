@@ -22,7 +22,7 @@ use larder_client::{
     message::{CacheOutcome, StatRequest},
 };
 use larder_core::{Error, ErrorKind, Result};
-use larder_staging::{Draft, OpenMode, SaveTrigger};
+use larder_staging::{Draft, OpenMode};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -63,11 +63,7 @@ impl Vfs {
     }
 
     pub(crate) async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
-        // The upload would undo a `chmod` on another node.
-        if draft.has_unsaved_data() {
-            self.try_follow(draft.number).await;
-        }
-        self.at_fixed_path(draft, self.save(draft, SaveTrigger::Program)).await
+        self.at_fixed_path(draft, self.save_in_turn(draft)).await
     }
 
     async fn close_descriptor(

@@ -50,7 +50,11 @@ impl Vfs {
         for number in numbers {
             self.kernel.expire_attributes(number);
             if let Some(vfs) = self.files.io_modes.backing(number).and(self.this.upgrade()) {
-                self.runtime.spawn(async move { vfs.follow(number, Succession::Edited).await });
+                let following = Arc::clone(&self.following);
+                self.runtime.spawn(async move {
+                    _ = vfs.follow(number, Succession::Edited).await;
+                    drop(following);
+                });
             }
         }
     }

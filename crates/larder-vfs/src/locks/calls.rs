@@ -2,6 +2,7 @@
 //! Takes and releases locks. Taking one brings the file up to date, and giving up an exclusive one
 //! saves it first.
 
+use std::future::ready;
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
@@ -11,14 +12,14 @@ use larder_client::{
 };
 use larder_core::{Error, ErrorKind, Result};
 use larder_locks::{Blocking, Lock, Session, Span};
-use larder_staging::{OpenMode, Succession};
+use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
 use tokio::task::spawn_blocking;
 
 use crate::{
     inodes::Inode,
     process::{INSPECTION_TIMEOUT, Mappings, ProcessTask},
     refusal::Refusal,
-    request::{Request, with_grant},
+    request::{Request, current_request, with_grant},
     vfs::Vfs,
 };
 
@@ -125,6 +126,31 @@ impl Vfs {
         }
     }
 
+    /// Saves a draft. Nodes that have locked different ranges of it take turns, because not every
+    /// store enforces the precondition of every upload.
+    pub(crate) async fn save_in_turn(&self, draft: &Arc<Draft>) -> Result<()> {
+        let ranges = self
+            .locks
+            .find(|it| it.inode == draft.number && !it.span.is_flock && it.span != Span::WHOLE);
+        let mut _turn = UndoLock(None);
+        if let Some((session, name, _)) =
+            ranges.first().filter(|_| draft.has_own_data() && draft.can_rebase())
+        {
+            let turn = Lock {
+                owner: current_request().number(),
+                process: u32::MAX,
+                ..Lock::of(Span::WHOLE)
+            };
+            Box::pin(session.lock(!name, turn, Blocking::Wait, || ready(Ok(())))).await?;
+            _turn.0 = Some((session, !name, turn));
+        }
+        // The upload would undo a `chmod` on another node.
+        if draft.has_unsaved_data() {
+            self.try_follow(draft.number).await;
+        }
+        self.save(draft, SaveTrigger::Program).await
+    }
+
     /// Ends the lock sessions of a mount that is gone. Blocks for up to two seconds.
     pub fn close_locks(self: &Arc<Self>) {
         let (vfs, (done, ended)) = (Arc::clone(self), std::sync::mpsc::channel::<()>());
@@ -224,7 +250,7 @@ impl Vfs {
     }
 }
 
-/// Takes back a lock whose call has failed or was cancelled.
+/// Releases a lock when its call ends, fails or is cancelled.
 struct UndoLock<'a>(Option<(&'a Session, u64, Lock)>);
 
 impl Drop for UndoLock<'_> {
