@@ -1,0 +1,325 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Real sessions under lost and late messages, one-way cuts, store outages, freezes, restarts, lost
+//! machines and drifting clocks. `LARDER_TEST_SEEDS` sets the number of histories.
+//!
+//! Each node has its own runtime and clock. A program holds its lock for as long as it has a valid
+//! fence, and for the deadline of a request after that. Two that conflict must never overlap, and
+//! after the loss of a machine at the end, every other node must get locks again.
+
+#![cfg(test)]
+
+use std::{fs::File, future::ready, os::unix::fs::FileExt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use larder_async_trait::async_trait;
+use larder_core::{
+    Clock, Error, Fence, MountName, Random, Result, UnixMillis, Version, fence::REQUEST_DEADLINE,
+};
+use larder_locks::{Blocking, Domain, Lock, LockHost, LockService, MountLocks, Session, Span};
+use larder_staging::mount_journal::{MountJournal, RecordKind};
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle, Runtime};
+
+const NODES: usize = 4;
+const STEP: Duration = Duration::from_millis(50);
+const FAULTS_END: Duration = Duration::from_secs(240);
+const NEVER: Duration = Duration::MAX;
+
+#[derive(Debug)]
+struct World {
+    clock: Clock,
+    random: Random,
+    network: Handle,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    register: Option<(Bytes, Version)>,
+    endpoints: [Option<(Handle, Arc<LockService>)>; NODES],
+    /// Until when a node can't send to another, or in the last column to the store.
+    cuts: [[Duration; NODES + 1]; NODES],
+    holders: Vec<Holder>,
+    last_granted: [Duration; NODES],
+    grants: u64,
+    lapses: u64,
+}
+
+#[derive(Debug)]
+struct Holder {
+    node: usize,
+    name: u64,
+    lock: Lock,
+    fence: Option<Fence>,
+    last_write: Duration,
+}
+
+#[derive(Debug)]
+struct Host(Arc<World>, usize);
+
+struct Node {
+    runtime: Option<Runtime>,
+    clock: Clock,
+    journal: MountJournal,
+    frozen_until: Duration,
+}
+
+impl World {
+    fn up_to(&self, millis: u64) -> Duration {
+        Duration::from_millis(self.random.below(millis))
+    }
+
+    async fn travel(&self, from: usize, to: usize) -> Result<()> {
+        let is_faulty = self.clock.elapsed() < FAULTS_END;
+        self.clock
+            .sleep(match self.random.below(60) {
+                0 if is_faulty => self.up_to(8_000),
+                1..15 if is_faulty => self.up_to(400),
+                _ => Duration::ZERO,
+            })
+            .await;
+        let is_cut = self.clock.elapsed() < self.state.lock().cuts[from][to];
+        if is_faulty && (is_cut || self.random.below(60) == 0) {
+            self.clock.sleep(self.up_to(4_000)).await;
+            return Err(Error::unavailable("lost"));
+        }
+        Ok(())
+    }
+
+    /// Returns two holders that exclude each other.
+    fn violation(&self) -> Option<String> {
+        let (now, holders) = (self.clock.elapsed(), &mut self.state.lock().holders);
+        holders
+            .iter_mut()
+            .filter(|it| it.fence.as_ref().is_some_and(Fence::is_valid))
+            .for_each(|it| it.last_write = now + REQUEST_DEADLINE);
+        let active = || {
+            holders.iter().filter(|it| now < it.last_write).map(|it| (it.node, it.name, it.lock))
+        };
+        active().flat_map(|one| active().map(move |other| (one, other))).find_map(|(one, other)| {
+            let (a, b) = (one.2.span, other.2.span);
+            let conflicts =
+                one.1 == other.1 && a.start.max(b.start) < a.end.min(b.end) && a.is_exclusive;
+            (conflicts && one.2.owner != other.2.owner)
+                .then(|| format!("at {now:?}: {one:?} and {other:?}"))
+        })
+    }
+}
+
+impl Host {
+    /// Runs `work` at `to`, even if the sender gives up or crashes meanwhile.
+    async fn send<T: Send + 'static>(
+        &self,
+        to: usize,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (world, from) = (Arc::clone(&self.0), self.1);
+        let trip = self.0.network.spawn(async move {
+            world.travel(from, to).await?;
+            let result = work.await;
+            world.travel(from, to).await.and(result)
+        });
+        trip.await.unwrap()
+    }
+}
+
+#[async_trait]
+impl LockHost for Host {
+    fn node(&self) -> u64 {
+        self.1 as u64
+    }
+
+    async fn obstacle(&self, _domain: &Domain) -> Result<Option<String>> {
+        Ok(None)
+    }
+
+    async fn read(&self, _domain: &Domain) -> Result<Option<(Bytes, Version)>> {
+        let world = Arc::clone(&self.0);
+        self.send(NODES, async move { Ok(world.state.lock().register.clone()) }).await
+    }
+
+    async fn write(
+        &self,
+        _domain: &Domain,
+        content: Bytes,
+        expected: Option<Version>,
+    ) -> Result<bool> {
+        let (world, version) =
+            (Arc::clone(&self.0), Version::new(str::from_utf8(&content).unwrap()));
+        self.send(NODES, async move {
+            let register = &mut world.state.lock().register;
+            Ok((register.clone().map(|it| it.1) == expected)
+                .then(|| register.replace((content, version)))
+                .is_some())
+        })
+        .await
+    }
+
+    async fn call(&self, node: u64, message: Bytes) -> Result<Bytes> {
+        let world = Arc::clone(&self.0);
+        self.send(node as usize, async move {
+            let (runtime, service) = world.state.lock().endpoints[node as usize].clone().unwrap();
+            runtime
+                .spawn(async move { service.serve(message).await })
+                .await
+                .map_err(|_| Error::unavailable("reset"))
+        })
+        .await
+    }
+}
+
+impl Node {
+    /// Ends the process, if there is one, and starts another. It `adopts` the mount or has a new one.
+    fn restart(&mut self, world: &Arc<World>, node: usize, adopts: bool) {
+        let file =
+            |it: &MountJournal| File::from(it.descriptor().unwrap().try_clone_to_owned().unwrap());
+        let (old, copy) = (file(&self.journal), file(&MountJournal::create(0).unwrap()));
+        if adopts {
+            let mut bytes = vec![0; old.metadata().unwrap().len() as usize];
+            old.read_exact_at(&mut bytes, 0).unwrap();
+            copy.write_all_at(&bytes, 0).unwrap();
+        }
+        let (journal, mut records) = MountJournal::open(copy.into()).unwrap();
+        let runtime = self.runtime.insert(Builder::new_current_thread().build().unwrap());
+        let (service, _entered) = (Arc::new(LockService::default()), runtime.enter());
+        service.connect(
+            Arc::new(Host(Arc::clone(world), node)),
+            self.clock.clone(),
+            Random::seeded(world.random.next()),
+        );
+        let locks =
+            Arc::new(MountLocks::new(Arc::clone(&service), journal.clone(), self.clock.clone()));
+        locks.restore(&records.take(RecordKind::Locks)).unwrap();
+        self.journal = journal;
+        let mut state = world.state.lock();
+        state.endpoints[node] = Some((runtime.handle().clone(), service));
+        state.holders.iter_mut().filter(|it| it.node == node).for_each(|it| it.fence = None);
+        for (session, name, lock) in locks.find(|_| true) {
+            runtime.spawn(hold(Arc::clone(world), node, session, name, lock));
+        }
+        for _ in 0..2 {
+            runtime.spawn(program(Arc::clone(world), node, Arc::clone(&locks)));
+        }
+    }
+}
+
+async fn program(world: Arc<World>, node: usize, locks: Arc<MountLocks>) {
+    let (domain, random) =
+        (Domain { mount: MountName::new("lake").unwrap(), location: String::new() }, &world.random);
+    loop {
+        let may_idle = world.clock.elapsed() < FAULTS_END / 2 && random.below(10) == 0;
+        world.clock.sleep(world.up_to(if may_idle { 120_000 } else { 500 })).await;
+        let (name, start) = (2 + random.below(2), random.below(3));
+        let span = Span {
+            is_flock: false,
+            is_exclusive: random.below(3) > 0,
+            start,
+            end: start + 1 + random.below(2),
+        };
+        let lock = Lock { owner: random.next(), handle: 1, ..Lock::of(span) };
+        let (session, blocking) = (
+            locks.session(Some(domain.clone())).await.unwrap(),
+            [Blocking::Wait, Blocking::Fail][random.below(2) as usize],
+        );
+        let is_granted = tokio::select! {
+        biased;
+        result = session.lock(name, lock, blocking, || ready(Ok(()))) => matches!(result, Ok(None)),
+        () = world.clock.sleep(world.up_to(40_000)) => false,
+        };
+        if is_granted {
+            hold(Arc::clone(&world), node, session, name, lock).await;
+        }
+    }
+}
+
+async fn hold(world: Arc<World>, node: usize, session: Arc<Session>, name: u64, lock: Lock) {
+    let is_long = world.clock.elapsed() < FAULTS_END * 3 / 4 && world.random.below(30) == 0;
+    let end = world.clock.elapsed() + world.up_to(if is_long { 50_000 } else { 600 });
+    loop {
+        if let Ok(fence) = session.fence().await {
+            let mut state = world.state.lock();
+            state.holders.retain(|it| it.lock != lock);
+            state.holders.push(Holder { node, name, lock, fence, last_write: Duration::ZERO });
+            state.last_granted[node] = world.clock.elapsed();
+        }
+        if end < world.clock.elapsed() || session.has_ended() {
+            break;
+        }
+        world.clock.sleep(4 * STEP).await;
+    }
+    let mut state = world.state.lock();
+    state.holders.retain(|it| it.lock != lock);
+    state.grants += 1;
+    state.lapses += u64::from(session.has_ended());
+    session.unlock(name, &lock);
+}
+
+fn inject_fault(world: &Arc<World>, nodes: &mut [Node]) {
+    let (node, other) =
+        (world.random.below(NODES as u64) as usize, world.random.below(NODES as u64 + 1) as usize);
+    let until = FAULTS_END.min(world.clock.elapsed() + world.up_to(70_000));
+    match world.random.below(6) {
+        0 => world.state.lock().cuts[node][other] = until,
+        1 => {
+            let cuts = &mut world.state.lock().cuts;
+            cuts[node].fill(until);
+            cuts.iter_mut().for_each(|it| it[node] = until);
+        }
+        2 => nodes[node].frozen_until = until,
+        kind => nodes[node].restart(world, node, kind > 3),
+    }
+}
+
+/// Runs one history, and returns how many locks were granted and how many have lapsed.
+fn run(seed: u64) -> [u64; 2] {
+    let (network, clock) =
+        (Builder::new_current_thread().build().unwrap(), || Clock::manual(UnixMillis(0)));
+    let world = Arc::new(World {
+        clock: clock(),
+        random: Random::seeded(seed),
+        network: network.handle().clone(),
+        state: Mutex::default(),
+    });
+    let new = |_| Node {
+        runtime: None,
+        clock: clock(),
+        journal: MountJournal::create(0).unwrap(),
+        frozen_until: Duration::ZERO,
+    };
+    let mut nodes: [Node; NODES] = std::array::from_fn(new);
+    nodes.iter_mut().enumerate().for_each(|(at, it)| it.restart(&world, at, false));
+    let (lost, loss) = (seed as usize % NODES, FAULTS_END + Duration::from_secs(60));
+    while world.clock.elapsed() < loss + Duration::from_secs(33) {
+        world.clock.advance(STEP);
+        let now = world.clock.elapsed();
+        nodes
+            .iter()
+            .zip([0, 0, 1, 2])
+            .for_each(|(it, drift)| it.clock.advance(STEP + Duration::from_millis(drift)));
+        if now < FAULTS_END && world.random.below(400) == 0 {
+            inject_fault(&world, &mut nodes);
+        }
+        if now == loss {
+            nodes[lost].frozen_until = NEVER;
+        }
+        for _ in 0..4 {
+            let running =
+                nodes.iter().filter(|it| it.frozen_until <= now).flat_map(|it| &it.runtime);
+            running.chain([&network]).for_each(|it| it.block_on(tokio::task::yield_now()));
+        }
+        assert_eq!(world.violation(), None, "seed {seed}");
+    }
+    let state = std::mem::take(&mut *world.state.lock());
+    let is_live =
+        |node: usize| node == lost || state.last_granted[node] > loss + Duration::from_secs(20);
+    assert!((0..NODES).all(is_live), "seed {seed}: {:?}", state.last_granted);
+    [state.grants, state.lapses]
+}
+
+#[test]
+fn a_lock_never_has_two_holders() {
+    let seeds = std::env::var("LARDER_TEST_SEEDS").map_or(12, |it| it.parse().unwrap());
+    let [grants, lapses] =
+        (0..seeds).map(run).fold([0, 0], |all, it| [all[0] + it[0], all[1] + it[1]]);
+    assert!(grants > 100 * seeds && lapses > 0, "the histories are too tame: {grants}, {lapses}");
+}
