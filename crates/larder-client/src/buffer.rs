@@ -4,10 +4,11 @@
 //! A fresh 256 KiB allocation causes page faults that measurably raise CPU time per GB; a reused
 //! buffer does not. Each buffer in use holds a lease on the memory budget.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use larder_core::Lease;
+use parking_lot::Mutex;
 
 /// Size of a large buffer, suited to a single socket write.
 pub(crate) const BUFFER_SIZE: usize = 256 << 10;
@@ -62,7 +63,7 @@ impl BufferPool {
     pub(crate) fn take(&self, length: usize, lease: Lease) -> Buffer {
         assert!(length <= BUFFER_SIZE, "requested length exceeds the buffer size");
         let size = Self::size_for(length);
-        let idle = self.0.idle.lock().unwrap_or_else(PoisonError::into_inner).stack(size).pop();
+        let idle = self.0.idle.lock().stack(size).pop();
         let bytes = idle.unwrap_or_else(|| vec![0; size].into_boxed_slice());
         Buffer { bytes: Some(bytes), length, pool: Arc::clone(&self.0), lease }
     }
@@ -88,7 +89,7 @@ impl AsRef<[u8]> for Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         let Some(bytes) = self.bytes.take() else { return };
-        let mut idle = self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.pool.idle.lock();
         let stack = idle.stack(bytes.len());
         if stack.len() < self.pool.idle_max {
             stack.push(bytes);

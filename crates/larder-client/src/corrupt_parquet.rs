@@ -5,12 +5,10 @@
 //! The footer parser is injected, so that this crate's build does not wait for the compression
 //! libraries of `larder-formats`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
-};
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use larder_core::Path;
+use parking_lot::Mutex;
 
 const FILES_MAX: usize = 10_000;
 
@@ -35,7 +33,7 @@ impl CorruptParquetFiles {
             return;
         }
         let Some(parse) = self.parser.get() else { return };
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         match parse(bytes, length) {
             Ok(_) => drop(files.remove(path)),
             Err(reason) if files.len() < FILES_MAX => drop(files.insert(path.clone(), reason)),
@@ -43,13 +41,9 @@ impl CorruptParquetFiles {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Files> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the number of corrupt files, and up to `max_examples` of them with the reason.
     pub(crate) fn report(&self, max_examples: usize) -> (usize, Vec<String>) {
-        let files = self.lock();
+        let files = self.files.lock();
         (
             files.len(),
             files

@@ -5,7 +5,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, OnceLock, PoisonError, RwLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 
 use larder_core::{Error, FileId, Listeners, MountName, Path, Result, SnapshotName};
 use larder_protocol::mounts::MountRecord;
+use parking_lot::RwLock;
 
 use crate::discover::SnapshotDiscoverer;
 
@@ -59,13 +60,13 @@ impl MountTable {
 
     /// Every mount, ordered by name.
     pub(crate) fn mounts(&self) -> Arc<[MountRecord]> {
-        Arc::clone(&self.mounts.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.mounts.read())
     }
 
     /// Replaces the set of mounts. The new mounts must already be registered with the worker.
     pub(crate) fn set_mounts(&self, mounts: Vec<MountRecord>) {
         let (before, after) = (self.mounts(), ordered(mounts));
-        *self.mounts.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
+        *self.mounts.write() = Arc::clone(&after);
         for old in before.iter() {
             let change = match after.binary_search_by(|new| new.name.cmp(&old.name)) {
                 Ok(at) if after[at] == *old => continue,
@@ -94,7 +95,7 @@ impl MountTable {
     /// Returns how long a successful authorization is cached, if the mount delegates authorization
     /// to its store.
     pub(crate) fn delegated_auth_ttl(&self, name: &str) -> Option<Duration> {
-        let mounts = self.mounts.read().unwrap_or_else(PoisonError::into_inner);
+        let mounts = self.mounts.read();
         mounts[mounts.binary_search_by(|record| record.name.as_str().cmp(name)).ok()?].store_decides
     }
 
@@ -104,7 +105,7 @@ impl MountTable {
         name: &MountName,
         inspect: impl FnOnce(&MountRecord) -> T,
     ) -> Result<T> {
-        let mounts = self.mounts.read().unwrap_or_else(PoisonError::into_inner);
+        let mounts = self.mounts.read();
         let found = mounts.binary_search_by(|record| record.name.cmp(name));
         found.map(|at| inspect(&mounts[at])).map_err(|_| {
             let names: Vec<&str> = mounts.iter().map(|record| record.name.as_str()).collect();

@@ -10,10 +10,11 @@ use std::{
     collections::HashMap,
     hash::{BuildHasher, RandomState},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
 };
 
 use larder_protocol::wire::message::{CacheOutcome, ReadObserver};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::{Caller, FrontEndKind, Principal};
@@ -92,7 +93,7 @@ impl UsageTracker {
     ) -> Option<Arc<UsageAccount>> {
         let hash = self.hasher.hash_one(of);
         {
-            let accounts = self.accounts.read().unwrap_or_else(PoisonError::into_inner);
+            let accounts = self.accounts.read();
             let known = accounts.get(&hash);
             if known.is_some() || accounts.len() >= limit {
                 return known.cloned();
@@ -111,14 +112,14 @@ impl UsageTracker {
             address,
             counts: Mutex::default(),
         };
-        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.accounts.write();
         Some(Arc::clone(accounts.entry(hash).or_insert_with(|| Arc::new(new))))
     }
 
     /// Returns and resets the counts accumulated since the last call.
     pub fn take(&self) -> Vec<(Arc<UsageAccount>, UsageCounts)> {
         let mut taken = Vec::new();
-        self.accounts.write().unwrap_or_else(PoisonError::into_inner).retain(|_, account| {
+        self.accounts.write().retain(|_, account| {
             let is_held = Arc::strong_count(account) > 1;
             let counts = std::mem::take(&mut *account.counts());
             if counts != UsageCounts::default() {
@@ -148,7 +149,7 @@ impl UsageAccount {
     }
 
     fn counts(&self) -> MutexGuard<'_, UsageCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 }
 

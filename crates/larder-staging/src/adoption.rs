@@ -8,12 +8,13 @@
 use std::{
     fs::OpenOptions,
     ops::{Deref, DerefMut},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::SystemTime,
 };
 
 use larder_client::Caller;
 use larder_core::{Attributes, FileStatus, MountName, Path, Result, Version};
+use parking_lot::MutexGuard;
 use tokio::sync::Semaphore;
 
 use crate::{

@@ -7,12 +7,13 @@
 use std::{
     fs,
     path::{Path as Directory, PathBuf},
-    sync::{Arc, PoisonError, RwLock, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use larder_client::waiting::{WaitingFile, WaitingReport, WaitingState, WaitingUpload};
 use larder_core::{MountName, UnixMillis};
+use parking_lot::RwLock;
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
@@ -48,14 +49,14 @@ impl StagingBacklog {
 
     /// Reports the staging directory of `drafts` from memory, for as long as they exist.
     pub fn watch(&self, drafts: &Arc<Drafts>) {
-        let mut watched = self.watched.write().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.watched.write();
         watched.retain(|it| it.strong_count() > 0);
         watched.push(Arc::downgrade(drafts));
     }
 
     /// Returns all staging directories. Blocks on the disk.
     pub(crate) fn areas(&self) -> Vec<StagingArea> {
-        let watched = self.watched.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let watched = self.watched.read().clone();
         let area = |directory: PathBuf| {
             let mut running = watched.iter().rev().filter_map(Weak::upgrade);
             let drafts = running.find(|it| it.staging.directory == directory);

@@ -2,12 +2,10 @@
 //! Cancels changes whose program was killed. A change that was never acknowledged must not be
 //! applied later, when other programs may have modified the file.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError, TryLockError},
-};
+use std::{fmt, sync::Arc};
 
 use larder_core::{Error, Result};
+use parking_lot::Mutex;
 
 /// The cancellation state of one change, shared by all clones.
 ///
@@ -40,7 +38,7 @@ impl Cancellation {
     /// # Errors
     /// The error of `change`, or `Invalid` with the source [`ChangeCancelled`] if it was cancelled.
     pub fn run<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         if *state == CancellationState::Cancelled {
             return Err(Error::invalid("the change was cancelled").with_source(ChangeCancelled));
         }
@@ -50,13 +48,7 @@ impl Cancellation {
     /// Cancels the change. Returns `false`, without cancelling, if it is being applied right now.
     #[must_use]
     pub fn try_cancel(&self) -> bool {
-        let mut state = match self.0.try_lock() {
-            Ok(state) => state,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return false,
-        };
-        *state = CancellationState::Cancelled;
-        true
+        self.0.try_lock().map(|mut state| *state = CancellationState::Cancelled).is_some()
     }
 }
 

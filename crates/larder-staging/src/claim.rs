@@ -15,11 +15,10 @@
 //! `mkdir` does work as an immediate lock, because a directory marker has no data and is written at
 //! once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use larder_client::Caller;
 use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::draft::{DataSource, Draft};
 
@@ -98,7 +97,7 @@ impl Claim {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClaimState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -10,14 +10,11 @@
 //! sequentially. Concurrent writes may modify the part that has already been read, or append beyond
 //! the uploaded length. Writes to the unread part wait until it has been read.
 
-use std::{
-    ops::Range,
-    sync::{Arc, Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{ops::Range, sync::Arc, time::SystemTime};
 
 use larder_client::{FileHandle, Grant, LinkRequest};
 use larder_core::{Attributes, Error, FileStatus, Path, Result, Version};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::{
@@ -258,7 +255,7 @@ impl Draft {
     }
 
     pub(crate) fn lock(&self) -> StateGuard<'_> {
-        StateGuard::new(self, self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        StateGuard::new(self, self.state.lock())
     }
 
     /// Returns whether the draft has been retired, and is now an ordinary stored version.

@@ -5,10 +5,11 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::Arc,
 };
 
 use larder_core::Path;
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
     draft::Draft,
@@ -44,18 +45,18 @@ impl Drafts {
 
     /// Returns the draft at `path`, unless it is retired.
     pub fn get(&self, path: &Path) -> Option<Arc<Draft>> {
-        self.read().get(path).filter(|draft| !draft.is_retired()).cloned()
+        self.by_path.read().get(path).filter(|draft| !draft.is_retired()).cloned()
     }
 
     /// Returns the draft at `path` if it is retired but not yet removed.
     pub fn get_retired(&self, path: &Path) -> Option<Arc<Draft>> {
-        self.read().get(path).filter(|draft| draft.is_retired()).cloned()
+        self.by_path.read().get(path).filter(|draft| draft.is_retired()).cloned()
     }
 
     /// Inserts `draft` unless its path already has a live draft. Returns the draft now at that
     /// path, and `draft` itself if it was not inserted.
     pub fn get_or_insert(&self, draft: Draft) -> (Arc<Draft>, Option<Draft>) {
-        let mut by_path = self.write();
+        let mut by_path = self.by_path.write();
         match by_path.entry(draft.path()) {
             Entry::Occupied(known) if !known.get().is_retired() => {
                 (Arc::clone(known.get()), Some(draft))
@@ -70,33 +71,33 @@ impl Drafts {
 
     /// Removes `draft` from the table, if it is still the one at its path.
     pub fn remove(&self, draft: &Arc<Draft>) {
-        let mut by_path = self.write();
+        let mut by_path = self.by_path.write();
         let path = draft.path();
         if by_path.get(&path).is_some_and(|known| Arc::ptr_eq(known, draft)) {
             by_path.remove(&path);
         }
-        self.displaced().retain(|known| !Arc::ptr_eq(known, draft));
+        self.displaced.lock().retain(|known| !Arc::ptr_eq(known, draft));
     }
 
     /// Frees the path of `draft` for another version or draft.
     pub fn displace(&self, draft: &Arc<Draft>) {
-        let mut by_path = self.write();
+        let mut by_path = self.by_path.write();
         if let Entry::Occupied(known) = by_path.entry(draft.path())
             && Arc::ptr_eq(known.get(), draft)
         {
             draft.lock().phase.apply(Event::Displace);
-            self.displaced().push(known.remove());
+            self.displaced.lock().push(known.remove());
         }
     }
 
     /// Gives a displaced draft that has just been saved its path back, unless another has it.
     pub fn reinstate(&self, draft: &Arc<Draft>) {
-        let mut by_path = self.write();
+        let mut by_path = self.by_path.write();
         if draft.lock().phase == Phase::Displaced
             && let Entry::Vacant(vacant) = by_path.entry(draft.path())
         {
             draft.lock().phase.apply(Event::Reinstate);
-            self.displaced().retain(|known| !Arc::ptr_eq(known, draft));
+            self.displaced.lock().retain(|known| !Arc::ptr_eq(known, draft));
             vacant.insert(Arc::clone(draft));
         }
     }
@@ -106,7 +107,7 @@ impl Drafts {
         let known = self.get(&draft.path());
         if draft.lock().phase == Phase::Displaced || (known.is_some() && draft.is_saved()) {
             draft.lock().phase.apply(Event::Displace);
-            return self.displaced().push(Arc::clone(draft));
+            return self.displaced.lock().push(Arc::clone(draft));
         }
         known.inspect(|known| self.displace(known));
         self.insert(draft);
@@ -114,12 +115,12 @@ impl Drafts {
 
     /// Inserts `draft` under its current path, for example after a rename.
     pub fn insert(&self, draft: &Arc<Draft>) {
-        self.write().insert(draft.path(), Arc::clone(draft));
+        self.by_path.write().insert(draft.path(), Arc::clone(draft));
     }
 
     /// Returns the drafts at any depth below `directory`, whose key is empty or ends with a slash.
     pub fn below(&self, directory: &Path) -> Vec<(Path, Arc<Draft>)> {
-        let by_path = self.read();
+        let by_path = self.by_path.read();
         let following = by_path.range(directory..);
         let below = following.take_while(|(path, _)| {
             path.mount == directory.mount && path.key.as_str().starts_with(directory.key.as_str())
@@ -134,19 +135,7 @@ impl Drafts {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Draft>> {
-        self.read().values().chain(&*self.displaced()).cloned().collect()
-    }
-
-    fn displaced(&self) -> MutexGuard<'_, Vec<Arc<Draft>>> {
-        self.displaced.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Path, Arc<Draft>>> {
-        self.by_path.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Path, Arc<Draft>>> {
-        self.by_path.write().unwrap_or_else(PoisonError::into_inner)
+        self.by_path.read().values().chain(&*self.displaced.lock()).cloned().collect()
     }
 }
 

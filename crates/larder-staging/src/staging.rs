@@ -20,7 +20,7 @@ use std::{
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path as LocalPath, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::SystemTime,
@@ -32,6 +32,7 @@ use larder_client::{
     waiting::{WaitingFile, WaitingState},
 };
 use larder_core::{Attributes, Error, Path, Random, Result, Version};
+use parking_lot::Mutex;
 use rustix::fs::{StatVfs, statvfs};
 use serde::{Deserialize, Serialize};
 use tokio::runtime;
@@ -420,13 +421,13 @@ pub(crate) struct ReaderCopies(Mutex<Vec<(Path, Weak<StagedFile>)>>);
 
 impl ReaderCopies {
     pub(crate) fn add(&self, path: &Path, copy: &Arc<StagedFile>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|(_, copy)| copy.strong_count() > 0);
         all.push((path.clone(), Arc::downgrade(copy)));
     }
 
     pub(crate) fn below(&self, covers: impl Fn(&Path) -> bool) -> Vec<Arc<StagedFile>> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.iter().filter(|(file, _)| covers(file)).filter_map(|(_, copy)| copy.upgrade()).collect()
     }
 }

@@ -9,14 +9,10 @@
 //!
 //! This module grants leases on the owner. `upload_completion` acquires and holds them.
 
-use std::{
-    collections::HashMap,
-    path::Path as Directory,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, path::Path as Directory, time::Duration};
 
 use larder_core::{Clock, Error, Path, Result, Version};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::fs;
 
@@ -263,7 +259,7 @@ impl LeaseTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, LeaseRecord>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     collections::VecDeque,
     io,
     path::{Path as Directory, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::ByteStream;
 use larder_core::{Attributes, Clock, Error, MountName, Path, Random, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     fs::{self, File},
@@ -158,7 +159,7 @@ impl Uploads {
     /// removes the upload's lease.
     pub(crate) fn record_completion(&self, id: &str, path: &Path, outcome: CompletedUpload) {
         {
-            let mut completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut completed = self.completed.lock();
             completed.retain(|it| it.0 != id);
             completed.truncate(COMPLETED_MAX - 1);
             completed.push_front((id.to_owned(), path.clone(), outcome));
@@ -168,7 +169,7 @@ impl Uploads {
 
     /// Returns the resulting version if the upload was recently completed.
     pub fn completed(&self, id: &str, path: &Path) -> Option<CompletedUpload> {
-        let completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
+        let completed = self.completed.lock();
         completed.iter().find(|it| it.0 == id && it.1 == *path).map(|it| it.2.clone())
     }
 

@@ -19,12 +19,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_core::{Clock, UnixMillis};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 /// How long a missing capability is remembered at most.
@@ -230,7 +231,7 @@ impl CapabilityTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, CapabilityState> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.expire();
         state
     }

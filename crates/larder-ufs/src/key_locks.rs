@@ -4,9 +4,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// A guard that grants exclusive write access to one key until it is dropped.
@@ -19,7 +20,7 @@ pub(crate) struct KeyLocks(Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>
 impl KeyLocks {
     pub(crate) async fn lock(&self, key: &str) -> KeyLock {
         let lock = {
-            let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut table = self.0.lock();
             table.retain(|_, lock| lock.strong_count() > 0);
             table.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let lock = Arc::default();
@@ -45,6 +46,6 @@ mod tests {
         assert!(locks.lock("b").now_or_never().is_some());
         drop(held);
         assert!(locks.lock("a").now_or_never().is_some());
-        assert_eq!(locks.0.lock().expect("not poisoned").len(), 1);
+        assert_eq!(locks.0.lock().len(), 1);
     }
 }

@@ -8,10 +8,7 @@
 use std::{
     collections::BTreeMap,
     ops::Bound,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -20,6 +17,7 @@ use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, ByteRange, Clock, Error, FileStatus, Key, RangeSpec, Result, UnixMillis, Version,
 };
+use parking_lot::Mutex;
 
 use crate::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, PartInfo,
@@ -54,7 +52,7 @@ impl MemoryStore {
 
     /// Stores `bytes` under `key` synchronously.
     pub fn put(&self, key: &Key, bytes: impl Into<Bytes>) -> FileStatus {
-        self.insert(&mut self.objects(), key, bytes.into(), &Attributes::default())
+        self.insert(&mut self.objects.lock(), key, bytes.into(), &Attributes::default())
     }
 
     fn insert_if(
@@ -64,7 +62,7 @@ impl MemoryStore {
         bytes: Bytes,
         attributes: &Attributes,
     ) -> Result<FileStatus> {
-        let mut objects = self.objects();
+        let mut objects = self.objects.lock();
         if precondition == WritePrecondition::IfAbsent && objects.contains_key(key.as_str()) {
             return Err(Error::already_exists(format!("{} already exists", self.uri(key))));
         }
@@ -97,16 +95,12 @@ impl MemoryStore {
         status
     }
 
-    fn objects(&self) -> MutexGuard<'_, BTreeMap<String, MemoryObject>> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn changed(&self, key: &Key) -> Error {
         Error::stale(format!("precondition failed: {} has changed", self.uri(key)))
     }
 
     fn find(&self, key: &Key) -> Result<MemoryObject> {
-        let object = self.objects().get(key.as_str()).cloned();
+        let object = self.objects.lock().get(key.as_str()).cloned();
         object.ok_or_else(|| Error::not_found(format!("{} does not exist", self.uri(key))))
     }
 }
@@ -161,7 +155,7 @@ impl UnderStorage for MemoryStore {
     }
 
     async fn list(&self, request: &ListRequest) -> Result<ListPage> {
-        let objects = self.objects();
+        let objects = self.objects.lock();
         let prefix = request.prefix.as_str();
         let (after, rolled) = match &request.start {
             ListStart::Beginning => (None, None),
@@ -232,12 +226,12 @@ impl UnderStorage for MemoryStore {
     }
 
     async fn delete(&self, key: &Key) -> Result<()> {
-        self.objects().remove(key.as_str());
+        self.objects.lock().remove(key.as_str());
         Ok(())
     }
 
     async fn delete_version(&self, key: &Key, version: &Version) -> Result<()> {
-        let mut objects = self.objects();
+        let mut objects = self.objects.lock();
         if objects.get(key.as_str()).is_some_and(|it| it.status.version != *version) {
             return Err(self.changed(key));
         }

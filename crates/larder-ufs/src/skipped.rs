@@ -7,10 +7,11 @@
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use larder_core::FileId;
+use parking_lot::Mutex;
 
 /// Maximum number of distinct names tracked per reason; the count stops growing at this limit.
 const NAMES_MAX: usize = 100_000;
@@ -101,7 +102,7 @@ struct SkipCounter {
 impl SkippedNames {
     /// Records that `name` was skipped. The name may be a lossy rendering of the original.
     pub fn record(&self, reason: SkipReason, name: &str) {
-        let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = self.0.lock();
         let names = reasons.entry(reason).or_default();
         if names.seen.is_empty() {
             names.example = name.chars().take(EXAMPLE_MAX).collect();
@@ -127,7 +128,7 @@ impl SkippedNames {
     /// Returns one summary for each reason recorded so far.
     #[must_use]
     pub fn report(&self) -> Vec<SkipSummary> {
-        let reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reasons = self.0.lock();
         let report = reasons.iter().map(|(reason, names)| SkipSummary {
             reason: *reason,
             names: names.seen.len() as u64,

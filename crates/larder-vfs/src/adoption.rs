@@ -8,11 +8,7 @@
 //! `pending_requests` tracks the requests that are resent, and `changes/repeats` completes the
 //! changes among them.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{Error, Result};
@@ -95,7 +91,7 @@ impl Vfs {
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;
         let copied = recovery.iter().flat_map(Recovery::copied_renames);
-        *self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner) =
+        *self.adopted_renames.lock() =
             copied.map(|(_, rename)| self.rename_locks.begin(rename, Intent::Read)).collect();
         for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
             if draft.has_no_writer() {

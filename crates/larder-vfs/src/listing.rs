@@ -13,15 +13,12 @@
 //! pointer. Each page is journaled, so that positions mean the same to the next process even if the
 //! directory has changed.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use larder_client::{DirectoryEntry, DirectoryPage, Filesystem, Node};
 use larder_core::{Clock, Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
+use parking_lot::Mutex;
 
 use crate::{
     inodes::{Inode, RestoredDrafts, child_path},
@@ -177,7 +174,7 @@ impl OpenDirectory {
     }
 
     fn cached_window(&self) -> Option<Arc<ListingWindow>> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.window.lock().1.clone()
     }
 
     fn set_window(&self, journal: &MountJournal, window: Option<Arc<ListingWindow>>) {
@@ -186,7 +183,7 @@ impl OpenDirectory {
             window.is_some().encode(out);
             window.iter().for_each(|window| window.encode(out));
         });
-        *self.window.lock().unwrap_or_else(PoisonError::into_inner) = (slot, window);
+        *self.window.lock() = (slot, window);
     }
 
     /// Returns the directory, or `None` for the root.

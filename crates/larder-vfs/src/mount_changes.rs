@@ -11,11 +11,7 @@
 //! A mount can also change between two processes, so the journal records what the kernel's caches
 //! were filled from.
 
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use larder_client::{ChangeListener, MountChange, MountListener, MountRecord, directory};
 use larder_core::{MountName, Result};
@@ -23,6 +19,7 @@ use larder_staging::{
     journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     inodes::{Inode, Link},
@@ -52,7 +49,7 @@ impl CachedMount {
 
 impl CachedMounts {
     fn lock(&self) -> MutexGuard<'_, HashMap<MountName, (CachedMount, Slot)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use larder_staging::{
     Succession, journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use tokio::runtime;
 
@@ -118,7 +119,7 @@ impl OpenRetries {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Vec<Retry>) -> T) -> T {
-        let mut retries = self.retries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retries = self.retries.lock();
         let result = change(&mut retries);
         self.is_any.store(!retries.is_empty(), Ordering::Release);
         result

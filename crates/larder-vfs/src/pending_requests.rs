@@ -14,14 +14,12 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     pin::pin,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use larder_core::{Error, Result, Version};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
+use parking_lot::{Mutex, MutexGuard};
 
 /// `FUSE_UNIQUE_RESEND` in the kernel's `linux/fuse.h`.
 const RESENT: u64 = 1 << 63;
@@ -191,7 +189,7 @@ impl PendingRequests {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, PendingRequest>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

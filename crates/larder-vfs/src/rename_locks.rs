@@ -7,10 +7,11 @@
 //!
 //! Locking: one mutex guards both lists, and is held while a call looks up its paths.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use larder_core::Path;
 use larder_staging::DirectoryRename;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// What a call does at its paths.
@@ -100,7 +101,7 @@ impl RenameLocks {
     }
 
     fn lock(&self) -> MutexGuard<'_, LockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

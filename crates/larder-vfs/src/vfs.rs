@@ -5,7 +5,7 @@ use std::{
     ffi::OsString,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, Mutex, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -13,6 +13,7 @@ use larder_client::Filesystem;
 use larder_core::{Error, Owners, Path, Result};
 use larder_locks::{LockService, MountLocks};
 use larder_staging::{Draft, Drafts, Staging, mount_journal::MountJournal};
+use parking_lot::Mutex;
 use rustix::fs::StatVfs;
 use tokio::{runtime, sync::SetOnce};
 
@@ -57,7 +58,7 @@ pub struct Vfs {
     pub(crate) fenced_calls: FencedCalls,
     /// Each task that brings a backing file up to date holds a clone.
     pub(crate) following: Arc<()>,
-    pub(crate) name_index: parking_lot::Mutex<NameIndex>,
+    pub(crate) name_index: Mutex<NameIndex>,
     pub(crate) requests: PendingRequests,
     pub(crate) rename_locks: Arc<RenameLocks>,
     /// The locks of the copied directories whose inodes a previous process may not have moved.

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Samples reads in order to estimate the hit ratio at other cache sizes.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use larder_core::Clock;
 use larder_pages::{MissRatioCurve, MissRatioSampler, SegmentRead};
+use parking_lot::Mutex;
 
 use crate::mount::Mount;
 
@@ -43,7 +41,7 @@ impl CacheSizeAdvisor {
 
     /// Sets the cache capacity. Sampling restarts if it has changed.
     pub(crate) fn set_capacity(&self, capacity: u64) {
-        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.since.lock();
         if self.sampler.set_capacity(capacity) {
             *since = self.clock.elapsed();
         }
@@ -51,7 +49,7 @@ impl CacheSizeAdvisor {
 
     /// Returns the miss-ratio curve and the sampling duration in seconds.
     pub(crate) fn observed(&self) -> (MissRatioCurve, u64) {
-        let since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = self.since.lock();
         let observed = self.clock.elapsed().saturating_sub(*since);
         (self.sampler.curve(), observed.as_secs())
     }

@@ -4,16 +4,12 @@
 //! cancelled. If a foreground reader joins work that a background job started, the work gets the
 //! reader's priority.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    hash::Hash,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, fmt, hash::Hash, sync::Arc};
 
 use larder_core::{Error, Result, request::SharedWork};
 use larder_protocol::wire::batch::BatchScope;
 use larder_ufs::priority::{Priority, Urgency};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 type Shared<T> = Option<Arc<Result<T>>>;
@@ -63,7 +59,7 @@ where
     }
 
     pub(crate) fn contains(&self, key: &K) -> bool {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner).contains_key(key)
+        self.in_flight.lock().contains_key(key)
     }
 
     fn join_or_start<F>(
@@ -75,7 +71,7 @@ where
     where
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let mut in_flight = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_flight = self.in_flight.lock();
         if let Some(flight) = in_flight.get(&key) {
             flight.priority.join(urgency);
             return (flight.result.clone(), flight.waits.clone());
@@ -106,7 +102,7 @@ struct FlightGuard<K: Eq + Hash, T> {
 
 impl<K: Eq + Hash, T> Drop for FlightGuard<K, T> {
     fn drop(&mut self) {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.in_flight.lock().remove(&self.key);
     }
 }
 
@@ -147,7 +143,7 @@ mod tests {
         }
         assert_eq!(runs.load(Ordering::SeqCst), 1);
         assert!(flights.run(1, Urgency::Bulk, |_| async { Err(Error::stale("x")) }).await.is_err());
-        assert!(flights.in_flight.lock().expect("not poisoned").is_empty());
+        assert!(flights.in_flight.lock().is_empty());
     }
 
     #[tokio::test]

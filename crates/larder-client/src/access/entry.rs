@@ -9,11 +9,12 @@ use std::{
     collections::BTreeMap,
     net::IpAddr,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use larder_core::{Error, ErrorKind};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{
@@ -192,23 +193,23 @@ impl AccessLogEntry {
     /// Sets the object for a request whose head does not name it, such as a form upload.
     pub fn set_object(&self, bucket: &str, key: &str) {
         if !self.has_key {
-            self.state().object = Some((bucket.to_owned(), key.to_owned()));
+            self.state.lock().object = Some((bucket.to_owned(), key.to_owned()));
         }
     }
 
     /// Appends a field to the line, replacing any field added earlier under this name.
     pub fn set(&self, name: &'static str, value: impl Into<Value>) {
-        self.state().details.insert(name, value.into());
+        self.state.lock().details.insert(name, value.into());
     }
 
     /// Overrides the logged outcome, for cases where the reply's status code does not reflect it.
     pub fn set_outcome(&self, status: FinalStatus) {
-        self.state().status = Some(status);
+        self.state.lock().status = Some(status);
     }
 
     /// Records a failure, whatever the reply's status code is.
     pub fn fail(&self, error: &Error) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.status = Some(FinalStatus::of_error(error.kind()));
         state.reply.code = Some(error.kind().as_str().to_owned());
         state.error = Some(error.to_string());
@@ -216,35 +217,31 @@ impl AccessLogEntry {
 
     /// Records the error message to log. The error code is taken from the reply.
     pub fn set_error(&self, message: String) {
-        self.state().error = Some(message);
+        self.state.lock().error = Some(message);
     }
 
     /// Records the objects of a batch request. Each object is logged on its own line, before the
     /// line for the request itself.
     pub fn set_batch(&self, items: Vec<BatchItem>) {
-        self.state().batch = items;
+        self.state.lock().batch = items;
     }
 
     /// Records the status code of a reply. The line is written only when the entry is dropped, so
     /// work that continues after the response headers are sent can still change the outcome.
     pub fn replied(&self, status: u16) {
-        self.state().reply.status = Some(status);
+        self.state.lock().reply.status = Some(status);
     }
 
     /// Discards the entry without writing a line.
     pub fn discard(&self) {
-        self.state().is_finished = true;
+        self.state.lock().is_finished = true;
     }
 
     /// Writes the line.
     pub fn end(&self, reply: &SentReply) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.reply.clone_from(reply);
         self.write(&mut state);
-    }
-
-    fn state(&self) -> MutexGuard<'_, EntryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self, state: &mut EntryState) {
@@ -343,7 +340,7 @@ impl AccessLogEntry {
 
     /// Merges the details of one of the request's calls into this entry.
     pub(super) fn merge_call(&self, details: &mut CallDetails) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // For a CLI command (control socket), log each read and change on its own line instead of
         // merging it into this entry.
         if details.caller.front_end == FrontEndKind::Control {
@@ -376,6 +373,6 @@ impl AccessLogEntry {
 
 impl Drop for AccessLogEntry {
     fn drop(&mut self) {
-        self.write(&mut self.state());
+        self.write(&mut self.state.lock());
     }
 }

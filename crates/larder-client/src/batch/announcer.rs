@@ -7,11 +7,7 @@
 //!
 //! Locking: one lock guards the queues. The worker's record of unread bytes is locked under it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use larder_core::{
     Clock, Error, MountName, Path, Predictor, PrefetchScheduler, RangeSpec, Result,
@@ -23,6 +19,7 @@ use larder_protocol::wire::{
     service::LoadService,
 };
 use larder_rights::{AccessRequest, Scope, action};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},
     task::{JoinSet, coop},
@@ -274,7 +271,7 @@ impl Announcer {
     }
 
     fn state(&self) -> MutexGuard<'_, AnnouncerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,13 +3,10 @@
 //!
 //! Locking: one lock guards the map, and is held only for a single lookup or update.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use larder_core::MountName;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The kind of listing that has recently been slow or failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -26,6 +23,6 @@ pub(super) struct SlowListings(Mutex<HashMap<(MountName, ListingSize), Duration>
 
 impl SlowListings {
     pub(super) fn lock(&self) -> MutexGuard<'_, HashMap<(MountName, ListingSize), Duration>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -9,13 +9,11 @@
 //!
 //! Locking: one lock guards the map, and is held only for a single lookup or update.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use larder_core::Path;
 use larder_protocol::wire::message::ListStart;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of tracked directories. When the table is full it is cleared: lookups spread over
 /// this many directories mean that none of them is hot.
@@ -123,7 +121,7 @@ impl LookupHistory {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Path, DirectoryLookups>> {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner)
+        self.directories.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{
     mem::take,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -17,6 +17,7 @@ use larder_protocol::wire::{
     message::{ReadRequest, RepeatedReads},
     service::ReadService,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime;
 
 use crate::{
@@ -200,7 +201,7 @@ impl FileHandle {
     }
 
     pub(super) fn reads(&self) -> MutexGuard<'_, ReadHistory> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reads.lock()
     }
 }
 

@@ -27,7 +27,7 @@ use std::{
         fd::AsRawFd,
         unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
     },
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -39,6 +39,7 @@ use larder_protocol::wire::{
     message::{ReadRequest, WholeFileRequest},
     service::ReadService,
 };
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
@@ -338,7 +339,7 @@ impl CheckedFiles {
     /// Returns the cached result for the file, unless the file has changed or the result has
     /// expired at `now`.
     fn recall(&self, identity: &LocalFileIdentity, now: Duration) -> Option<CachedCheck> {
-        let known = self.lock().get(&identity.file).copied()?;
+        let known = self.known.lock().get(&identity.file).copied()?;
         let ttl = match known.found {
             CachedCheck::Good(_) => VERIFIED_TTL,
             CachedCheck::NotInMemory => NOT_IN_MEMORY_TTL,
@@ -351,15 +352,11 @@ impl CheckedFiles {
         if !identity.settled {
             return;
         }
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.len() >= REMEMBERED_MAX {
             known.clear();
         }
         known.insert(identity.file, CheckRecord { changed: identity.changed, checked, found });
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<(u64, u64), CheckRecord>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Opens files: admits the caller and pins the current version.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use larder_core::{ContentId, FileContent, FileStatus, Path, Result};
 use larder_protocol::wire::{message::StatRequest, service::ReadService};
+use parking_lot::Mutex;
 use tokio::runtime;
 
 use super::file::FileHandle;

@@ -24,12 +24,13 @@ use std::{
     os::fd::AsRawFd,
     ptr::{NonNull, null_mut},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use larder_core::OpenFile;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum concurrent mappings; the kernel allows 65,530 per process.
 const MAPS_MAX: usize = 16_384;
@@ -98,7 +99,7 @@ pub(crate) fn verified_pages(file: &OpenFile) -> Option<&verified_pages::Verifie
 
 impl FileMappings {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Arc<FileMmap>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

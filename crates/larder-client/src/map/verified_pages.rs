@@ -5,15 +5,10 @@
 //! or one of its pages is found to have left the page cache, because data reread from disk may be
 //! corrupt.
 
-use std::{
-    collections::BTreeMap,
-    fs::Metadata,
-    os::unix::fs::MetadataExt,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs::Metadata, os::unix::fs::MetadataExt, time::Duration};
 
 use larder_core::{ByteRange, Clock, UnixMillis, page};
+use parking_lot::Mutex;
 
 const TRUSTED_FOR: Duration = Duration::from_secs(60);
 /// A file's change time must be at least this old to guarantee, on any file system, that a new
@@ -47,7 +42,7 @@ impl VerifiedPages {
             (page::pages_of(pages), (file.ctime(), file.ctime_nsec()), clock.elapsed());
         let region = pages.start / u128::BITS;
         let bits = pages.fold(0, |bits, page| bits | 1 << (page % u128::BITS));
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.changed != changed || now > state.since + TRUSTED_FOR {
             *state = VerifiedState { changed, since: now, good: BTreeMap::new() };
         }
@@ -56,7 +51,7 @@ impl VerifiedPages {
         }
         drop(state);
         let age = clock.now().since(UnixMillis(changed.0 * 1_000 + changed.1 / 1_000_000));
-        let (is_good, mut state) = (verify(), self.lock());
+        let (is_good, mut state) = (verify(), self.0.lock());
         if is_good && age > SETTLED && state.changed == changed {
             *state.good.entry(region).or_default() |= bits;
         }
@@ -64,10 +59,6 @@ impl VerifiedPages {
     }
 
     pub(crate) fn invalidate(&self) {
-        *self.lock() = VerifiedState::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VerifiedState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = VerifiedState::default();
     }
 }

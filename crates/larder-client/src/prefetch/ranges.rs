@@ -4,10 +4,11 @@
 //! A fixed-size, direct-mapped table: each slot tracks the last file that hashed to it, so a
 //! collision only loses that file's history. Each slot has its own lock, held briefly.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use larder_core::{ByteRange, FileId, page::FILE_LENGTH_MAX};
 use larder_protocol::wire::message::CacheOutcome;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{PrefetchPlan, StridePrefetcher, stride::ReadSource};
 
@@ -51,7 +52,7 @@ impl LastRead {
 impl RangeReadTracker {
     fn slot(&self, file: FileId) -> MutexGuard<'_, LastRead> {
         let slot = &self.0[(file.0 % FILES_MAX as u128) as usize];
-        slot.lock().unwrap_or_else(PoisonError::into_inner)
+        slot.lock()
     }
 
     /// Records a range request. Hold the returned guard until the last byte is sent, so that

@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Splits a job's keys into ranges as they are listed.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use larder_client::message::ListStart;
 use larder_core::Result;
 use larder_protocol::wire::job::{JobState, KeyRange};
+use parking_lot::Mutex;
 
 use crate::{
     kinds::kind::{FileWork, RangeSource},
@@ -38,13 +36,13 @@ impl ListedRanges {
     /// Takes a range's entries out of the cache. Drops earlier ranges too, which are done or
     /// claimed by another node.
     pub(crate) fn take(&self, at: &range_table::RangeId) -> Option<Vec<Entry>> {
-        let mut listed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listed = self.0.lock();
         let found = listed.iter().position(|(place, _)| place == at)?;
         listed.drain(..=found).next_back().map(|(_, entries)| entries)
     }
 
     fn keep(&self, at: range_table::RangeId, entries: Vec<Entry>) {
-        let mut listed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listed = self.0.lock();
         if listed.len() < CACHED_RANGES_MAX {
             listed.push_back((at, entries));
         }

@@ -4,10 +4,7 @@
 //! Corrupt and empty files fail. Duplicates, and outliers within their
 //! directory, get a remark. Files that cannot be validated count as unchecked, never as intact.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use futures::{FutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
@@ -15,6 +12,7 @@ use larder_client::message::ListStart;
 use larder_core::{ByteSize, Error, ErrorKind, Result};
 use larder_formats::CheckOutcome;
 use larder_protocol::wire::job::{FileResult, JobCounters, JobError, ResultCode};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -216,7 +214,7 @@ impl Checker {
                 sum.update(&bytes);
             }
         }
-        let mut known = context.first_by_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = context.first_by_hash.lock();
         if known.len() < TRACKED_FILES_MAX {
             known.entry(sum.digest128()).or_insert_with(|| file.key.as_str().into());
         }

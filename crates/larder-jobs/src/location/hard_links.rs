@@ -2,16 +2,11 @@
 //! Hard link tracking. Removing or replacing one link changes the ctime, and so the version, of the
 //! other links. A job remembers such files so that it does not mistake this for a concurrent write.
 
-use std::{
-    collections::HashSet,
-    fs::Metadata,
-    os::unix::fs::MetadataExt,
-    sync::{Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{collections::HashSet, fs::Metadata, os::unix::fs::MetadataExt, time::SystemTime};
 
 use larder_core::FileStatus;
 use larder_ufs::Fingerprint;
+use parking_lot::Mutex;
 
 /// Maximum number of hard-linked files to track. Beyond this, the job reports the other links of an
 /// untracked file as concurrently modified.
@@ -24,7 +19,7 @@ pub(crate) struct HardLinks(Mutex<HashSet<(u64, Option<SystemTime>)>>);
 impl HardLinks {
     /// Records a file that has other hard links, before one link is removed or replaced.
     pub(crate) fn insert(&self, file: &Metadata) {
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.0.lock();
         if file.nlink() > 1 && files.len() < FILES_MAX {
             files.insert((file.ino(), file.modified().ok()));
         }
@@ -34,6 +29,6 @@ impl HardLinks {
     pub(crate) fn contains(&self, status: &FileStatus) -> bool {
         let file =
             Fingerprint::parse(&status.version).and_then(|it| Some((it.inode()?, it.modified())));
-        file.is_some_and(|it| self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(&it))
+        file.is_some_and(|it| self.0.lock().contains(&it))
     }
 }

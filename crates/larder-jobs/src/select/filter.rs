@@ -8,14 +8,12 @@
 //! Other tools interpret exclude patterns differently. So that a user who expects their rules loses
 //! no data, removals also spare the files that those tools would exclude.
 
-use std::{
-    ops::RangeInclusive,
-    sync::{Mutex, PoisonError},
-};
+use std::ops::RangeInclusive;
 
 use globset::{Glob, GlobSet, GlobSetBuilder};
 use larder_core::{ByteSize, Error, FileStatus, Result, UnixMillis, path::snapshot_folder};
 use larder_protocol::wire::job::{Hit, JobOptions, PatternHits};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::select::pattern::Pattern;
@@ -154,7 +152,7 @@ impl Filter {
 
     /// Returns which patterns have matched on this node so far.
     pub(crate) fn hits(&self) -> PatternHits {
-        self.hits.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.hits.lock().clone()
     }
 
     fn by_excludes(&self, path: &str) -> Selection {
@@ -180,7 +178,7 @@ impl Filter {
     }
 
     fn record(&self, pattern: usize, hit: Hit) {
-        self.hits.lock().unwrap_or_else(PoisonError::into_inner).insert(pattern, hit);
+        self.hits.lock().insert(pattern, hit);
     }
 }
 

@@ -12,11 +12,12 @@ use std::{
     ops::Bound,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{OnceLock, PoisonError, RwLock},
+    sync::OnceLock,
 };
 
 use heed::{Database, Env, EnvOpenOptions, PutFlags, WithoutTls, types::Bytes};
 use larder_core::{Error, FileStatus, Result, Version};
+use parking_lot::RwLock;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// Size of the LMDB map, enough for several hundred million files. The file grows only as needed.
@@ -166,7 +167,7 @@ impl Ledger {
     /// Keeps only the entries selected by `keeps`. Rewrites the database, because LMDB leaves
     /// deleted keys in the old file. If the rewrite fails, all entries are dropped.
     pub(crate) fn retain(&self, keeps: impl Fn(LocationPair, &str) -> bool) -> Result<()> {
-        let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = self.opened.write();
         opened.take();
         let draft = self.directory.with_extension("new");
         let replace = || {
@@ -183,7 +184,7 @@ impl Ledger {
     }
 
     fn with<T>(&self, work: impl FnOnce(&LedgerDatabase) -> heed::Result<T>) -> Option<T> {
-        let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+        let opened = self.opened.read();
         ok_or_warn(work(opened.get_or_init(|| ok_or_warn(open(&self.directory))).as_ref()?))
     }
 }

@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobReport, JobState, JobUpdate, StateChange},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::state::{
@@ -54,11 +54,7 @@ impl JobRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, TrackedJob>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn purged(&self) -> MutexGuard<'_, VecDeque<String>> {
-        self.purged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 
     /// Permanently drops a purged job. Returns `false` if the job has not finished.
@@ -68,7 +64,7 @@ impl JobRegistry {
             return false;
         }
         jobs.remove(id);
-        let mut purged = self.purged();
+        let mut purged = self.purged.lock();
         purged.truncate(PURGED_MAX - 1);
         purged.push_front(id.to_owned());
         true
@@ -88,7 +84,7 @@ impl JobRegistry {
         let is_new = match jobs.get_mut(&update.job.id) {
             Some(tracked) => tracked.merge(update),
             None if update.state_change.state.has_ended()
-                && self.purged().contains(&update.job.id) =>
+                && self.purged.lock().contains(&update.job.id) =>
             {
                 false
             }

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The schedules that are configured on this node, and their failures to start a job.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_core::{Error, UnixMillis};
 use larder_protocol::wire::{job::JobKind, job_health::JobFailure};
+use parking_lot::Mutex;
 
 /// The schedules of this node. Bounded by the configuration.
 #[derive(Debug, Default)]
@@ -24,12 +22,12 @@ struct State {
 impl Schedules {
     /// Records that jobs with this schedule name will be repeated.
     pub(crate) fn register(&self, name: &str) {
-        self.lock().names.insert(name.to_owned());
+        self.0.lock().names.insert(name.to_owned());
     }
 
     /// Records that a schedule failed to start its job.
     pub(crate) fn start_failed(&self, key: &str, work: &JobKind, error: &Error, now: UnixMillis) {
-        let failures = &mut self.lock().start_failures;
+        let failures = &mut self.0.lock().start_failures;
         let since = failures.get(key).map_or(now, |failure| failure.since);
         let (what, why) = (work.to_string(), error.to_string());
         let failure = JobFailure { id: None, is_scheduled: true, what, why, since };
@@ -38,20 +36,16 @@ impl Schedules {
 
     /// Records that a schedule's job was started, on this or another node.
     pub(crate) fn started(&self, key: &str) {
-        self.lock().start_failures.remove(key);
+        self.0.lock().start_failures.remove(key);
     }
 
     /// Returns the names of all schedules.
     pub(crate) fn names(&self) -> BTreeSet<String> {
-        self.lock().names.clone()
+        self.0.lock().names.clone()
     }
 
     /// Returns a failure for each schedule that can't start its job.
     pub(crate) fn start_failures(&self) -> Vec<JobFailure> {
-        self.lock().start_failures.values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().start_failures.values().cloned().collect()
     }
 }

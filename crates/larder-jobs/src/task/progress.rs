@@ -3,10 +3,7 @@
 //! so that it is persisted, gossiped and reported like that of any other job.
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -15,6 +12,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::job::{JobState, KeyRange},
 };
+use parking_lot::Mutex;
 
 use crate::{
     state::{range_table::range_id, store::JobStore, tracked::TrackedJob},
@@ -44,12 +42,12 @@ impl Progress {
 
     /// Changes the progress. The change becomes visible with the next [`Progress::publish`].
     pub(crate) fn update(&self, change: impl FnOnce(&mut KeyRange)) {
-        change(&mut self.range.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.range.lock());
     }
 
     /// Makes the progress visible to reports and peers.
     pub(crate) fn publish(&self) {
-        let range = self.range.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let range = self.range.lock().clone();
         self.job.registry.update(&self.job.id, |tracked| publish(tracked, range));
     }
 
@@ -58,7 +56,7 @@ impl Progress {
     pub(crate) async fn commit(&self, began: UnixMillis) -> Result<()> {
         loop {
             self.checkpoint().await?;
-            let range = self.range.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let range = self.range.lock().clone();
             // Pause and stop requests take the same lock, so either the commit or the request wins,
             // never both.
             let commit = |tracked: &mut TrackedJob| {
@@ -74,7 +72,7 @@ impl Progress {
 
     /// Returns when the last attempt started, if it called [`Progress::commit`].
     pub(crate) fn last_attempt(&self) -> Option<UnixMillis> {
-        self.range.lock().unwrap_or_else(PoisonError::into_inner).attempt_began
+        self.range.lock().attempt_began
     }
 
     /// Records on disk that a new attempt starts, and drops the earlier per-file report.

@@ -4,15 +4,13 @@
 //! Files in flight share the limit. Their number is capped so that each makes progress every
 //! second, because stores drop idle connections.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::FetchReply;
 use larder_core::{Clock, Error, RateLimit, Result, TokenBucket};
 use larder_protocol::wire::job::JobOptions;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Bytes transferred per step.
@@ -54,7 +52,7 @@ impl Throttle {
     /// Sleeps for the time that it takes to transfer `bytes` at the rate limit.
     pub(crate) async fn spend(&self, bytes: u64) {
         let wait = {
-            let mut bucket = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut bucket = self.bucket.lock();
             bucket.reserve(bytes as f64, self.clock.elapsed(), Duration::MAX)
         };
         self.clock.sleep(wait.unwrap_or_default()).await;

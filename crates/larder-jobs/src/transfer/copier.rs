@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state of a copy, move or sync job, which the other modules of this folder operate on.
 
-use std::sync::Mutex;
-
 use larder_core::{Result, attribute::Carried};
 use larder_protocol::wire::job::{CopySpec, JobOptions, SkipCriterion};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::OnceCell;
 

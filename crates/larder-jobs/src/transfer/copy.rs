@@ -2,8 +2,6 @@
 //! Copies one file between locations. The copy is always a single complete version, and never
 //! overwrites a concurrent write at the destination.
 
-use std::sync::PoisonError;
-
 use futures::FutureExt;
 use larder_client::write::CopyRequest;
 use larder_core::{Attributes, Error, ErrorKind, FileStatus, Result};
@@ -145,7 +143,7 @@ impl Copier {
     ) -> Result<Attributes> {
         let carried = self.carrier.plan(to.key, status, found).await?;
         let attributes = carried.attributes.clone();
-        *to.carried.lock().unwrap_or_else(PoisonError::into_inner) = carried;
+        *to.carried.lock() = carried;
         Ok(attributes)
     }
 }

@@ -2,8 +2,6 @@
 //! Copies one source file: decides whether a copy is needed, checks for conflicts, backs up the
 //! file it replaces, and confirms the result.
 
-use std::sync::{Mutex, PoisonError};
-
 use futures::{FutureExt, future::BoxFuture};
 use larder_client::access::with_copy_source;
 use larder_core::{
@@ -12,6 +10,7 @@ use larder_core::{
 };
 use larder_protocol::wire::job::{JobCounters, SkipCriterion};
 use larder_ufs::mount::requests_to_write;
+use parking_lot::Mutex;
 
 use crate::{
     location::{
@@ -169,7 +168,7 @@ impl Copier {
             }
             copied => copied,
         };
-        let carried: Carried = carried.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let carried: Carried = carried.into_inner();
         let (source, mut copy) = copied.map_err(|it| self.carrier.route.explain(&carried, it))?;
         if existing.is_some() {
             copy = Box::pin(self.copy_permissions(&source, &carried, copy)).await?;

@@ -16,12 +16,13 @@ use std::{
     os::fd::AsRawFd,
     ptr,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use larder_core::crc32c;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Resource, getrlimit};
 
 /// The size of a chunk, which is also the limit for one record. Untouched pages use no memory.
@@ -213,7 +214,7 @@ impl Arena {
     }
 
     fn lock(&self) -> MutexGuard<'_, Allocator> {
-        self.allocator.lock().unwrap_or_else(PoisonError::into_inner)
+        self.allocator.lock()
     }
 }
 

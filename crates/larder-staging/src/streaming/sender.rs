@@ -1,11 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The task that sends a draft's parts from the staging disk, and completes their upload.
 
-use std::{
-    future::ready,
-    ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::ready, ops::Range, sync::Arc};
 
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use larder_client::{
@@ -13,6 +9,7 @@ use larder_client::{
     write::{FilePart, Precondition, ReadPart},
 };
 use larder_core::{Attributes, ByteRange, Error, Fence, FileStatus, Path, Result};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
@@ -63,7 +60,7 @@ impl SharedParts {
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, PartTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, Uri, header::CONTENT_LENGTH, request::Parts};
 use hyper::body::Body;
 use larder_core::{Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use reqsign_core::{
     CommandExecute, CommandOutput, Context, ErrorKind, FileRead, HttpSend, Signer,
     SigningCredential, StaticEnv,
@@ -190,7 +191,7 @@ impl<K: SigningCredential> Authenticator for ReloadingSigner<K> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Interprets the result from the instance metadata service, which is the last credential source.

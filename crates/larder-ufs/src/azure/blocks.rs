@@ -5,7 +5,7 @@
 //! upload first sends a one-byte block as a probe. If the probe is rejected, the file is sent with
 //! a single Put Blob instead, which is also atomic.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{StreamExt, TryStreamExt};
@@ -13,6 +13,7 @@ use http::{Method, request::Parts};
 use larder_core::{Attributes, Random, Result};
 use larder_xml::{Element, XmlWriter};
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 
 use super::{attributes::set_scope, error, store::Azure};
 use crate::{
@@ -114,9 +115,7 @@ impl Azure {
             self.put_request(name, "&comp=blocklist", file.attributes, file.precondition)?;
         let md5 = Arc::new(Mutex::new(Md5::new()));
         let hasher = Arc::clone(&md5);
-        let body = file
-            .body
-            .inspect_ok(move |it| hasher.lock().unwrap_or_else(PoisonError::into_inner).update(it));
+        let body = file.body.inspect_ok(move |it| hasher.lock().update(it));
         let (source, size) = (
             UploadSource::new(body.boxed(), file.length),
             BLOCK.max(file.length.div_ceil(BLOCKS_MAX)),
@@ -127,7 +126,7 @@ impl Azure {
             self.send(self.block_request(name, &id, file.attributes)?, block, name).await?;
             list.text("Uncommitted", &id);
         }
-        let md5 = md5.lock().unwrap_or_else(PoisonError::into_inner).clone().finalize();
+        let md5 = md5.lock().clone().finalize();
         set_header(&mut head, "x-ms-blob-content-md5", &BASE64_STANDARD.encode(md5))?;
         Ok((head, OutgoingBody::from_bytes(list.finish("BlockList"))))
     }

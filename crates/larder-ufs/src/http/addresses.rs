@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
     vec,
@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use http::Extensions;
 use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo, dns::Name};
 use larder_core::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use tower::Service;
 
 /// A response is slow if it takes this many times the median, plus [`SLOW_MARGIN`].
@@ -88,7 +89,7 @@ impl Addresses {
     }
 
     fn hosts(&self) -> MutexGuard<'_, HashMap<String, Host>> {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hosts.lock()
     }
 }
 

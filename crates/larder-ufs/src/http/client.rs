@@ -5,13 +5,7 @@
 //! progress) and, in [`super::receive`], for body data. Requests are not retried and redirects are
 //! not followed.
 
-use std::{
-    error::Error as StdError,
-    fmt,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{error::Error as StdError, fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::TryFutureExt;
@@ -27,6 +21,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use larder_core::{Clock, Error, Fence, Result, WeakFence, fence};
+use parking_lot::Mutex;
 
 use super::{
     addresses::Addresses,
@@ -182,7 +177,7 @@ impl StoreHttpClient {
 
     /// Returns the connections that write only while `fence` is valid.
     fn fenced_pool(&self, fence: &Fence) -> Pool {
-        let mut pools = self.fenced_pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.fenced_pools.lock();
         if let Some((_, pool)) = pools.iter().find(|(known, _)| known.is(fence)) {
             return pool.clone();
         }

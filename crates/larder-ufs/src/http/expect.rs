@@ -10,7 +10,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker, ready},
@@ -18,6 +18,7 @@ use std::{
 };
 
 use larder_core::{Clock, Error, Result};
+use parking_lot::Mutex;
 
 /// Bodies up to this size are sent without `Expect`.
 pub(super) const EXPECT_THRESHOLD: u64 = 1 << 20;
@@ -80,7 +81,7 @@ enum GateDecision {
 impl ContinueGate {
     /// Allows the request body to be sent. Returns whether the body was still being held back.
     pub(super) fn open(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let is_pending = matches!(state.decision, GateDecision::Pending);
         if is_pending {
             state.decide(GateDecision::Send);
@@ -90,7 +91,7 @@ impl ContinueGate {
 
     /// Cancels a body that is still waiting, because the store has already responded.
     pub(super) fn close(&self, clock: &Clock) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if matches!(state.decision, GateDecision::Pending) {
             state.refuse(clock);
         }
@@ -98,18 +99,18 @@ impl ContinueGate {
 
     /// Like [`ContinueGate::close`], but also cancels the rest of a body that is being sent.
     pub(super) fn interrupt(&self, clock: &Clock) {
-        self.lock().refuse(clock);
+        self.0.lock().refuse(clock);
     }
 
     /// Returns whether the body has been cancelled.
     pub(super) fn is_closed(&self) -> bool {
-        matches!(self.lock().decision, GateDecision::Refused(_))
+        matches!(self.0.lock().decision, GateDecision::Refused(_))
     }
 
     /// Is ready while the body may be sent. For a cancelled body, fails once its connection may be
     /// closed.
     pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<Result<()>> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.waker = Some(context.waker().clone());
         match &mut state.decision {
             GateDecision::Pending => Poll::Pending,
@@ -120,10 +121,6 @@ impl ContinueGate {
                 Poll::Ready(Err(Error::unavailable(message)))
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, GateState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,13 +9,14 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use larder_core::{Clock, Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     OutgoingBody,
@@ -101,7 +102,7 @@ impl SharedRecording {
     }
 
     fn lock(&self) -> MutexGuard<'_, Recording> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use hyper::body::{Body, Frame, SizeHint};
 use larder_core::{Error, Result};
+use parking_lot::Mutex;
 
 use crate::ByteStream;
 
@@ -63,7 +64,7 @@ impl UploadSource {
     }
 
     fn poll(&self, context: &mut Context<'_>, max: u64) -> Poll<Result<Bytes>> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         futures::ready!(state.poll_fill(context))?;
         let length = usize::try_from(max).map_or(state.rest.len(), |max| max.min(state.rest.len()));
         Poll::Ready(Ok(state.rest.split_to(length)))
@@ -76,10 +77,7 @@ impl UploadSource {
 
     /// Waits for the end of the stream, and fails if it has more data. Used for empty uploads.
     pub(crate) async fn expect_end(&self) -> Result<()> {
-        futures::future::poll_fn(|context| {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).poll_end(context)
-        })
-        .await
+        futures::future::poll_fn(|context| self.0.lock().poll_end(context)).await
     }
 }
 

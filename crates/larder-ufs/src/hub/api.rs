@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends authenticated requests for one repository, and converts the hub's error responses.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use http::{HeaderMap, Method, StatusCode, request::Parts};
 use larder_core::{Clock, Error, Result};
+use parking_lot::Mutex;
 
 use super::token::TokenSource;
 use crate::{
@@ -87,7 +86,7 @@ impl HubClient {
     /// Sends a request with the token. A denial or a rate limit is an error.
     pub(super) async fn send(&self, head: Parts, redirects: Redirects) -> Result<Reply> {
         let token = self.source.token()?;
-        let is_rejected = token.is_some() && *self.rejected() == token;
+        let is_rejected = token.is_some() && *self.rejected.lock() == token;
         let first = token.as_deref().filter(|_| !is_rejected);
         let mut reply = self.send_with(head.clone(), first, redirects).await?;
         // The hub rejects an expired token even for a public repository. A token from `hf auth
@@ -134,15 +133,11 @@ impl HubClient {
         }
     }
 
-    fn rejected(&self) -> MutexGuard<'_, Option<String>> {
-        self.rejected.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records `token` as rejected, unless `status` shows that the anonymous request was rejected
     /// too.
     fn note_rejection(&self, token: Option<String>, status: StatusCode) {
         let token = token.filter(|_| status != StatusCode::UNAUTHORIZED);
-        let before = std::mem::replace(&mut *self.rejected(), token.clone());
+        let before = std::mem::replace(&mut *self.rejected.lock(), token.clone());
         if token.is_some() && before != token {
             let why = self.token_rejected();
             tracing::warn!(%why, "reading without a token, at a lower rate limit");
@@ -164,7 +159,7 @@ impl HubClient {
 
     /// Returns the error for a gated repository, which can be listed but not read.
     pub(super) fn gated(&self) -> Error {
-        let rejected = self.rejected().take();
+        let rejected = self.rejected.lock().take();
         if rejected.is_some() { self.token_rejected() } else { self.denied(&HeaderMap::new()) }
     }
 

@@ -5,17 +5,14 @@
 //! added. If several rules match one call, they apply in the order they were added. Injection is
 //! fully deterministic.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use larder_core::{
     Attributes, Clock, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Layer, Operation};
 use crate::{ByteStream, Condition, NewFile, ReadOutcome, UnderStorage, WritePrecondition};
@@ -139,7 +136,7 @@ impl Faults {
     }
 
     fn inner(&self) -> MutexGuard<'_, FaultsState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

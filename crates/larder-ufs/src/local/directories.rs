@@ -14,11 +14,9 @@
 //! Races cannot lose files: a non-empty directory cannot be removed, and a writer whose directory
 //! has vanished creates it again.
 
-use std::{
-    os::fd::{AsFd, OwnedFd},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::os::fd::{AsFd, OwnedFd};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::{
     fs::{
         AtFlags, Mode, OFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstat, mkdirat,
@@ -41,7 +39,7 @@ pub(super) struct DirectoryChangeLock(Mutex<()>);
 
 impl DirectoryChangeLock {
     fn lock(&self) -> MutexGuard<'_, ()> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -21,11 +21,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use larder_core::{FileStatus, PosixMetadata, UnixMillis, Version};
+use parking_lot::Mutex;
 use rustix::fs::{FileType, Stat, major, minor};
 
 /// The latest time that an HTTP date can express, in milliseconds: the end of the year 9999.
@@ -198,7 +198,7 @@ pub(super) fn has_full_stat(device: u64) -> bool {
 
 impl StatFidelity {
     fn of_device(device: u64) -> Self {
-        let mut kinds = FIDELITY_BY_DEVICE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = FIDELITY_BY_DEVICE.lock();
         *kinds.entry(device).or_insert_with(|| {
             // Read the kernel's mount table instead of querying the file system, whose server may
             // be slow or down.

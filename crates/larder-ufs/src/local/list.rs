@@ -7,12 +7,10 @@
 //! is used twice. With a delimiter other than `/`, the entire tree is walked and the keys are
 //! grouped afterwards.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::VecDeque;
 
 use larder_core::{Error, Key, Result};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::{ListEntry, ListPage, ListRequest, ListStart};
@@ -95,7 +93,7 @@ impl Lister {
     ) -> Result<Option<PausedWalk>> {
         let ListStart::Token(token) = &request.start else { return Ok(None) };
         let (id, _) = parse_token(token)?;
-        let mut cache = self.lock_cache();
+        let mut cache = self.0.lock();
         let at = cache.walks.iter().position(|(known, paused)| {
             *known == id && paused.prefix == request.prefix && paused.delimiter == *delimiter
         });
@@ -107,7 +105,7 @@ impl Lister {
         let key = page.entries.last().map_or("", |entry| entry.key.as_str());
         let group = page.prefixes.last().map_or("", String::as_str);
         let last = if group > key { format!("p{group}") } else { format!("k{key}") };
-        let mut cache = self.lock_cache();
+        let mut cache = self.0.lock();
         cache.count += 1;
         let id = cache.count;
         if paused.walk.buffered_names() <= NAMES_MAX {
@@ -118,10 +116,6 @@ impl Lister {
             cache.walks.push_back((id, paused));
         }
         format!("{id:x}:{last}")
-    }
-
-    fn lock_cache(&self) -> MutexGuard<'_, WalkCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,9 +10,10 @@ use std::{
     ffi::{OsStr, OsString},
     fs::canonicalize,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
 };
 
+use parking_lot::RwLock;
 use rustix::{
     fs::{AtFlags, CWD, FileType, Stat, Statx, StatxFlags, makedev, statx},
     io::Errno,
@@ -88,14 +89,14 @@ impl OwnDirectories {
             );
             return;
         };
-        let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.write();
         if entries.iter().all(|known| known.path != entry.path) {
             entries.push(entry);
         }
     }
 
     fn any(&self, predicate: impl FnMut(&OwnDirectory) -> bool) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).iter().any(predicate)
+        self.0.read().iter().any(predicate)
     }
 
     /// Returns whether any of the directories has this name, regardless of its parent.

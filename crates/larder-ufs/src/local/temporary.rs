@@ -13,11 +13,11 @@ use std::{
     fs::File,
     mem::take,
     os::fd::{AsFd, AsRawFd},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use larder_core::{Random, UnixMillis};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::{
     fs::{
         AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, fstat, linkat, openat, renameat,
@@ -170,7 +170,7 @@ pub(super) struct SeenTemporaryFiles(Mutex<BTreeSet<String>>);
 
 impl SeenTemporaryFiles {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn record(&self, path: String) {

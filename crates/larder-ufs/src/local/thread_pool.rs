@@ -6,14 +6,10 @@
 //! call without sleeping. A call gets an additional thread if calls are slower on average, or if it
 //! has been queued for [`QUEUE_WAIT_MAX`].
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread::available_parallelism,
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, thread::available_parallelism, time::Duration};
 
 use larder_core::{Clock, Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, task::spawn_blocking};
 
 /// If the average call takes longer than this, each call gets its own thread.
@@ -52,7 +48,7 @@ impl ThreadPool {
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Runs `work` on a pool thread. Dropping the future does not cancel work that has already

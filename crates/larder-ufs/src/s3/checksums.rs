@@ -9,7 +9,7 @@
 //! Larder uses `Content-MD5` instead, which is universally supported but twenty times slower.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -23,6 +23,7 @@ use http::{
 use hyper::body::Incoming;
 use larder_core::{Error, Lease, Result, TransferProgress};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 
 use crate::{
     ByteStream, capabilities::MissingCapability, http::UploadSource, layer::retry::Repeat,
@@ -321,9 +322,9 @@ fn with_crc32_trailer(body: ByteStream) -> (ByteStream, ChecksumTrailer) {
     let checksum = Arc::new(Mutex::new(Digest::new(CrcAlgorithm::Crc32IsoHdlc)));
     let shared = Arc::clone(&checksum);
     let body = body.inspect_ok(move |chunk| {
-        checksum.lock().unwrap_or_else(PoisonError::into_inner).update(chunk);
+        checksum.lock().update(chunk);
     });
-    let value = move || Some(encode_crc32(&shared.lock().unwrap_or_else(PoisonError::into_inner)));
+    let value = move || Some(encode_crc32(&shared.lock()));
     (body.boxed(), ChecksumTrailer { name: CRC32.to_string(), value: Box::new(value) })
 }
 

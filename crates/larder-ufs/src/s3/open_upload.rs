@@ -4,13 +4,10 @@
 //! The caller chooses the parts, and may send one again. No part is buffered, and an idle upload
 //! holds no request permit. The upload is journaled, and aborted unless it is completed.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use larder_core::{Attributes, ByteRange, Error, FileStatus, Key, Result};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -87,7 +84,7 @@ impl OpenS3Upload {
     /// # Errors
     /// Any error from the store or the file. Transient errors are retried a few times first.
     pub async fn send(&self, part: &LocalPart) -> Result<()> {
-        self.sent().remove(&part.number);
+        self.sent.lock().remove(&part.number);
         let (store, target) = (&*self.store, target(&self.name, &self.uri));
         let to = ActiveUpload { target: &target, id: self.id(), flow: &self.flow };
         let (number, length) = (u64::from(part.number), part.range.length());
@@ -99,7 +96,7 @@ impl OpenS3Upload {
             store.put_part(to, number, UploadPayload::Streamed(&source, length)).await
         };
         let uploaded = store.send_part(to, length, put).await?;
-        self.sent().insert(part.number, (part.range, uploaded));
+        self.sent.lock().insert(part.number, (part.range, uploaded));
         Ok(())
     }
 
@@ -139,7 +136,7 @@ impl OpenS3Upload {
 
     /// Returns the parts in order. Fails unless they are the whole file.
     fn manifest(&self, length: u64) -> Result<Vec<UploadedPart>> {
-        let (sent, mut end) = (self.sent(), 0);
+        let (sent, mut end) = (self.sent.lock(), 0);
         let is_contiguous = (1..).zip(sent.iter()).all(|(expected, (number, (range, _)))| {
             *number == expected && range.start == std::mem::replace(&mut end, range.end)
         });
@@ -147,10 +144,6 @@ impl OpenS3Upload {
             return Err(Error::internal(format!("the parts sent to {} have gaps", self.uri)));
         }
         Ok(sent.values().map(|(_, part)| part.clone()).collect())
-    }
-
-    fn sent(&self) -> MutexGuard<'_, BTreeMap<u32, (ByteRange, UploadedPart)>> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,12 +6,7 @@
 //! ones. The body is read sequentially. If memory is available, each part is buffered until it has
 //! been sent, so that it can be retried. Otherwise the part is streamed.
 
-use std::{
-    ops::Range,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{ops::Range, pin::pin, sync::Arc, time::Duration};
 
 use futures::{
     StreamExt, TryStreamExt,
@@ -19,6 +14,7 @@ use futures::{
 };
 use http::HeaderMap;
 use larder_core::Result;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -81,7 +77,7 @@ impl PartFlow {
     }
 
     pub(super) fn window(&self) -> MutexGuard<'_, PartWindow> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 }
 

@@ -9,7 +9,7 @@
 //! The precondition is also forwarded to the store, unless the store is known not to support it.
 //! Such a store may return 501, or 412 even when the condition holds.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -19,6 +19,7 @@ use http::{
 };
 use larder_core::{Credentials, Error, ErrorKind, Result, Version};
 use larder_xml::Element;
+use parking_lot::Mutex;
 
 use crate::{
     KeyLock,
@@ -133,7 +134,7 @@ impl S3Store {
         let gate = async move {
             let outcome = store.evaluate(&check).await?;
             let is_refused = matches!(outcome, PreconditionOutcome::Refuse(..));
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
+            *slot.lock() = Some(outcome);
             if is_refused { Err(Error::stale("precondition failed")) } else { Ok(Bytes::new()) }
         };
         let reply = if is_deferred {
@@ -145,7 +146,7 @@ impl S3Store {
                 Err(error) => Err(error),
             }
         };
-        let outcome = outcome.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let outcome = outcome.lock().take();
         match outcome {
             Some(PreconditionOutcome::Refuse(status, code)) => Ok(error_reply(status, code)),
             Some(PreconditionOutcome::Proceed(lock)) => {

@@ -7,17 +7,14 @@
 //! cleans up even if the writer is cancelled. AWS S3 is not probed, because it defines these
 //! preconditions.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt,
     future::{BoxFuture, OptionFuture, Shared, join_all},
 };
 use larder_core::{Error, Result, RetryPolicy, path::SNAPSHOTS};
+use parking_lot::Mutex;
 
 use crate::{
     capabilities::MissingCapability,
@@ -134,7 +131,7 @@ impl S3Store {
     pub(crate) async fn confirms(self: &Arc<Self>, kind: PreconditionKind) -> bool {
         if self.enforces(kind).await.is_none() {
             let finished = {
-                let attempts = self.probe_attempts.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let attempts = self.probe_attempts.0.lock();
                 attempts.get(&kind).map(|attempt| attempt.finished.clone())
             };
             tokio::select! {
@@ -186,7 +183,7 @@ impl S3Store {
     fn attempt(self: &Arc<Self>, kind: PreconditionKind) -> Shared<BoxFuture<'static, ()>> {
         let clock = self.client.http.clock().clone();
         let now = clock.elapsed();
-        let mut attempts = self.probe_attempts.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.probe_attempts.0.lock();
         let retries = match attempts.get(&kind) {
             Some(last) if now < last.retry_at => return last.ended.clone(),
             Some(last) => last.retries.saturating_add(1),

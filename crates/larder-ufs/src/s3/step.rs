@@ -3,11 +3,10 @@
 //! upload, or that would take long to repeat. Each of these *steps* has the layers' retry policy,
 //! and obeys the rate limit of its prefix.
 
-use std::sync::{Mutex, PoisonError};
-
 use bytes::Bytes;
 use http::Response;
 use larder_core::{Error, ErrorKind, FileStatus, Key, Result};
+use parking_lot::Mutex;
 
 use crate::{
     http::{SLOW_RESPONSE_TIMEOUT, errors::is_transient},
@@ -49,7 +48,7 @@ impl S3Store {
         request: impl Fn() -> F,
     ) -> Result<T> {
         let failures = Mutex::new(Vec::<Error>::new());
-        let failures = || failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = || failures.lock();
         let attempt = || async {
             let (is_first, request) = (failures().is_empty(), Box::pin(request()));
             let result = match is_first {

@@ -7,14 +7,12 @@
 //! length. So when a response has no length, Larder repeats the request with the header added or
 //! removed, and remembers which variant worked.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashSet;
 
 use http::{Method, Response, StatusCode};
 use hyper::body::Incoming;
 use larder_core::{FileId, Result};
+use parking_lot::Mutex;
 
 use super::{
     client::S3Call,
@@ -53,14 +51,14 @@ enum GzipPolicy {
 impl GzipHints {
     /// Returns whether to send `Accept-Encoding: gzip` for the object `name`.
     fn should_accept_gzip(&self, name: &str) -> bool {
-        let state = self.lock();
+        let state = self.0.lock();
         state.default_policy == GzipPolicy::Gzip || state.objects.contains(&FileId::of_uri(name))
     }
 
     /// Records which request variant returned the stored bytes of `name`: with `Accept-Encoding:
     /// gzip` if `accepted`, otherwise without.
     fn record(&self, name: &str, accepted: bool) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let object = FileId::of_uri(name);
         if !accepted {
             state.objects.remove(&object);
@@ -74,10 +72,6 @@ impl GzipHints {
         if state.default_policy == GzipPolicy::Plain {
             state.default_policy = GzipPolicy::Gzip;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, GzipHintsState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

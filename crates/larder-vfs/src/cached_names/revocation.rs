@@ -4,15 +4,12 @@
 //! Locking: one mutex guards the leases, and is taken before those of the inode table. It is held
 //! while attributes expire, so that a lease that is seen as revoked has no effect any more.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use larder_client::{ChangeListener, message::StatRequest};
 use larder_core::{Error, FileStatus, Path, Result};
+use parking_lot::MutexGuard;
 
 use super::{NameLeases, leases::LeaseState, system_call::SystemCall};
 use crate::{
@@ -172,7 +169,7 @@ impl Vfs {
     }
 
     fn leases(&self) -> MutexGuard<'_, NameLeases> {
-        self.name_leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.name_leases.lock()
     }
 }
 

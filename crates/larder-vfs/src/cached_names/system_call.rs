@@ -1,13 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tells from /proc whether the system call behind a request has named its file by a path.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use larder_core::Clock;
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use tokio::task::spawn_blocking;
 
@@ -41,7 +38,7 @@ impl TraceableThreads {
     /// Returns whether Larder may trace a thread that waits for a lookup or an open. Its process
     /// then does not hold the lock of execve(2), so this does not block.
     pub(crate) fn contains(&self, thread: ProcessTask, now: Duration) -> bool {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         let mut known = lock();
         if now >= known.1 {
             *known = (HashMap::new(), now + TRACEABLE_TTL);

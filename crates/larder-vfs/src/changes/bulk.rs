@@ -9,13 +9,10 @@
 //!
 //! Locking: one mutex guards the state, and is held only to compare and update it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use larder_core::Path;
+use parking_lot::Mutex;
 
 use crate::Request;
 
@@ -41,7 +38,7 @@ struct Activity {
 
 impl BulkChanges {
     pub(super) fn record_directory(&self, request: Request, directory: &Path) {
-        let mut activity = self.lock();
+        let mut activity = self.0.lock();
         if activity.thread != request.thread {
             *activity = Activity { thread: request.thread, ..Activity::default() };
         }
@@ -51,7 +48,7 @@ impl BulkChanges {
 
     /// Records the exclusive creation of a file, and returns whether it is part of an unpacking.
     pub(super) fn record_file(&self, request: Request, directory: &Path, now: Duration) -> bool {
-        let mut activity = self.lock();
+        let mut activity = self.0.lock();
         if activity.thread != request.thread || !activity.directories.contains(directory) {
             return false;
         }
@@ -62,17 +59,13 @@ impl BulkChanges {
 
     /// Records that a file was removed or renamed.
     pub(super) fn record_removal(&self, request: Request) {
-        *self.lock() =
+        *self.0.lock() =
             Activity { thread: request.thread, is_removing: true, ..Activity::default() };
     }
 
     /// Returns whether the caller has removed a file since this was last asked.
     pub(super) fn take_removing(&self, request: Request) -> bool {
-        let mut activity = self.lock();
+        let mut activity = self.0.lock();
         activity.thread == request.thread && std::mem::take(&mut activity.is_removing)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Activity> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,7 @@
 //! Such a *repeat* may find its change partly or wholly applied. The kernel has kept the affected
 //! directories locked all along, so only another client can have changed the same names.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use larder_client::write::{Precondition, Removal};
 use larder_core::{
@@ -244,7 +244,7 @@ impl Vfs {
                 tracing::warn!(%from, %to, %error, "failed to move the open files of a directory");
             }
         }
-        self.adopted_renames.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.adopted_renames.lock().clear();
         recovery.finish_renames(drafts).await;
         let _ = self.renames_recovered.set(());
     }

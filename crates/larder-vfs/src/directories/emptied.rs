@@ -10,13 +10,11 @@
 //! Locking: one mutex guards the set of directories, and is held only for a single lookup or
 //! update.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use larder_core::{Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
+use parking_lot::Mutex;
 
 use super::local_times::record_key;
 
@@ -34,7 +32,7 @@ impl EmptiedDirectories {
 
     /// Restores and returns the directories that a previous process tracked.
     pub(crate) fn restore(&self, records: Vec<Record>) -> Result<Vec<Path>> {
-        let mut known = self.lock();
+        let mut known = self.directories.lock();
         for record in records {
             known.insert(record.read()?, record.slot);
         }
@@ -42,7 +40,7 @@ impl EmptiedDirectories {
     }
 
     pub(crate) fn insert(&self, directory: &Path) {
-        let mut known = self.lock();
+        let mut known = self.directories.lock();
         let Entry::Vacant(vacant) = known.entry(directory.clone()) else { return };
         let name = (RecordKind::EmptiedDirectory, record_key(directory));
         vacant.insert(self.journal.put(name, 0, |out| directory.encode(out)));
@@ -50,21 +48,25 @@ impl EmptiedDirectories {
 
     /// Returns whether `directory` or one of its descendants is tracked.
     pub(crate) fn contains_at_or_below(&self, directory: &Path) -> bool {
-        self.lock().range(directory..).next().is_some_and(|(first, _)| is_below(first, directory))
+        self.directories
+            .lock()
+            .range(directory..)
+            .next()
+            .is_some_and(|(first, _)| is_below(first, directory))
     }
 
     pub(crate) fn contains(&self, directory: &Path) -> bool {
-        self.lock().contains_key(directory)
+        self.directories.lock().contains_key(directory)
     }
 
     pub(crate) fn remove(&self, directory: &Path) {
-        self.lock().remove(directory);
+        self.directories.lock().remove(directory);
     }
 
     /// Returns the names of the children of `directory` that are tracked or have a tracked
     /// descendant.
     pub(crate) fn child_names(&self, directory: &Path) -> BTreeSet<String> {
-        let known = self.lock();
+        let known = self.directories.lock();
         let following = known.range(directory..).map(|(path, _)| path);
         let below = following.take_while(|path| is_below(path, directory));
         let name = |path: &Path| {
@@ -72,10 +74,6 @@ impl EmptiedDirectories {
             rest.split_once('/').map(|(name, _)| name.to_owned())
         };
         below.filter_map(name).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Path, Slot>> {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,14 +3,11 @@
 //!
 //! Locking: one mutex guards the table, and is held only to read or update it in memory.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::SystemTime,
-};
+use std::{collections::BTreeMap, time::SystemTime};
 
 use larder_core::{Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
+use parking_lot::Mutex;
 
 use super::emptied::is_below;
 use crate::inodes::Inode;
@@ -55,7 +52,7 @@ impl LocalTimes {
 
     /// Restores the times of a previous process, and returns the directories that must be saved.
     pub(super) fn restore(&self, records: Vec<Record>) -> Result<Vec<Path>> {
-        let (mut table, mut pending) = (self.lock(), Vec::new());
+        let (mut table, mut pending) = (self.0.lock(), Vec::new());
         for record in records {
             let (Some(directory), time): (Option<Path>, _) = record.read()? else { continue };
             let saving = match record.slot.counter() {
@@ -72,12 +69,12 @@ impl LocalTimes {
     }
 
     pub(super) fn get(&self, directory: &Path) -> Option<LocalTime> {
-        self.lock().directories.get(directory).map(|(local, _)| *local)
+        self.0.lock().directories.get(directory).map(|(local, _)| *local)
     }
 
     /// Records a change, and returns whether no earlier one is waiting to be saved.
     pub(super) fn set(&self, directory: &Path, time: SystemTime, saving: Saving) -> bool {
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         let before = table.directories.get(directory).map_or(Saving::Impossible, |it| it.0.saving);
         table.changes += 1;
         if table.changes.is_multiple_of(UNSAVED_MAX as u64) && table.directories.len() > UNSAVED_MAX
@@ -100,7 +97,7 @@ impl LocalTimes {
         (saved, is_stored): (LocalTime, bool),
         then: impl FnOnce(),
     ) {
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         match table.directories.get_mut(directory) {
             Some((local, _)) if *local != saved => return,
             Some((local, slot)) if !is_stored => {
@@ -114,21 +111,17 @@ impl LocalTimes {
 
     /// Returns the times at or below `directory`.
     pub(super) fn below(&self, directory: &Path) -> Vec<(Path, LocalTime)> {
-        let table = self.lock();
+        let table = self.0.lock();
         let below = table.directories.range(directory..).take_while(|it| is_below(it.0, directory));
         below.map(|(path, (local, _))| (path.clone(), *local)).collect()
     }
 
     pub(super) fn remove(&self, directory: &Path) {
-        self.lock().directories.remove(directory);
+        self.0.lock().directories.remove(directory);
     }
 
     pub(super) fn is_any_pending(&self) -> bool {
-        self.lock().directories.values().any(|(local, _)| local.saving != Saving::Impossible)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TimeTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().directories.values().any(|(local, _)| local.saving != Saving::Impossible)
     }
 }
 

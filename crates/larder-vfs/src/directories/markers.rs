@@ -6,7 +6,7 @@
 //! a program sets its time.
 
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -141,7 +141,7 @@ impl Directories {
     /// Keeps the marker of `directory` from being written.
     pub(crate) async fn lock_marker(&self, directory: &Path) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.marker_locks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.marker_locks.lock();
             if locks.len() == locks.capacity() {
                 locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             }

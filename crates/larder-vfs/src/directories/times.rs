@@ -17,7 +17,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -27,6 +27,7 @@ use larder_core::{
     UnixMillis, link::EntryOperation, path::SNAPSHOTS,
 };
 use larder_staging::mount_journal::MountJournal;
+use parking_lot::Mutex;
 use tokio::runtime;
 
 use super::{
@@ -151,7 +152,7 @@ impl Directories {
             }
             _ => return None,
         };
-        let mut cache = self.lock();
+        let mut cache = self.cache.lock();
         let cached = cache.times.get_mut(&directory)?;
         (cached.expires, cached.is_checked) = (Duration::ZERO, false);
         Some(directory)
@@ -184,13 +185,13 @@ impl Directories {
             return self.put(directory, CachedTime { expires: expiry(ttl), ..cached });
         }
         let is_slow =
-            self.lock().slow.get(&directory.mount).is_some_and(|it| clock.elapsed() < *it);
+            self.cache.lock().slow.get(&directory.mount).is_some_and(|it| clock.elapsed() < *it);
         let found = tokio::select! {
             biased;
             () = async {}, if is_slow => None,
             found = self.fetch(directory, source, cached.is_unmarked) => found,
             () = clock.sleep(STORE_WAIT_MAX) => {
-                self.lock().slow.insert(directory.mount.clone(), expiry(BACKOFF));
+                self.cache.lock().slow.insert(directory.mount.clone(), expiry(BACKOFF));
                 None
             }
         };
@@ -263,11 +264,11 @@ impl Directories {
     }
 
     fn cached(&self, directory: &Path) -> CachedTime {
-        self.lock().times.get(directory).copied().unwrap_or_default()
+        self.cache.lock().times.get(directory).copied().unwrap_or_default()
     }
 
     fn put(&self, directory: &Path, cached: CachedTime) {
-        let times = &mut self.lock().times;
+        let times = &mut self.cache.lock().times;
         if times.len() >= CACHED_MAX {
             times.clear();
         }
@@ -276,15 +277,15 @@ impl Directories {
 
     /// Expires the cached time of `directory`.
     pub(super) fn expire(&self, directory: &Path) {
-        self.lock().times.entry(directory.clone()).and_modify(|it| it.expires = Duration::ZERO);
+        self.cache
+            .lock()
+            .times
+            .entry(directory.clone())
+            .and_modify(|it| it.expires = Duration::ZERO);
     }
 
     /// Drops the cached times at and below `directory`.
     pub(super) fn expire_below(&self, directory: &Path) {
-        self.lock().times.retain(|path, _| !is_below(path, directory));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TimeCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().times.retain(|path, _| !is_below(path, directory));
     }
 }

@@ -2,7 +2,7 @@
 //! An open handle to a draft, and the processes that write through it.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -11,6 +11,7 @@ use larder_staging::{
     Draft, OpenMode, journal_field,
     mount_journal::{JournalField, MountJournal, RecordKind, Slot},
 };
+use parking_lot::Mutex;
 
 use super::table::HandleSlot;
 use crate::{process::ProcessTask, request::Request};
@@ -118,7 +119,7 @@ impl DraftHandle {
     }
 
     fn write(&self, journal: &MountJournal) -> Slot {
-        let writer = *self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = *self.writer.lock();
         let record = DraftHandleRecord {
             draft: self.draft.id,
             access: self.access,
@@ -138,7 +139,7 @@ impl DraftHandle {
     /// changes.
     pub(crate) fn record_write(&self, journal: &MountJournal, request: Request) {
         let thread = request.task();
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         if writer.is_none_or(|(last, _)| last != thread) {
             let process =
                 if thread == self.opening_thread { self.opener } else { thread.process() };
@@ -187,6 +188,6 @@ impl DraftHandle {
 
     /// Returns the process that last called write(2).
     pub(crate) fn last_writer(&self) -> Option<ProcessTask> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner).map(|(_, process)| process)
+        self.writer.lock().map(|(_, process)| process)
     }
 }

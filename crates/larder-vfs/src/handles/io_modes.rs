@@ -18,7 +18,7 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     os::unix::fs::MetadataExt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, atomic::Ordering},
+    sync::{Arc, OnceLock, Weak, atomic::Ordering},
 };
 
 use larder_client::{LocalFile, LocalHold, ReadMedium};
@@ -27,6 +27,7 @@ use larder_staging::{
     Draft, StagedFile,
     mount_journal::{MountJournal, Record, RecordKind, Slot},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kernel::Kernel;
 
@@ -70,11 +71,11 @@ pub(crate) struct BackingFile {
 impl BackingFile {
     /// Lets the cache evict the file.
     pub(crate) fn unpin(&self) {
-        self.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.hold.lock().take();
     }
 
     pub(crate) fn replace_taken(&self, file: Option<TakenFile>) -> Option<TakenFile> {
-        std::mem::replace(&mut self.taken.lock().unwrap_or_else(PoisonError::into_inner), file)
+        std::mem::replace(&mut self.taken.lock(), file)
     }
 }
 
@@ -201,7 +202,7 @@ impl IoModes {
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenInodes<Arc<BackingFile>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

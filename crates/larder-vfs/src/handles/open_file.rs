@@ -2,7 +2,7 @@
 //! A stored version that is open for reading.
 
 use std::sync::{
-    Arc, Mutex, OnceLock, PoisonError,
+    Arc, OnceLock,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
@@ -11,6 +11,7 @@ use larder_staging::{
     StagedFile, StoredFile, journal_field,
     mount_journal::{JournalField, MountJournal, RecordKind, Slot},
 };
+use parking_lot::Mutex;
 
 use super::{
     draft_hold::DraftHold, faults::FaultFilter, small_files::HeldBytes, table::HandleSlot,
@@ -34,7 +35,7 @@ pub(crate) struct OpenFile {
     /// The draft that the inode has become since, which takes the place of the version.
     pub(crate) draft: OnceLock<DraftHold>,
     /// A local copy of the data, made before the version is replaced or removed in the store.
-    pub(super) copy: parking_lot::Mutex<Option<Arc<StagedFile>>>,
+    pub(super) copy: Mutex<Option<Arc<StagedFile>>>,
     pub(super) held: OnceLock<HeldBytes>,
     /// Whether the inode has followed an edit, so that the held bytes are outdated.
     pub(super) is_edited: AtomicBool,
@@ -78,11 +79,11 @@ impl OpenFile {
     }
 
     pub(super) fn stored(&self) -> Option<Arc<StoredFile>> {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stored.lock().clone()
     }
 
     pub(super) fn set_stored(&self, stored: &Arc<StoredFile>) {
-        *self.stored.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(stored));
+        *self.stored.lock() = Some(Arc::clone(stored));
     }
 
     /// Writes the journal record.

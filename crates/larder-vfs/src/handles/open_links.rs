@@ -5,16 +5,14 @@
 //! A rename that moves a link excludes the writes to all links, or one could go to the old name
 //! after it was copied. That lock is taken before any draft's operation lock.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use larder_core::{Key, Path, Result};
 use larder_staging::{
     StatFields, journal_field,
     mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot},
 };
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// A name that receives what is written to a draft.
@@ -60,18 +58,18 @@ impl OpenLinks {
         is_open: impl Fn(u64) -> bool,
     ) -> Result<()> {
         for record in records.into_iter().filter(|record| is_open(record.key)) {
-            self.lock().insert(record.key, (record.read()?, record.slot));
+            self.by_draft.lock().insert(record.key, (record.read()?, record.slot));
         }
         Ok(())
     }
 
     pub(crate) fn get(&self, draft: u64) -> Vec<OpenLink> {
-        self.lock().get(&draft).map(|(links, _)| links.clone()).unwrap_or_default()
+        self.by_draft.lock().get(&draft).map(|(links, _)| links.clone()).unwrap_or_default()
     }
 
     /// Adds a link whose name was unused, so that an earlier link of that name is gone.
     pub(crate) fn add(&self, draft: u64, link: OpenLink) {
-        let mut by_draft = self.lock();
+        let mut by_draft = self.by_draft.lock();
         let (links, slot) = by_draft.entry(draft).or_default();
         links.retain(|earlier| earlier.path != link.path);
         links.push(link);
@@ -80,7 +78,7 @@ impl OpenLinks {
 
     /// Records that the link `id` has the draft's state `stat`.
     pub(crate) fn mark_written(&self, draft: u64, id: u64, stat: StatFields) {
-        if let Some((links, slot)) = self.lock().get_mut(&draft) {
+        if let Some((links, slot)) = self.by_draft.lock().get_mut(&draft) {
             links.iter_mut().filter(|link| link.id == id).for_each(|link| link.stat = stat);
             *slot = self.record(draft, &*links);
         }
@@ -94,13 +92,13 @@ impl OpenLinks {
     /// Holds off writes to links, if renaming the file or directory `from` moves one.
     pub(crate) async fn lock_for_rename(&self, from: &Path) -> Option<RwLockWriteGuard<'_, ()>> {
         let moves = |link: &OpenLink| link.below(from).is_some();
-        let moves_link = self.lock().values().any(|(links, _)| links.iter().any(moves));
+        let moves_link = self.by_draft.lock().values().any(|(links, _)| links.iter().any(moves));
         if moves_link { Some(self.renames.write().await) } else { None }
     }
 
     /// Follows the rename of a file or directory. Neither path ends with a slash.
     pub(crate) fn rename(&self, from: &Path, to: &Path) {
-        for (draft, (links, slot)) in self.lock().iter_mut() {
+        for (draft, (links, slot)) in self.by_draft.lock().iter_mut() {
             let mut has_moved = false;
             for link in links.iter_mut() {
                 let key = link.below(from).map(|rest| Key::new(&format!("{}{rest}", to.key)));
@@ -116,7 +114,7 @@ impl OpenLinks {
 
     /// Ends the links named `path`, over which another file was renamed.
     pub(crate) fn remove_name(&self, path: &Path) {
-        for (draft, (links, slot)) in self.lock().iter_mut() {
+        for (draft, (links, slot)) in self.by_draft.lock().iter_mut() {
             if links.extract_if(.., |link| link.path == *path).count() > 0 {
                 *slot = self.record(*draft, &*links);
             }
@@ -124,15 +122,11 @@ impl OpenLinks {
     }
 
     pub(crate) fn remove(&self, draft: u64) {
-        self.lock().remove(&draft);
+        self.by_draft.lock().remove(&draft);
     }
 
     fn record(&self, draft: u64, links: &impl JournalField) -> Slot {
         self.journal.put((RecordKind::OpenLinks, draft), 0, |out| links.encode(out))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, (Vec<OpenLink>, Slot)>> {
-        self.by_draft.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

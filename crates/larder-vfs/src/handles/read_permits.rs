@@ -2,12 +2,10 @@
 //! Limits the reads that wait for a store. The limit is per mount, so an unresponsive store ties up
 //! only the buffers and threads of its own readers.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use larder_core::MountName;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Maximum number of reads per mount that wait for the store, each holding a buffer and a blocking
@@ -22,7 +20,7 @@ pub(crate) struct ReadPermits(Mutex<HashMap<MountName, Arc<Semaphore>>>);
 impl ReadPermits {
     /// Returns the semaphore of `mount`, creating it on first use.
     pub(crate) fn for_mount(&self, mount: &MountName) -> Arc<Semaphore> {
-        let mut semaphores = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut semaphores = self.0.lock();
         let semaphores = semaphores.entry(mount.clone());
         Arc::clone(semaphores.or_insert_with(|| Arc::new(Semaphore::new(WAITING_READS_MAX))))
     }

@@ -3,13 +3,11 @@
 //!
 //! Locking: one read-write lock guards each table, and is held only for a single lookup or update.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use larder_core::{Error, Result};
 use larder_staging::mount_journal::Slot;
+use parking_lot::{Mutex, RwLock};
 
 /// Open files or directories by handle number. A handle has the number of the request that opened
 /// it, so numbers are never reused.
@@ -26,7 +24,7 @@ impl<T> Default for OpenTable<T> {
 
 impl<T> OpenTable<T> {
     pub(crate) fn insert(&self, number: u64, value: impl Into<Arc<T>>) {
-        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.write();
         open.insert(number, value.into());
     }
 
@@ -35,19 +33,19 @@ impl<T> OpenTable<T> {
     /// # Errors
     /// `Invalid` if no open handle has this number, which indicates a bug in Larder or the kernel.
     pub(crate) fn get(&self, number: u64) -> Result<Arc<T>> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         open.get(&number).cloned().ok_or_else(|| Error::invalid("no such open file"))
     }
 
     /// Returns all values that match `predicate`.
     pub(crate) fn find(&self, predicate: impl Fn(&T) -> bool) -> Vec<Arc<T>> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         open.values().filter(|value| predicate(value)).cloned().collect()
     }
 
     /// Removes and returns a value. Other references to it may still exist.
     pub(crate) fn remove(&self, number: u64) -> Option<Arc<T>> {
-        let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.write();
         open.remove(&number)
     }
 }
@@ -59,23 +57,19 @@ pub(crate) struct HandleSlot(Mutex<Option<Slot>>);
 
 impl HandleSlot {
     pub(super) fn create(&self, write: impl FnOnce() -> Slot) {
-        let mut slot = self.lock();
+        let mut slot = self.0.lock();
         *slot = Some(write());
     }
 
     /// Replaces the record, if there is one.
     pub(super) fn update(&self, write: impl FnOnce() -> Slot) {
-        if let Some(slot) = &mut *self.lock() {
+        if let Some(slot) = &mut *self.0.lock() {
             *slot = write();
         }
     }
 
     pub(crate) fn remove(&self) {
-        *self.lock() = None;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Slot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = None;
     }
 }
 

@@ -24,7 +24,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     time::SystemTime,
@@ -35,6 +35,7 @@ use larder_staging::{
     journal_field,
     mount_journal::{JournalField, MountJournal, Record, RecordKind, Records, Slot},
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::inode::{Inode, ROOT, RestoredDrafts};
 
@@ -192,7 +193,7 @@ impl InodeTable {
             // An alias is written before its inode, and removed after it.
             let number = slot.counter();
             if self.get(number).is_some_and(|inode| inode.number() == hash) {
-                self.aliases_mut().insert(hash, (number, slot));
+                self.aliases.write().insert(hash, (number, slot));
             }
         }
         retired.into_iter().for_each(|(number, version)| self.rebind(number, version));
@@ -270,7 +271,7 @@ impl InodeTable {
         if matches!(inode, Inode::Draft(_)) {
             return number;
         }
-        let aliases = self.aliases.read().unwrap_or_else(PoisonError::into_inner);
+        let aliases = self.aliases.read();
         aliases.get(&number).map_or(number, |(aliased, _)| *aliased)
     }
 
@@ -305,7 +306,7 @@ impl InodeTable {
 
     /// Makes `number` the one that inodes with this `hash` get.
     fn set_alias(&self, hash: u64, number: u64) {
-        let mut aliases = self.aliases_mut();
+        let mut aliases = self.aliases.write();
         if hash == number {
             aliases.remove(&hash);
         } else {
@@ -318,14 +319,10 @@ impl InodeTable {
         if hash == number {
             return;
         }
-        let mut aliases = self.aliases_mut();
+        let mut aliases = self.aliases.write();
         if aliases.get(&hash).is_some_and(|(aliased, _)| *aliased == number) {
             aliases.remove(&hash);
         }
-    }
-
-    fn aliases_mut(&self) -> RwLockWriteGuard<'_, HashMap<u64, (u64, Slot)>> {
-        self.aliases.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn has_pages(&self, number: u64) -> bool {
@@ -367,7 +364,7 @@ impl InodeTable {
     pub(crate) fn find(&self, predicate: impl Fn(&Inode) -> bool) -> Vec<(u64, Arc<Inode>)> {
         let mut found = Vec::new();
         for shard in &self.shards {
-            let shard = lock(shard);
+            let shard = shard.lock();
             let matching =
                 shard.iter().filter(|(_, it)| it.link() == Link::Named && predicate(&it.inode));
             found.extend(matching.map(|(number, entry)| (*number, Arc::clone(&entry.inode))));
@@ -462,7 +459,7 @@ impl InodeTable {
             return None;
         }
         // If the lock is taken, another thread is already selecting candidates, so skip pruning.
-        let mut cursor = self.prune_cursor.try_lock().ok()?;
+        let mut cursor = self.prune_cursor.try_lock()?;
         if let Some(left) = cursor.allowance.checked_sub(1) {
             cursor.allowance = left;
             return None;
@@ -470,7 +467,7 @@ impl InodeTable {
         let (now, age_min) = (self.insertions.load(Ordering::Relaxed), self.count_max / 16 * 15);
         let (mut numbers, mut examined) = (Vec::new(), 0);
         for _ in 0..SHARDS {
-            let shard = lock(&self.shards[cursor.shard]);
+            let shard = self.shards[cursor.shard].lock();
             let old = shard.iter().filter(|it| now.wrapping_sub(it.1.inserted) as usize >= age_min);
             numbers.extend(old.map(|(number, _)| *number));
             examined += shard.len();
@@ -484,12 +481,8 @@ impl InodeTable {
 
     fn shard(&self, number: u64) -> MutexGuard<'_, HashMap<u64, InodeEntry>> {
         let shard = usize::try_from(number % SHARDS as u64).expect("less than SHARDS");
-        lock(&self.shards[shard])
+        self.shards[shard].lock()
     }
-}
-
-fn lock(shard: &Mutex<HashMap<u64, InodeEntry>>) -> MutexGuard<'_, HashMap<u64, InodeEntry>> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -575,7 +568,7 @@ mod tests {
         assert_ne!(table.number(&other), number);
         table.forget(number, 2);
         assert_eq!(table.number(&file(3, 7)), file(3, 7).number());
-        assert!(table.aliases.read().expect("not poisoned").is_empty());
+        assert!(table.aliases.read().is_empty());
     }
 
     #[test]

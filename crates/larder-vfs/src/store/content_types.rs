@@ -4,12 +4,10 @@
 //!
 //! Locking: one mutex guards a short list, and is held only to search or update it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use larder_core::Path;
+use parking_lot::Mutex;
 
 const CAPACITY: usize = 32;
 
@@ -19,13 +17,13 @@ pub(crate) struct RecentContentTypes(Mutex<VecDeque<(Path, String)>>);
 
 impl RecentContentTypes {
     pub(crate) fn insert(&self, path: &Path, kind: &str) {
-        let mut types = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut types = self.0.lock();
         types.truncate(CAPACITY - 1);
         types.push_front((path.clone(), kind.to_owned()));
     }
 
     pub(crate) fn take(&self, path: &Path) -> Option<String> {
-        let mut types = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut types = self.0.lock();
         let at = types.iter().position(|(known, _)| known == path)?;
         types.remove(at).map(|(_, kind)| kind)
     }

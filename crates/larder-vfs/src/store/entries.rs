@@ -2,10 +2,7 @@
 //! Symlinks and native renames. A store backed by a directory has both. An object store represents
 //! a symlink as an object, which its listing does not tell from a file.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Precondition};
@@ -32,13 +29,12 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 impl Namespace {
     /// Returns whether lookups in the mount of `path` find out which objects are symlinks.
     pub(crate) fn shows_links(&self, path: &Path) -> bool {
-        self.shows_posix(path)
-            || self.with_links.read().unwrap_or_else(PoisonError::into_inner).contains(&path.mount)
+        self.shows_posix(path) || self.with_links.read().contains(&path.mount)
     }
 
     /// Makes the mount of `path` show symlinks. Returns `false` if it does already.
     pub(crate) fn start_showing_links(&self, path: &Path) -> bool {
-        let mounts = || self.with_links.write().unwrap_or_else(PoisonError::into_inner);
+        let mounts = || self.with_links.write();
         !self.shows_links(path) && mounts().insert(path.mount.clone())
     }
 

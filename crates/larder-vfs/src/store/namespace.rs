@@ -10,16 +10,13 @@
 //! Locking: one mutex guards the set of disputed paths, and is held only for a single lookup or
 //! update. So is the lock on the mounts that have links.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use larder_client::{FileHandle, Filesystem, Node, directory, message::StatRequest};
 use larder_core::{
     Error, ErrorKind, FileStatus, Freshness, MountName, Owners, Path, Result, StoreKind,
 };
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
     inodes::{ENTRY_TTL_MAX, Inode, MOUNT_TTL, WRITABLE_DIRECTORY_TTL, entry_ttl},
@@ -133,13 +130,13 @@ impl Namespace {
         listed: FileStatus,
         age: Duration,
     ) -> Result<(FileStatus, Duration)> {
-        if !self.lock().contains(path) {
+        if !self.disputed.lock().contains(path) {
             return Ok((listed, age));
         }
         let request = StatRequest::new(path.clone());
         let reply = Box::pin(self.filesystem.stat(&current_grant(), request)).await?;
         if reply.status.version == listed.version {
-            self.lock().remove(path);
+            self.disputed.lock().remove(path);
         }
         Ok((reply.status, reply.age))
     }
@@ -165,7 +162,7 @@ impl Namespace {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mut disputed = self.lock();
+        let mut disputed = self.disputed.lock();
         if disputed.len() >= DISPUTED_MAX {
             disputed.clear();
         }
@@ -185,7 +182,7 @@ impl Namespace {
     /// Returns how long the kernel may cache a name from a listing that is `age` old.
     pub(crate) fn listed_ttl(&self, inode: &Inode, age: Duration) -> Duration {
         match inode {
-            Inode::File(path, _) if self.lock().contains(path) => Duration::ZERO,
+            Inode::File(path, _) if self.disputed.lock().contains(path) => Duration::ZERO,
             _ => self.ttl(inode, age, Duration::ZERO),
         }
     }
@@ -208,9 +205,5 @@ impl Namespace {
             }
             lifetime => entry_ttl(lifetime),
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashSet<Path>> {
-        self.disputed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,10 +4,7 @@
 //! Listings do not include those, so the first `stat` of each entry costs a request. `ls -l` visits
 //! files sequentially: after a few in order, the following files are fetched concurrently.
 
-use std::{
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{pin::pin, sync::Arc};
 
 use futures::{StreamExt, poll, stream};
 use larder_client::{
@@ -15,6 +12,7 @@ use larder_client::{
     message::{CacheOutcome, ListRequest, ListStart, StatReply, StatRequest},
 };
 use larder_core::{Freshness, Key, Path, Predictor, Result};
+use parking_lot::Mutex;
 
 use super::{namespace::ResolvedEntry, scan_detector::ScanDetector, walk_detector::WalkDetector};
 use crate::{
@@ -84,7 +82,7 @@ impl MetadataPrefetcher {
         let subdirectories = page.entries.iter().filter(|it| it.node == Node::Directory);
         let paths =
             subdirectories.filter_map(|it| directory::child(parent, &it.name, &it.node).ok());
-        let mut walk = self.walk_detector.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut walk = self.walk_detector.lock();
         if is_first {
             walk.record_start(parent);
         }

@@ -3,12 +3,10 @@
 //!
 //! Locking: one mutex guards the state of the scan, and is held only to compare and update it.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashSet;
 
 use larder_core::Path;
+use parking_lot::Mutex;
 
 /// This many names in ascending order count as a scan.
 const SCAN_THRESHOLD: u32 = 4;
@@ -35,7 +33,7 @@ struct ScanState {
 impl ScanDetector {
     /// Records a metadata cache miss, and returns whether to prefetch the following files.
     pub(crate) fn record_miss(&self, directory: &Path, name: &str) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.directory.as_ref() != Some(directory) || *name <= *state.last {
             (state.directory, state.in_order) = (Some(directory.clone()), 0);
             state.prefetched_until.clear();
@@ -52,12 +50,12 @@ impl ScanDetector {
 
     /// Forgets the names seen so far, because their files are being read.
     pub(crate) fn reset(&self) {
-        self.state().in_order = 0;
+        self.0.lock().in_order = 0;
     }
 
     /// Records that the files up to `until` are being prefetched.
     pub(crate) fn record_prefetch(&self, directory: &Path, until: &str) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.directory.as_ref() == Some(directory) {
             until.clone_into(&mut state.prefetched_until);
         }
@@ -65,7 +63,7 @@ impl ScanDetector {
 
     /// Records the prefetch of `file`, and returns whether it is new.
     pub(crate) fn record_unread(&self, file: &Path) -> bool {
-        let unread = &mut self.state().unread;
+        let unread = &mut self.0.lock().unread;
         if unread.len() >= UNREAD_MAX {
             unread.clear();
         }
@@ -74,11 +72,7 @@ impl ScanDetector {
 
     /// Records a lookup of `file`, and returns whether it is the first since its prefetch.
     pub(crate) fn record_read(&self, file: &Path) -> bool {
-        self.state().unread.remove(file)
-    }
-
-    fn state(&self) -> MutexGuard<'_, ScanState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unread.remove(file)
     }
 }
 

@@ -6,11 +6,11 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use larder_core::{MountName, Path};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::inodes::parent_directory;
 
@@ -67,5 +67,5 @@ fn directory_of(file: &Path) -> Path {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -11,12 +11,13 @@
 use std::{
     collections::{BTreeMap, HashSet},
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use larder_core::{FileStatus, Key, MountName, Path, Timestamp};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart};
+use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Weighter, sync::Cache};
 
 /// Maximum total number of keys and prefixes in all cached pages.
@@ -372,7 +373,7 @@ impl ListingCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, PagesByPrefix> {
-        self.by_prefix.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_prefix.lock()
     }
 }
 

@@ -25,10 +25,7 @@
 use std::{
     collections::HashMap,
     hash::{BuildHasher, RandomState},
-    sync::{
-        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -36,6 +33,7 @@ use larder_core::{
     FileStatus, Key, MountName, Path, Timestamp, UnixMillis, freshness::DEFAULT_MAX_AGE,
 };
 use larder_protocol::wire::message::ListEntry;
+use parking_lot::RwLock;
 
 /// Maximum number of tracked files. If a listing page's files do not fit, the page is fetched from
 /// the store instead of the cache.
@@ -90,7 +88,7 @@ impl ServedVersions {
         max_age: Duration,
         now: UnixMillis,
     ) -> bool {
-        let mut table = self.write();
+        let mut table = self.table.write();
         let ids: Vec<u64> = entries.iter().map(|entry| self.id(mount, &entry.key)).collect();
         let fits = |table: &ServedTable| {
             let new = ids.iter().filter(|id| !table.files.contains_key(id));
@@ -119,7 +117,7 @@ impl ServedVersions {
         lifetime: Duration,
         now: UnixMillis,
     ) {
-        let mut table = self.write();
+        let mut table = self.table.write();
         if table.files.len() < FILES_MAX {
             let file =
                 ServedVersion { is_listed: false, ..self.served_version(status, lifetime, now) };
@@ -132,6 +130,7 @@ impl ServedVersions {
     pub(crate) fn remove_replaced(&self, path: &Path) {
         if self.count.load(Ordering::Relaxed) > 0
             && self
+                .table
                 .read()
                 .files
                 .get(&self.id(&path.mount, &path.key))
@@ -145,14 +144,14 @@ impl ServedVersions {
     /// served in a cached listing, this invalidates all earlier listing pages of its mount.
     pub(crate) fn record_change(&self, path: &Path, sent: Timestamp) {
         let id = self.id(&path.mount, &path.key);
-        if self.read().files.get(&id).is_some_and(|file| file.is_listed) {
-            self.write().invalidated_at.insert(path.mount.clone(), sent);
+        if self.table.read().files.get(&id).is_some_and(|file| file.is_listed) {
+            self.table.write().invalidated_at.insert(path.mount.clone(), sent);
         }
     }
 
     /// Returns whether a page requested from the store at the given time must no longer be served.
     pub(crate) fn is_invalidated(&self, mount: &MountName, requested_at: Timestamp) -> bool {
-        self.read().invalidated_at.get(mount).is_some_and(|since| requested_at < *since)
+        self.table.read().invalidated_at.get(mount).is_some_and(|since| requested_at < *since)
     }
 
     /// Drops the records of files that were listed again or written through Larder.
@@ -160,7 +159,7 @@ impl ServedVersions {
         if self.count.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let mut table = self.write();
+        let mut table = self.table.write();
         for key in keys {
             table.files.remove(&self.id(mount, key));
         }
@@ -173,7 +172,7 @@ impl ServedVersions {
         if self.count.load(Ordering::Relaxed) == 0 {
             return false;
         }
-        self.read().files.get(&self.id(mount, key)).is_some_and(|file| {
+        self.table.read().files.get(&self.id(mount, key)).is_some_and(|file| {
             let versions = file.version.zip(self.version(status));
             file.length != status.length || versions.is_some_and(|(listed, read)| listed != read)
         })
@@ -190,7 +189,7 @@ impl ServedVersions {
         if !self.differs(mount, key, status) {
             return false;
         }
-        let mut table = self.write();
+        let mut table = self.table.write();
         let file = table.files.get_mut(&self.id(mount, key));
         file.is_some_and(|file| file.rejects(status.modified, now))
     }
@@ -218,14 +217,6 @@ impl ServedVersions {
 
     fn version(&self, status: &FileStatus) -> Option<u64> {
         status.version.is_known().then(|| self.hasher.hash_one(&status.version))
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, ServedTable> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ServedTable> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

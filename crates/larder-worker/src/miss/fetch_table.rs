@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The table of in-flight fetches. Each page of a file version is covered by at most one fetch.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use larder_core::{ByteRange, ContentId, FileContent, PageIndex};
 use larder_ufs::priority::{Priority, Urgency};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     fetch::{Fetch, FetchReader, FetchSource},
@@ -58,7 +56,7 @@ impl Gap {
 
 impl FetchTable {
     fn table(&self) -> MutexGuard<'_, HashMap<ContentId, Vec<Arc<Fetch>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Attaches to the fetch that covers the reader's page, or registers a new fetch that stops

@@ -17,15 +17,12 @@
 //! Locking: one read-write lock guards the maps, and is held only for lookups and updates. A warm
 //! read takes only the read lock.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use larder_core::{
     ByteRange, ContentId, FileContent, PAGE_SIZE, Predictor, PrefetchScheduler, page,
 };
+use parking_lot::RwLock;
 
 /// Maximum number of ranges per generation; about one megabyte.
 const RANGES_MAX: usize = 16_384;
@@ -62,7 +59,7 @@ impl UnreadBytes {
         now: Duration,
     ) {
         self.scheduler.advance(now);
-        let (bytes, pages) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        let (bytes, pages) = &mut *self.ranges.write();
         bytes.insert(content.id, range, ());
         // A page counts with its first byte, because its reader may leave before the rest arrives.
         let up = |offset: u64| offset.next_multiple_of(PAGE_SIZE).min(content.length);
@@ -77,13 +74,13 @@ impl UnreadBytes {
 
     /// Returns whether any byte of a range is unread.
     pub(crate) fn overlaps(&self, content: ContentId, range: ByteRange) -> bool {
-        let (bytes, _) = &*self.ranges.read().unwrap_or_else(PoisonError::into_inner);
+        let (bytes, _) = &*self.ranges.read();
         bytes.overlaps(content, range)
     }
 
     /// Returns the predictor that has fetched unread pages of a range, if any.
     pub(crate) fn predictor(&self, content: ContentId, range: ByteRange) -> Option<Predictor> {
-        let (_, pages) = &*self.ranges.read().unwrap_or_else(PoisonError::into_inner);
+        let (_, pages) = &*self.ranges.read();
         pages.0.iter().find_map(|ranges| Some(last_in(ranges, content, range)?.1))
     }
 
@@ -93,7 +90,7 @@ impl UnreadBytes {
             return Vec::new();
         }
         self.credit_predictors(content, range);
-        let (bytes, _) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        let (bytes, _) = &mut *self.ranges.write();
         bytes.remove(content, range).into_iter().map(|(range, ())| range).collect()
     }
 
@@ -105,8 +102,8 @@ impl UnreadBytes {
     /// Counts the prefetched pages that `range` touches as read, without claiming any bytes.
     pub(crate) fn credit_predictors(&self, content: ContentId, range: ByteRange) {
         let touched = page::align(range, u64::MAX);
-        if self.ranges.read().unwrap_or_else(PoisonError::into_inner).1.overlaps(content, touched) {
-            let (_, pages) = &mut *self.ranges.write().unwrap_or_else(PoisonError::into_inner);
+        if self.ranges.read().1.overlaps(content, touched) {
+            let (_, pages) = &mut *self.ranges.write();
             for (read, predictor) in pages.remove(content, touched) {
                 self.scheduler.record_read(predictor, read.length());
             }

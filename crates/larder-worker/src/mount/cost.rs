@@ -7,12 +7,10 @@
 //! Estimates are exponential moving averages with a weight of 1/8, starting from the values of a
 //! typical object store.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use larder_protocol::mounts::Prices;
+use parking_lot::Mutex;
 
 /// The estimate before the first measurement.
 const INITIAL_ESTIMATE: CostEstimate = CostEstimate { wait_s: 0.03, bytes_per_s: 100e6 };
@@ -43,7 +41,7 @@ impl StoreCost {
 
     /// Records a request's time to first byte.
     pub(crate) fn record_latency(&self, wait: Duration) {
-        let mut estimate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut estimate = self.0.lock();
         estimate.wait_s += (wait.min(WAIT_MAX).as_secs_f64() - estimate.wait_s) * WEIGHT;
     }
 
@@ -54,13 +52,13 @@ impl StoreCost {
         }
         #[expect(clippy::cast_precision_loss, reason = "a sample is far below 2^52 bytes")]
         let rate = bytes as f64 / time.as_secs_f64();
-        let mut estimate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut estimate = self.0.lock();
         estimate.bytes_per_s += (rate - estimate.bytes_per_s) * WEIGHT;
     }
 
     /// Returns the number of bytes that could be transferred during one time to first byte.
     pub(crate) fn bandwidth_delay_product(&self) -> u64 {
-        let estimate = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let estimate = *self.0.lock();
         saturating_u64(estimate.wait_s * estimate.bytes_per_s)
     }
 

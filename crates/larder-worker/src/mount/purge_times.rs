@@ -1,12 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tracks when paths were purged, so that requests from before a purge cache nothing after it.
 
-use std::{
-    collections::HashMap,
-    sync::{PoisonError, RwLock},
-};
+use std::collections::HashMap;
 
 use larder_core::{Key, UnixMillis};
+use parking_lot::RwLock;
 
 /// Maximum number of purged keys that are tracked. Beyond it, the whole mount counts as purged.
 const KEYS_MAX: usize = 4_096;
@@ -17,7 +15,7 @@ pub(crate) struct PurgeTimes(RwLock<HashMap<Box<str>, UnixMillis>>);
 
 impl PurgeTimes {
     pub(crate) fn record(&self, key: &Key, now: UnixMillis) {
-        let mut times = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.0.write();
         let is_full = times.len() >= KEYS_MAX;
         if is_full {
             times.clear();
@@ -27,7 +25,7 @@ impl PurgeTimes {
 
     /// Returns the time of the last purge that covered a file.
     pub(crate) fn last(&self, file: &Key) -> Option<UnixMillis> {
-        let (times, name) = (self.0.read().unwrap_or_else(PoisonError::into_inner), file.name());
+        let (times, name) = (self.0.read(), file.name());
         let parents = name.match_indices('/').flat_map(|(at, _)| [&name[..at], &name[..=at]]);
         parents.chain(["", name]).filter_map(|key| times.get(key).copied()).max()
     }
@@ -56,6 +54,6 @@ mod tests {
         assert_eq!(["a/b", "a/b/c", "a/b/c/d"].map(last), [Some(1), Some(1), Some(2)]);
         (0..KEYS_MAX).for_each(|at| times.record(&key(&at.to_string()), UnixMillis(3)));
         assert!(times.purged_since(&key("a/b"), UnixMillis(0)));
-        assert!(times.0.read().unwrap().len() <= KEYS_MAX);
+        assert!(times.0.read().len() <= KEYS_MAX);
     }
 }

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use larder_protocol::{
     },
 };
 use larder_ufs::mount::{MountedStore, PreconditionKind};
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::OnceCell;
 
@@ -108,7 +109,7 @@ impl MountHistory {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {
-        self.learning.lock().unwrap_or_else(PoisonError::into_inner)
+        self.learning.lock()
     }
 }
 
@@ -257,7 +258,7 @@ impl Mount {
             Err(error) if is_store_error(error.kind()) => Some(error.to_string()),
             _ => None,
         };
-        let mut last = self.last_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_error.lock();
         if last.is_some() || store_error.is_some() {
             *last = store_error;
         }
@@ -265,7 +266,7 @@ impl Mount {
     }
 
     pub(crate) fn last_error(&self) -> Option<String> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().clone()
     }
 
     /// Records that a free or purge ran at `now`, so that responses to earlier store requests are

@@ -19,11 +19,12 @@
 use std::{
     future::{Future, poll_fn},
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use larder_core::Clock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Minimum size of a response body whose throughput is measured. A shorter body's duration is
 /// dominated by the time to first byte.
@@ -77,7 +78,7 @@ fn level_of(streams: usize) -> usize {
 
 impl ParallelismEstimator {
     fn state(&self) -> MutexGuard<'_, EstimatorState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns whether `more` additional streams are worthwhile or worth probing.

@@ -4,13 +4,14 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicI64, AtomicU32, Ordering},
     },
 };
 
 use larder_core::{Error, FileContent, Metrics, MountName, Path, Result, SnapshotName, Timestamp};
 use larder_protocol::wire::peer::PieceRequest;
+use parking_lot::{Mutex, RwLock};
 
 use super::{
     state::{Mount, MountHistory, OpenedMount},
@@ -49,7 +50,7 @@ impl WorkerMounts {
         let name = store.record.name.clone();
         let streams = match store.storage.address() {
             Some(address) => {
-                let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut streams = self.streams.lock();
                 Arc::clone(streams.entry(address.to_owned()).or_default())
             }
             None => Arc::default(),
@@ -62,17 +63,17 @@ impl WorkerMounts {
             }
         };
         let mount = Arc::new(Mount::new(store, past, streams, metrics));
-        self.by_name.write().unwrap_or_else(PoisonError::into_inner).insert(name, mount);
+        self.by_name.write().insert(name, mount);
     }
 
     /// Removes a mount. Requests that already hold it finish.
     pub(crate) fn remove(&self, name: &MountName) {
-        let removed = self.by_name.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let removed = self.by_name.write().remove(name);
         removed.inspect(|mount| mount.retire());
     }
 
     pub(crate) fn get(&self, name: &MountName) -> Result<Arc<Mount>> {
-        let mounts = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
+        let mounts = self.by_name.read();
         let mount = mounts.get(name).cloned();
         mount.ok_or_else(|| Error::not_found(format!("mount '{name}' does not exist")))
     }
@@ -87,7 +88,7 @@ impl WorkerMounts {
 
     /// Returns a snapshot of all mounts.
     pub(crate) fn all(&self) -> impl Iterator<Item = Arc<Mount>> + use<> {
-        let mounts = self.by_name.read().unwrap_or_else(PoisonError::into_inner);
+        let mounts = self.by_name.read();
         mounts.values().cloned().collect::<Vec<_>>().into_iter()
     }
 

@@ -2,13 +2,10 @@
 //! Tracks peers that are alive but get no response from a store, for example because their route to
 //! it is broken. After one timeout, this node reads from the store directly for a while.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use larder_protocol::member::WorkerId;
+use parking_lot::Mutex;
 
 /// How long a peer is skipped after a timeout.
 const SKIP_DURATION: Duration = Duration::from_secs(60);
@@ -19,15 +16,15 @@ pub(crate) struct UnresponsivePeers(Mutex<BTreeMap<WorkerId, Duration>>);
 
 impl UnresponsivePeers {
     pub(crate) fn record(&self, node: WorkerId, now: Duration) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, now);
+        self.0.lock().insert(node, now);
     }
 
     pub(crate) fn remove(&self, node: WorkerId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.0.lock().remove(&node);
     }
 
     pub(crate) fn contains(&self, node: WorkerId, now: Duration) -> bool {
-        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.0.lock();
         peers.get(&node).is_some_and(|since| now.saturating_sub(*since) < SKIP_DURATION)
     }
 }

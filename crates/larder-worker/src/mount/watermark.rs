@@ -11,13 +11,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicI64, Ordering},
     },
     time::Duration,
 };
 
 use larder_core::{Clock, Timestamp, UnixMillis};
+use parking_lot::Mutex;
 
 use super::unresponsive::UnresponsivePeers;
 
@@ -64,7 +65,7 @@ impl Watermark {
         let now = clock.elapsed();
         // Capped, so that one file with a date in the future does not make all others look old.
         let reading = ClockReading { reached: written.min(clock.now()), at: now };
-        let mut best = self.store_clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut best = self.store_clock.lock();
         let extrapolated = best.and_then(|best| {
             let passed = now.saturating_sub(best.at);
             (passed < READING_LIFETIME).then(|| best.reached.0.saturating_add(millis(passed)))

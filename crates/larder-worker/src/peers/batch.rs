@@ -7,11 +7,7 @@
 //!
 //! Locking: each lock guards one table, and is held only to add or take an entry.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use larder_core::{
@@ -25,6 +21,7 @@ use larder_protocol::{
         peer::{PeerRequest, PeerResponse, Peers, PiecePart, PieceReply, PieceRequest},
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// Calls are sent once no other has joined them for this long.
@@ -173,7 +170,7 @@ impl CallBatcher {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// Sends one request, and passes each answer to its caller as it arrives.

@@ -2,7 +2,7 @@
 //! Finds the node that owns a piece, skipping peers that recently timed out.
 
 use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use larder_protocol::{
     ring::Slot,
     wire::peer::{PIECE_SIZE, PeerOperation, PeerRequest, PeerResponse, Peers, Piece},
 };
+use parking_lot::Mutex;
 
 use super::batch::CallBatcher;
 use crate::{mount::Mount, resources::Resources};
@@ -47,7 +48,7 @@ impl PeerRouter {
     /// Returns a time after the last forward step of the clock. Peers report ages, which can't be
     /// compared with this node's times from before that.
     pub(crate) fn last_clock_step(&self) -> Timestamp {
-        let mut known = self.clock_origin.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.clock_origin.lock();
         let origin = origin_of(&self.clock);
         if origin.since(known.0) > CLOCK_JITTER_MAX {
             *known = (origin, self.clock.timestamp());

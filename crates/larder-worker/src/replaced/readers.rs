@@ -3,13 +3,10 @@
 //! idle for a while, so that an overwrite does not cut readers off from cached data. Small files
 //! are read in one request and are not tracked.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use larder_core::{ContentId, FileContent, page::SMALL_FILE_MAX};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Idle time after which a reader is considered gone. A timeout is needed because each read on a
 /// FUSE mount is a separate request.
@@ -43,7 +40,7 @@ impl ReadActivity {
 
 impl ActiveReaders {
     fn table(&self) -> MutexGuard<'_, ReaderTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn enter(&self, content: FileContent, now: Duration) {

@@ -9,11 +9,7 @@
 //!
 //! A link that is lost, by a restart or because the table is full, only costs a fetch.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt};
 use larder_core::{
@@ -21,6 +17,7 @@ use larder_core::{
 };
 use larder_pages::PageStore;
 use larder_protocol::wire::write::ByteStream;
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 use super::{
@@ -87,8 +84,11 @@ impl Copies {
     /// Returns the content that has the most of `content`'s pages: itself, or the source that it
     /// was copied from. Returns `None` if neither has any.
     pub(crate) fn holder(&self, content: FileContent) -> Option<FileContent> {
-        let link =
-            self.table().get(content.id).map(|it| (it.source, it.renaming.try_read().is_err()));
+        let link = self
+            .table
+            .lock()
+            .get(content.id)
+            .map(|it| (it.source, it.renaming.try_read().is_err()));
         let source = link.map(|(id, _)| FileContent { id, ..content });
         // While the pages are being renamed, neither content lists them.
         if link.is_some_and(|(_, is_renaming)| is_renaming) {
@@ -101,7 +101,7 @@ impl Copies {
 
     /// Returns the source whose pages a miss on `copy` is fetched from.
     pub(crate) fn source_of(&self, copy: ContentId) -> Option<ContentId> {
-        self.table().get(copy).map(|link| link.source).filter(|source| *source != copy)
+        self.table.lock().get(copy).map(|link| link.source).filter(|source| *source != copy)
     }
 
     /// Records that `copy` has exactly the bytes of `source`. The caller must have proof.
@@ -112,7 +112,7 @@ impl Copies {
         let Some(source) = self.holder(source).filter(|it| it.id != copy.content.id) else {
             return;
         };
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let sibling = table.links_to(source.id).next();
         let renaming = sibling.map(|link| Arc::clone(&link.renaming)).unwrap_or_default();
         table.insert(Link { copy, source: source.id, renaming });
@@ -120,12 +120,12 @@ impl Copies {
 
     /// Forgets the link of `copy`, if it has one.
     pub(crate) fn unlink(&self, copy: ContentId) {
-        self.table().remove(copy);
+        self.table.lock().remove(copy);
     }
 
     /// Forgets the links of all copies that `path` covers.
     pub(crate) fn unlink_below(&self, path: &Path) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let covered = table.links.values().filter(|link| path.covers(&link.copy.path));
         let covered: Vec<ContentId> = covered.map(|link| link.copy.content.id).collect();
         covered.into_iter().for_each(|copy| table.remove(copy));
@@ -138,13 +138,13 @@ impl Copies {
         copy: FileContent,
         range: ByteRange,
     ) -> Option<(ByteStream, u64)> {
-        let link = self.table().get(copy.id).cloned()?;
+        let link = self.table.lock().get(copy.id).cloned()?;
         let _stable = tokio::select! {
             guard = link.renaming.read() => guard,
             () = self.clock.sleep(RENAME_WAIT_MAX) => return None,
         };
         let range = ByteRange::new(range.start, range.end.min(range.start + SEGMENT_SIZE));
-        let source = self.table().get(copy.id)?.source;
+        let source = self.table.lock().get(copy.id)?.source;
         let read = |id| read_cached(&self.pages, FileContent { id, ..copy }, range);
         let (bytes, end) = read(source).or_else(|| read(copy.id))?;
         let this = Arc::clone(self);
@@ -155,7 +155,7 @@ impl Copies {
     /// caller removes whatever pages remain.
     pub(crate) async fn hand_over(&self, source: &CachedFile) {
         // The version may itself be a copy whose pages are just arriving.
-        let own = self.table().get(source.content.id).map(|link| Arc::clone(&link.renaming));
+        let own = self.table.lock().get(source.content.id).map(|link| Arc::clone(&link.renaming));
         if let Some(renaming) = own {
             drop(renaming.read().await);
         }
@@ -166,17 +166,17 @@ impl Copies {
         if rules.cache_decision(&source.path) == rules.cache_decision(&copy.path) {
             let _renaming = renaming.write().await;
             if self.rename(&sink, from, copy.content).await {
-                return self.table().redirect(from.id, copy.content.id);
+                return self.table.lock().redirect(from.id, copy.content.id);
             }
         }
         sink.copy(&[Piece::whole(from)], copy.content).await;
-        self.table().redirect(from.id, copy.content.id);
+        self.table.lock().redirect(from.id, copy.content.id);
     }
 
     /// Returns the latest link to `source`, and a sink for its copy. The sink is created under the
     /// table's lock, so that a purge either finds its fence or has removed the link.
     fn heir(&self, source: ContentId) -> Option<(Link, PageSink)> {
-        let table = self.table();
+        let table = self.table.lock();
         table
             .links_to(source)
             .rev()
@@ -196,10 +196,6 @@ impl Copies {
             let _ = tokio::task::spawn_blocking(move || pages.remove(to.id)).await;
         }
         sink.take_over(from.id, vec![ByteRange::new(0, from.length)], to).await
-    }
-
-    fn table(&self) -> MutexGuard<'_, LinkTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

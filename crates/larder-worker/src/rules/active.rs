@@ -4,12 +4,13 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use larder_core::{Path, Result};
+use parking_lot::{Mutex, RwLock};
 
 use super::rule::{CacheDecision, RulePath, RuleSet};
 
@@ -51,7 +52,7 @@ impl ActiveRules {
     }
 
     pub(crate) fn current(&self) -> Arc<RuleSet> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     /// Returns the current revision of the rules. Call this before reading the rules, so that a
@@ -72,7 +73,7 @@ impl ActiveRules {
         rules: &Arc<RuleSet>,
         prepare: impl FnOnce() -> Result<()>,
     ) -> Result<Arc<RuleSet>> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         prepare()?;
         let previous = std::mem::replace(&mut *current, Arc::clone(rules));
         // Incrementing the revision cancels any running reclassification.
@@ -85,23 +86,19 @@ impl ActiveRules {
     /// reclassification.
     pub(super) fn add_pending(&self, rules: &[&RuleSet]) -> BTreeSet<RulePath> {
         let rules = rules.iter().flat_map(|rules| &rules.by_length);
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         pending.extend(rules.filter(|rule| !rule.is_share()).map(|rule| rule.path.clone()));
         pending.clone()
     }
 
     /// Adds paths to the pending set.
     pub(super) fn extend_pending(&self, paths: impl Iterator<Item = RulePath>) {
-        self.lock_pending().extend(paths);
-    }
-
-    fn lock_pending(&self) -> MutexGuard<'_, BTreeSet<RulePath>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().extend(paths);
     }
 
     /// Marks a path as reclassified, unless the rules have changed since `revision`.
     pub(super) fn mark_reclassified(&self, path: &RulePath, revision: u64) {
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         if self.revision() == revision {
             pending.remove(path);
         }

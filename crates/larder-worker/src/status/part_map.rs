@@ -2,12 +2,10 @@
 //! Caches the part boundaries of multipart objects. They never change within a version, so each
 //! part is looked up in the store only once.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use larder_core::{ByteRange, ContentId};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Maximum number of cached part boundaries. At this limit the cache is cleared, and each part must
 /// be looked up in the store again.
@@ -22,7 +20,7 @@ pub(crate) struct PartMap(Mutex<HashMap<(ContentId, u32), PartLocation>>);
 
 impl PartMap {
     fn table(&self) -> MutexGuard<'_, HashMap<(ContentId, u32), PartLocation>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn get(&self, content: ContentId, number: u32) -> Option<PartLocation> {

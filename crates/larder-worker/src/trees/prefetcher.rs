@@ -4,14 +4,12 @@
 //! Locking: one mutex guards the trees. A read of cached data takes it only while a tree of its
 //! mount is being loaded, and then for one file in sixteen.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use larder_core::{ByteRange, Clock, FileContent, Path, Predictor, StoreKind};
 use larder_pages::PageStore;
 use larder_protocol::wire::{batch::BatchScope, message::CacheOutcome};
+use parking_lot::{Mutex, MutexGuard};
 use quick_cache::sync::Cache;
 use tokio::task::JoinSet;
 
@@ -117,7 +115,7 @@ impl ReadListener for TreePrefetcher {
         let read = Amount { files: (range.start == 0).into(), bytes: range.length() };
         let due = shared.trees().record_read(path, read, now);
         for root in due {
-            let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut runs = self.runs.lock();
             while runs.try_join_next().is_some() {}
             runs.spawn(TreeRun::new(shared, mount, root, path).run());
         }
@@ -143,6 +141,6 @@ impl TreeResources {
     }
 
     pub(super) fn trees(&self) -> MutexGuard<'_, Trees> {
-        self.trees.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trees.lock()
     }
 }

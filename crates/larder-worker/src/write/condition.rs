@@ -7,10 +7,7 @@
 //! atomically with the write ([`WritePrecondition::IfAbsent`]). Larder skips its own check only if
 //! a probe has confirmed that the store does this.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -22,6 +19,7 @@ use larder_ufs::{
     mount::PreconditionKind,
     priority::{Priority, Urgency},
 };
+use parking_lot::Mutex;
 
 use crate::{foundation::Foundation, metadata::MetadataCache, mount::Mount, resources::Resources};
 
@@ -136,7 +134,7 @@ impl PreconditionChecker {
         let slot = Arc::clone(&taken);
         let end = stream::once(async move {
             let lock = mount.storage.lock(&path.key).await;
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(lock);
+            *slot.lock() = Some(lock);
             if let Some(only_if) = only_if {
                 // Check at foreground priority: this write still holds its permit, so it must not
                 // queue behind other writes.

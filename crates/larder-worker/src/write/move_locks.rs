@@ -16,10 +16,7 @@
 //!
 //! Locking: one mutex guards the table, and is held only while it is read or updated.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{
@@ -33,6 +30,7 @@ use larder_protocol::{
         peer::{PeerOperation, PeerResponse},
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::lock_table::{ChangeKind, LockTable};
@@ -265,7 +263,7 @@ impl MoveLocks {
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

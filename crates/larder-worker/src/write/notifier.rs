@@ -3,11 +3,7 @@
 //!
 //! Locking: one mutex guards the log, and is held only while it is read or updated.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{Clock, Key, Path, Timestamp};
@@ -15,6 +11,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::peer::{PeerOperation, Peers},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::change_log::{Backlog, ChangeLog, root};
 use crate::{
@@ -183,5 +180,5 @@ impl Notifier {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

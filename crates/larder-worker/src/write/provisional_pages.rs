@@ -5,10 +5,7 @@
 //! temporary content id, which is renamed afterwards. A caching failure never fails the write: data
 //! that was not cached is fetched on the next read.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -16,6 +13,7 @@ use larder_core::{
     ByteRange, Clock, ContentId, FileContent, FileId, PAGE_SIZE, Version, page::SMALL_FILE_MAX,
 };
 use larder_protocol::wire::write::ByteStream;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     miss::{CompletePage, PageAssembler, ReceivedChunk},
@@ -92,7 +90,7 @@ impl ProvisionalPages {
     }
 
     fn used(&self) -> MutexGuard<'_, Vec<ContentId>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 }
 
@@ -161,7 +159,7 @@ impl BodyCacher {
     }
 
     fn lock(&self) -> MutexGuard<'_, CacherState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Stores a page of the temporary content `content`, or holds it until the commit.

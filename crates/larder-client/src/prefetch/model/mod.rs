@@ -17,13 +17,14 @@ use std::{
     collections::HashMap,
     ops::ControlFlow,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use larder_core::{ByteRange, ContentId, FileStatus, Path};
 use larder_protocol::wire::service::{AdminService, ReadService};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{runtime, sync::Notify, task::AbortHandle};
 
 use self::planner::ModelPlanner;
@@ -106,7 +107,7 @@ impl OpenModels {
         (path, status): (&Path, &FileStatus),
     ) -> Option<Arc<OpenModel>> {
         let parser = *self.parser.get().filter(|_| status.length >= LENGTH_MIN)?;
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.files.lock();
         if let Some(model) = files.get(&content).and_then(Weak::upgrade) {
             return Some(model);
         }
@@ -132,7 +133,7 @@ impl OpenModels {
 
     /// Returns the number and total length of the files that compete with `own` for the cache.
     fn competitors(&self, own: &ModelFile) -> (u64, u64) {
-        let files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = self.files.lock();
         let others = files.values().filter_map(Weak::upgrade).filter(|other| {
             let file = &*other.file;
             file.has_unread.load(Ordering::Relaxed) && !file.is_ended() && !std::ptr::eq(file, own)
@@ -208,7 +209,7 @@ impl ModelFile {
     }
 
     fn planner(&self) -> MutexGuard<'_, ModelPlanner> {
-        self.planner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.planner.lock()
     }
 }
 

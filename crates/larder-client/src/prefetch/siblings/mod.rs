@@ -10,10 +10,11 @@
 
 mod predictor;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use larder_core::{Key, Path, Result};
 use larder_protocol::wire::message::{ListPage, ListStart, LoadReply};
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) use self::predictor::PrefetchLimits;
 use self::predictor::{PrefetchOutcome, ScanPredictor, SiblingFile};
@@ -125,7 +126,7 @@ impl SiblingPrefetcher {
     }
 
     fn lock(&self) -> MutexGuard<'_, SiblingState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

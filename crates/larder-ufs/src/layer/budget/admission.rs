@@ -14,7 +14,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use larder_core::{
     metric::CountGauge,
     request::{self, Wait},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use super::queue::{AdmissionGate, Dequeued, FairQueue, Readiness, Ticket};
@@ -237,7 +238,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
     }
 
     fn state(&self) -> MutexGuard<'_, AdmissionState<L>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut AdmissionState<L>, Duration)) {

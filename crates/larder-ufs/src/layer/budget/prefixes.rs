@@ -8,13 +8,10 @@
 //!
 //! Locking: the table's lock is taken before that of an admission controller.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use larder_core::{Clock, Error, metric::RateGauge};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     admission::AdmissionController,
@@ -80,7 +77,7 @@ impl ThrottledPrefixes {
     }
 
     fn table(&self) -> MutexGuard<'_, PrefixTable> {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         table.prefixes.retain(|it| self.clock.elapsed() < it.expires);
         table
     }

@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use larder_core::{
     Clock, Error, ErrorKind, Metrics, MountName, Result, fence,
     metric::{MountLabels, StoreAddressLabels, WaitingLabels},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     admission::{AdmissionController, AdmissionPermit, Arrival, MountQueueHandle},
@@ -63,7 +64,7 @@ impl Budgets {
         clock: Clock,
         metrics: Arc<Metrics>,
     ) -> BudgetShare {
-        let mut budgets = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.stores.lock();
         budgets.retain(|_, budget| budget.strong_count() > 0);
         let known = budgets.get(address).and_then(Weak::upgrade);
         let budget = known.unwrap_or_else(|| {
@@ -72,7 +73,7 @@ impl Budgets {
             budget
         });
         drop(budgets);
-        let mut active_peers = self.active_peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut active_peers = self.active_peers.lock();
         let active_peers = Arc::clone(active_peers.entry(spec.mount.clone()).or_default());
         BudgetShare::new(budget, spec, active_peers, clock, metrics)
     }
@@ -80,9 +81,7 @@ impl Budgets {
     /// Sets the number of other nodes that run jobs on each mount. Jobs split the mount's rate
     /// limits with those nodes.
     pub fn set_active_peers(&self, count: impl Fn(&MountName) -> u32) {
-        for (mount, active_peers) in
-            self.active_peers.lock().unwrap_or_else(PoisonError::into_inner).iter()
-        {
+        for (mount, active_peers) in self.active_peers.lock().iter() {
             active_peers.store(count(mount), Ordering::Relaxed);
         }
     }
@@ -106,7 +105,7 @@ impl StoreBudget {
     }
 
     fn latencies(&self) -> MutexGuard<'_, [LatencyTracker; 2]> {
-        self.latencies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latencies.lock()
     }
 }
 

@@ -14,15 +14,11 @@
 //! Locking: the cache lock is never held across an await. A second lock, taken before the cache
 //! lock, ensures that only one load runs at a time.
 
-use std::{
-    fmt,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, StatusCode, request::Parts};
 use larder_core::{Clock, Credentials, Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
@@ -169,7 +165,7 @@ impl Authenticator for AwsAuthenticator<'_> {
 
 impl CredentialLoader {
     fn cache(&self) -> MutexGuard<'_, CredentialCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     /// Returns whether a credential other than `rejected` is available, either from a concurrent

@@ -7,12 +7,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// With this many declined bytes, dropping the kernel's cache is cheaper for a later reader than
 /// reading them page by page.
@@ -70,7 +69,7 @@ impl DeclinedInodes {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, DeclinedPages>> {
-        self.inodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inodes.lock()
     }
 }
 

@@ -24,15 +24,13 @@ mod history;
 mod inodes;
 
 use std::{
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use larder_client::{FileHandle, Filesystem};
 use larder_core::{ByteRange, Clock};
+use parking_lot::Mutex;
 
 use self::history::FaultHistory;
 pub(crate) use self::inodes::DeclinedInodes;
@@ -129,7 +127,7 @@ impl FaultFilter {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut FaultHistory) -> T) -> T {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         let result = change(&mut history);
         self.is_declining.store(history.is_declining(), Ordering::Relaxed);
         result

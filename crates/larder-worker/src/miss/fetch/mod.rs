@@ -27,7 +27,7 @@ mod state;
 use std::{
     fmt,
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
@@ -37,6 +37,7 @@ use larder_core::{
 };
 use larder_pages::{Ownership, PutOutcome};
 use larder_ufs::priority::{Priority, Urgency};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub(crate) use self::source::{FetchSource, SourceSelector};
@@ -144,7 +145,7 @@ impl Fetch {
     }
 
     fn state(&self) -> MutexGuard<'_, FetchState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns whether this fetch can serve a reader at `page`.

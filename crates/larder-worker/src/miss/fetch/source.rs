@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Source selection for a fetch: peers first, falling back to the store.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_pages::Ownership;
 use larder_protocol::member::WorkerId;
+use parking_lot::Mutex;
 
 /// Maximum number of source changes before a fetch falls back to the store.
 const FAILOVERS_MAX: u32 = 4;
@@ -50,12 +48,12 @@ impl SourceSelector {
     }
 
     pub(crate) fn source(&self) -> FetchSource {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).0
+        self.source.lock().0
     }
 
     /// Switches to `next`, or to the store after too many failovers.
     pub(crate) fn fail_over(&self, next: FetchSource) {
-        let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut source = self.source.lock();
         let failovers = source.1 + 1;
         *source = (if failovers > FAILOVERS_MAX { FetchSource::Store } else { next }, failovers);
     }

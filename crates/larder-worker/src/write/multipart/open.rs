@@ -3,7 +3,7 @@
 //! stored file. The parts are cached as they are sent.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicU32, Ordering},
 };
 
@@ -15,6 +15,7 @@ use larder_ufs::{
     mount::{LocalPart, OpenS3Upload, PreconditionKind},
     priority::Urgency,
 };
+use parking_lot::Mutex;
 
 use super::parts::CachedUpload;
 use crate::{
@@ -72,7 +73,7 @@ impl OpenUpload for WorkerUpload {
                 let cache = move |body| {
                     let (part, body) =
                         cached.cache_part_at(number, Some(range.start), range.length(), body);
-                    *attempt.lock().unwrap_or_else(PoisonError::into_inner) = part;
+                    *attempt.lock() = part;
                     body
                 };
                 uncached(range).map_ok(cache).boxed()
@@ -80,7 +81,7 @@ impl OpenUpload for WorkerUpload {
         }
         self.upload.send(&LocalPart { number, range, read, read_for_checksum }).await?;
         self.last_number.fetch_max(number, Ordering::Relaxed);
-        if let Some(part) = attempt.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(part) = attempt.lock().take() {
             part.set_etag(LATEST);
         }
         Ok(())

@@ -9,12 +9,13 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use larder_core::{FileContent, Path, Version};
 use larder_protocol::wire::write::ByteStream;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::layout::{LENGTH_MAX, PartLayout, predict_offset};
@@ -95,7 +96,7 @@ impl CachedUpload {
 
     /// Records that part `number` is about to be sent or copied, whether or not it is cached.
     pub(crate) fn announce(&self, number: u32) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed |= state.stored.len() >= ATTEMPTS_MAX;
         if !state.is_closed {
             let next = match state.stored.get(&number) {
@@ -135,7 +136,7 @@ impl CachedUpload {
         length: u64,
         body: ByteStream,
     ) -> (Option<PendingPart>, ByteStream) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed |= state.attempts.len() >= ATTEMPTS_MAX;
         if state.is_closed {
             return (None, body);
@@ -151,7 +152,7 @@ impl CachedUpload {
     /// which it is cached count from the start of the part.
     pub(crate) fn accept(&self, number: u32, etag: &str, length: u64, pieces: Vec<Piece>) {
         self.record_length(number, length);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed |= state.accepted.len() >= ATTEMPTS_MAX;
         if !state.is_closed {
             let etag = unquoted(etag).to_owned();
@@ -182,7 +183,7 @@ impl CachedUpload {
 
     /// Closes the upload, and returns the pieces and the length of the file.
     fn resolve(&self, manifest: &[(u32, String)], is_confirmed: bool) -> Option<(Vec<Piece>, u64)> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // An upload that was closed already may lack attempts.
         if std::mem::replace(&mut state.is_closed, true) {
             return None;
@@ -207,13 +208,13 @@ impl CachedUpload {
 
     /// Returns when readers can find `content`, or after a timeout if the disk is slow.
     async fn commit(self: Arc<Self>, pieces: Vec<Piece>, content: FileContent) {
-        let (main, clock) = (self.lock().layout.main.id, self.provisional.sink.clock.clone());
+        let (main, clock) = (self.state.lock().layout.main.id, self.provisional.sink.clock.clone());
         let is_renamable = is_renamable(main, &pieces);
         let copied = pieces.iter().filter(|piece| !is_renamable || piece.from.id != main);
         let copied = copied.map(|piece| piece.range.length()).sum();
         wait_for_commit(&clock, content.length, copied, async move {
             // Seal the unused attempts too: one that is still running could add a page to `main`.
-            let attempts = std::mem::take(&mut self.lock().attempts);
+            let attempts = std::mem::take(&mut self.state.lock().attempts);
             for cacher in attempts {
                 cacher.seal().await;
             }
@@ -228,10 +229,6 @@ impl CachedUpload {
                 lengths.insert(number, length);
             }
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UploadState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
