@@ -162,8 +162,8 @@ impl PeerFrontEnd {
         let listener = self.listener;
         let ended = match &dedicated {
             Ok(dedicated) => tokio::select! {
-                ended = dedicated.run(serve(listener, tls, server)) => ended.flatten(),
-                () = watchdog => Ok(()),
+            ended = dedicated.run(serve(listener, tls, server)) => ended.flatten(),
+            () = watchdog => Ok(()),
             },
             Err(error) => Err(error.duplicate()),
         };

@@ -9,7 +9,7 @@
 //! That notification waits for the directory lock, whose holder may be waiting for a reply from
 //! this process. If this process is killed at that moment, it can hang. Expiring attributes takes
 //! no such lock and works on any kernel. Dropping pages can hang in the same way, so it is done
-//! only for a program that has both locked and mapped a file.
+//! only for a lock, when no well-behaved program is reading the file.
 
 use std::{
     fs::File,

@@ -195,11 +195,11 @@ impl Executor {
         let mut call = Box::pin(async move {
             let (clock, waits) = (executor.filesystem.clock(), blocking == Blocking::Wait);
             let result = tokio::select! {
-            biased;
-            result = work => result,
-            () = request.signalled(clock), if waits => Err(interrupted()),
-            () = request.killed(clock), if !waits => Err(interrupted()),
-            _ = executor.is_draining.wait() => Err(Refusal::NoLocks.error("Larder restarts")),
+                biased;
+                result = work => result,
+                () = request.signalled(clock), if waits => Err(interrupted()),
+                () = request.killed(clock), if !waits => Err(interrupted()),
+                _ = executor.is_draining.wait() => Err(Refusal::NoLocks.error("Larder restarts")),
             };
             reply(executor.finish(operation, result));
         });

@@ -102,8 +102,8 @@ pub(crate) async fn within<T>(
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     tokio::select! {
-    biased;
-    result = work => result,
-    () = clock.sleep(limit) => Err(Error::unavailable("timed out")),
+        biased;
+        result = work => result,
+        () = clock.sleep(limit) => Err(Error::unavailable("timed out")),
     }
 }

@@ -118,9 +118,9 @@ impl Session {
                 decided => return decided,
             }
             tokio::select! {
-            biased;
-            () = released => {}
-            () = self.clock.sleep(pause(now - began)) => {}
+                biased;
+                () = released => {}
+                () = self.clock.sleep(pause(now - began)) => {}
             }
         }
     }

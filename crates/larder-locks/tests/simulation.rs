@@ -169,7 +169,7 @@ impl LockHost for Host {
 }
 
 impl Node {
-    /// Ends the process, if there is one, and starts another. It `adopts` the mount or has a new one.
+    /// Ends the process, if any, and starts another. It `adopts` the mount or has a new one.
     fn restart(&mut self, world: &Arc<World>, node: usize, adopts: bool) {
         let file =
             |it: &MountJournal| File::from(it.descriptor().unwrap().try_clone_to_owned().unwrap());
@@ -222,9 +222,9 @@ async fn program(world: Arc<World>, node: usize, locks: Arc<MountLocks>) {
             [Blocking::Wait, Blocking::Fail][random.below(2) as usize],
         );
         let is_granted = tokio::select! {
-        biased;
-        result = session.lock(name, lock, blocking, || ready(Ok(()))) => matches!(result, Ok(None)),
-        () = world.clock.sleep(world.up_to(40_000)) => false,
+            biased;
+            result = session.lock(name, lock, blocking, || ready(Ok(()))) => matches!(result, Ok(None)),
+            () = world.clock.sleep(world.up_to(40_000)) => false,
         };
         if is_granted {
             hold(Arc::clone(&world), node, session, name, lock).await;

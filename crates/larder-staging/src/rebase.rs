@@ -96,7 +96,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Copies the bytes of `found` around the unsaved ranges, and returns whether that was possible.
+    /// Copies the bytes of `found` around the unsaved ranges, and returns whether it could.
     /// The caller holds the operation lock.
     pub(crate) async fn merge(&self, found: &FileStatus) -> Result<bool> {
         let handle =

@@ -83,10 +83,13 @@ impl Vfs {
         // Before any request is served, so that none reaches a store that a mount points to now.
         self.refresh_mounts();
         self.revoke_inherited_leases();
-        for (number, inode) in self.inodes.find(|_| self.is_shared) {
+        for (number, inode) in self.inodes.find(|it| {
+            self.is_shared && it.file_path().is_some_and(|it| self.namespace.shows_posix(&it))
+        }) {
             self.index_name(number, &inode);
+            self.name_index.lock().followed.insert(number, 0);
+            self.kernel.expire_attributes(number);
         }
-        self.files.inodes().into_iter().for_each(|it| _ = self.kernel.expire_attributes(it));
         let recover = self.drafts.as_ref();
         let recovery = recover.map(|it| it.recover_adopted(&drafts, self.defaults.mounted));
         let recovery = recovery.transpose()?;

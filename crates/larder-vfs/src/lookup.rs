@@ -69,7 +69,8 @@ impl Vfs {
         if !is_open {
             self.check_name(request, number).await?;
         }
-        let retry = if self.is_shared { Box::pin(self.try_follow(number)).await } else { None };
+        let retry =
+            if self.is_shared { Box::pin(self.follow_for_stat(number)).await } else { None };
         let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
@@ -189,7 +190,7 @@ impl Vfs {
                 stat.links = 0;
             }
         }
-        stat.ttl = stat.ttl.min(self.follow_ttl(inode));
+        stat.ttl = stat.ttl.min(self.follow_ttl(number, inode));
         self.show_ownership(request, inode, &mut stat);
         stat
     }

@@ -101,7 +101,7 @@ impl Vfs {
             self.files.changes.all_settled(old.handle.path()).await;
             let number = self.inode_of(handle).ok()?;
             if self.follow(number, Succession::Edited).await.unwrap_or(false) {
-                self.kernel.expire_attributes(number);
+                self.expire_inode(number);
             }
         }
         find()

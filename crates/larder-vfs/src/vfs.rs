@@ -26,10 +26,10 @@ use crate::{
     inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
     kernel::Kernel,
     listing::OpenDirectory,
-    locks::FencedCalls,
     mount_changes::CachedMounts,
     open_retry::OpenRetries,
     pending_requests::PendingRequests,
+    process::ProcessTask,
     refusal::unmounted,
     rename_locks::{Intent, LockGuard, RenameLocks},
     request::{Callers, Request, with_grant, with_request},
@@ -55,7 +55,8 @@ pub struct Vfs {
     /// See [`VfsParts::is_shared`].
     pub(crate) is_shared: bool,
     pub(crate) locks: MountLocks,
-    pub(crate) fenced_calls: FencedCalls,
+    /// The threads whose changes under a lock are in progress.
+    pub(crate) fenced_calls: Mutex<Vec<ProcessTask>>,
     /// Each task that brings a backing file up to date holds a clone.
     pub(crate) following: Arc<()>,
     pub(crate) name_index: Mutex<NameIndex>,

@@ -9,8 +9,8 @@ use super::store::MountedStore;
 use crate::{NewFile, WritePrecondition};
 
 impl MountedStore {
-    /// Writes `key` if it has the version `expected`, or is absent if there is none. Returns whether
-    /// it did. See [`Self::can_swap`].
+    /// Writes `key` if it has the version `expected`, or is absent if there is none. Returns
+    /// whether it did. See [`Self::can_swap`].
     ///
     /// # Errors
     /// If the store fails. It may have written the object.

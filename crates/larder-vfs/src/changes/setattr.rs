@@ -79,7 +79,7 @@ impl Vfs {
         })?;
         self.touch_ctime(number);
         let stat = self.stat_of(request, number, &*self.inode(number)?);
-        Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL, ..stat }))
+        Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL.min(stat.ttl), ..stat }))
     }
 
     async fn changes_to_store(

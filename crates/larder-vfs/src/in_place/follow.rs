@@ -48,7 +48,7 @@ impl Vfs {
     pub(crate) fn expire_inodes(&self, path: &Path) {
         let numbers = self.name_index.lock().get(path);
         for number in numbers {
-            self.kernel.expire_attributes(number);
+            self.expire_inode(number);
             if let Some(vfs) = self.files.io_modes.backing(number).and(self.this.upgrade()) {
                 let following = Arc::clone(&self.following);
                 self.runtime.spawn(async move {
@@ -59,20 +59,39 @@ impl Vfs {
         }
     }
 
+    /// Makes the kernel ask for the attributes of an inode that may follow.
+    pub(crate) fn expire_inode(&self, number: u64) {
+        let mut index = self.name_index.lock();
+        if self.inodes.get(number).is_some() && index.expire(number, self.elapsed()) {
+            self.kernel.expire_attributes(number);
+        }
+    }
+
     /// Returns how long the kernel may cache the attributes of `inode` and still notice an edit.
     /// A node is told of changes only while its metadata is fresh.
-    pub(crate) fn follow_ttl(&self, inode: &Inode) -> Duration {
+    pub(crate) fn follow_ttl(&self, number: u64, inode: &Inode) -> Duration {
+        if self.is_shared && self.name_index.lock().is_expired(number) {
+            return Duration::ZERO;
+        }
         let lifetime = |path| self.namespace.filesystem().lifetime(&path, Duration::ZERO);
         self.followed_path(inode).map_or(Duration::MAX, lifetime).max(DRAFT_TTL)
+    }
+
+    /// Like [`Self::try_follow`], before the attributes are sent to the kernel.
+    pub(crate) async fn follow_for_stat(&self, number: u64) -> Option<Duration> {
+        let (began, retry) = (self.elapsed(), self.try_follow(number).await);
+        let mut index = self.name_index.lock();
+        index.answer(number, began, self.elapsed());
+        retry.filter(|_| !index.is_expired(number))
     }
 
     /// Follows edits unless the store fails. In that case, returns when to try again.
     pub(crate) async fn try_follow(&self, number: u64) -> Option<Duration> {
         self.followed_path(&*self.inodes.get(number)?)?;
         tokio::select! {
-        biased;
-        followed = self.follow(number, Succession::Edited) => followed.err().map(|_| DRAFT_TTL),
-        () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => Some(OUTAGE_TTL),
+            biased;
+            followed = self.follow(number, Succession::Edited) => followed.err().map(|_| DRAFT_TTL),
+            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => Some(OUTAGE_TTL),
         }
     }
 
@@ -194,6 +213,7 @@ impl Vfs {
         let (base, stat) = (base.cloned(), self.defaults.stat(found, UsePosixMetadata::Yes));
         let rebase = self.runtime.spawn(async move {
             let version = handle.status().version.clone();
+            vfs.count_move(number);
             draft.rebase(base, vfs.files.stored_file(handle), stat).await?;
             if draft.stored() == Some(version) {
                 vfs.drafts.as_ref().inspect(|it| it.reinstate(&draft));
@@ -220,6 +240,7 @@ impl Vfs {
             self.inodes
                 .rebind_if(number, Inode::File(path.clone(), found.clone()), |it| it.is_same(&old))
         };
+        self.count_move(number);
         if self.files.io_modes.unless_passthrough(number, None, rebind).is_some() {
             self.inodes.set_exposed(number, false);
             self.on_followed(number);
@@ -258,8 +279,14 @@ impl Vfs {
         }
     }
 
+    /// Call this before a move too, because a lock may find it done before it has been counted.
+    fn count_move(&self, number: u64) {
+        *self.name_index.lock().followed.entry(number).or_default() += 1;
+    }
+
     fn on_followed(&self, number: u64) {
         self.files.follow_edit(number);
+        self.count_move(number);
         // The edit may have kept the length and the time.
         self.inodes.update_state(number, |state| state.is_copied = true);
     }

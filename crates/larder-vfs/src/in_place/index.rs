@@ -1,31 +1,45 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The inodes that each name has had, for as long as the kernel knows them.
+//! The inodes that each name has had, and what the kernel has cached of them. No I/O.
+//!
+//! Expiring an inode's attributes also discards a reply that is on its way, and the read that has
+//! asked for it then uses the old length and pages. So they are expired only once, and are not
+//! cached again until the kernel is known to be up to date.
 
 use std::{
     collections::{BTreeSet, HashMap},
     hash::{BuildHasher, RandomState},
+    time::Duration,
 };
 
 use larder_core::Path;
 
-/// Inode numbers by the hash of their name. Callers check the name.
+/// How long the kernel usually takes at most to apply a reply.
+const REPLY_TIME: Duration = Duration::from_millis(20);
+
+/// The inodes that can follow edits. Names are hashed, so callers check them.
 #[derive(Debug, Default)]
 pub(crate) struct NameIndex {
     by_name: BTreeSet<(u64, u64)>,
     by_inode: HashMap<u64, u64>,
     hasher: RandomState,
+    /// For each inode whose attributes are not cached, the times of the last change and of the
+    /// first reply that has shown it.
+    expired: HashMap<u64, (Duration, Option<Duration>)>,
+    /// How often each inode has followed since a lock dropped its pages.
+    pub(crate) followed: HashMap<u64, u64>,
 }
 
 impl NameIndex {
     pub(super) fn insert(&mut self, inode: u64, path: &Path) {
         let name = self.hasher.hash_one(path);
-        self.remove(inode);
-        self.by_inode.insert(inode, name);
+        self.by_inode.insert(inode, name).map(|before| self.by_name.remove(&(before, inode)));
         self.by_name.insert((name, inode));
     }
 
     pub(super) fn remove(&mut self, inode: u64) {
         self.by_inode.remove(&inode).map(|name| self.by_name.remove(&(name, inode)));
+        self.expired.remove(&inode);
+        self.followed.remove(&inode);
     }
 
     /// Returns the inodes of `path`. The root of a mount stands for all names.
@@ -33,5 +47,23 @@ impl NameIndex {
         let name = self.hasher.hash_one(path);
         let (first, last) = if path.key.is_root() { (0, u64::MAX) } else { (name, name) };
         self.by_name.range((first, 0)..=(last, u64::MAX)).map(|it| it.1).collect()
+    }
+
+    /// Records a change, and returns whether the kernel may have cached the attributes.
+    pub(super) fn expire(&mut self, inode: u64, now: Duration) -> bool {
+        self.expired.insert(inode, (now, None)).is_none()
+    }
+
+    pub(super) fn is_expired(&self, inode: u64) -> bool {
+        self.expired.contains_key(&inode)
+    }
+
+    /// Records a reply with the attributes that were current when its request `began`.
+    pub(super) fn answer(&mut self, inode: u64, began: Duration, now: Duration) {
+        if let Some((_, shown)) = self.expired.get_mut(&inode).filter(|it| it.0 < began)
+            && *shown.get_or_insert(now) + REPLY_TIME < began
+        {
+            self.expired.remove(&inode);
+        }
     }
 }

@@ -183,12 +183,25 @@ impl Vfs {
             let mut undo = UndoLock(is_new.then_some((&session, name, lock)));
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
-            if self.inodes.state(lock.inode).is_copied {
-                self.kernel.expire_attributes(lock.inode);
-                self.sync_mapping(&lock, Mappings::Shared).await;
-            }
+            self.drop_outdated_pages(lock.inode).await;
             undo.0.take();
             return Ok(None);
+        }
+    }
+
+    /// Drops the kernel's pages if an inode has followed since its last lock. The kernel would do
+    /// that at the next read, but not for a mapping, and not before a concurrent read.
+    async fn drop_outdated_pages(&self, number: u64) {
+        let count = || self.name_index.lock().followed.get(&number).copied();
+        if count().is_none() {
+            return;
+        }
+        let _turn = self.takeover[number as usize % self.takeover.len()].lock().await;
+        let (Some(before), kernel) = (count(), Arc::clone(&self.kernel)) else { return };
+        _ = spawn_blocking(move || kernel.drop_pages(number)).await;
+        let followed = &mut self.name_index.lock().followed;
+        if followed.get(&number) == Some(&before) {
+            followed.remove(&number);
         }
     }
 
@@ -211,7 +224,7 @@ impl Vfs {
             return Ok(());
         };
         if draft.stat().length > 0 && self.inode_of(lock.handle).is_ok() {
-            self.sync_mapping(lock, Mappings::SharedWritable).await;
+            self.write_back(lock).await;
         }
         draft.detect_mapped_writes().await?;
         if !draft.has_own_data() || draft.is_interrupted() {
@@ -227,13 +240,14 @@ impl Vfs {
             .inspect_err(|_| self.forfeit(&draft))
     }
 
-    /// Has the kernel write back and drop the pages of a file that the lock's process has mapped.
-    async fn sync_mapping(self: &Arc<Self>, lock: &Lock, kind: Mappings) {
+    /// Has the kernel write back the pages of a file that the lock's process has mapped.
+    async fn write_back(&self, lock: &Lock) {
         let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.kernel));
+        let inspect = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
         let is_mapped = tokio::select! {
-        found = spawn_blocking(move || ProcessTask(process).maps(inode, kind)) => found.ok(),
-        () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
-        };
+        found = spawn_blocking(inspect) => found.ok(),
+            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
+            };
         if is_mapped == Some(true) {
             _ = spawn_blocking(move || kernel.drop_pages(inode)).await;
         }

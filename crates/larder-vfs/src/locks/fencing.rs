@@ -25,11 +25,8 @@ const ANCESTORS_MAX: usize = 32;
 const KILLED_POLL: Duration = Duration::from_millis(5);
 const CLOSE_CHECKS_MAX: u32 = 400;
 
-/// The threads whose changes under a lock are in progress.
-#[derive(Debug, Default)]
-pub(crate) struct FencedCalls(Mutex<Vec<ProcessTask>>);
-
-struct FencedCall<'a>(&'a FencedCalls, ProcessTask);
+/// Lists a thread for as long as its change under a lock is in progress.
+struct FencedCall<'a>(&'a Mutex<Vec<ProcessTask>>, ProcessTask);
 
 impl Vfs {
     /// Like [`Vfs::serve`], for `work` that changes a store, or the file `inode`.
@@ -99,7 +96,7 @@ impl Vfs {
             task.has_fatal_signal_pending() || task.is_killed().unwrap_or(false)
         };
         for checks in 0.. {
-            let running = self.fenced_calls.0.lock().clone();
+            let running = self.fenced_calls.lock().clone();
             let unsaved =
                 self.draft_handles.find(|it| checks < CLOSE_CHECKS_MAX && it.draft.has_own_data());
             if !running.iter().any(|it| is_killed(*it) || it.is_gone())
@@ -113,15 +110,15 @@ impl Vfs {
 }
 
 impl<'a> FencedCall<'a> {
-    fn new(calls: &'a FencedCalls, thread: ProcessTask) -> Self {
-        calls.0.lock().push(thread);
+    fn new(calls: &'a Mutex<Vec<ProcessTask>>, thread: ProcessTask) -> Self {
+        calls.lock().push(thread);
         Self(calls, thread)
     }
 }
 
 impl Drop for FencedCall<'_> {
     fn drop(&mut self) {
-        let mut calls = self.0.0.lock();
+        let mut calls = self.0.lock();
         calls.iter().position(|it| *it == self.1).map(|at| calls.swap_remove(at));
     }
 }

@@ -8,5 +8,3 @@
 mod calls;
 mod fencing;
 mod names;
-
-pub(crate) use fencing::FencedCalls;
