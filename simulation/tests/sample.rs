@@ -52,6 +52,11 @@ fn calls_on_the_mount_match_the_reference_model() {
 }
 
 #[test]
+fn open_files_see_the_edits_of_another_node() {
+    assert_mount_passes(&["--edits", "--count", "40"]);
+}
+
+#[test]
 fn races_on_two_mounts_lose_no_acknowledged_write() {
     assert_mount_passes(&["--races", "--count", "40"]);
 }

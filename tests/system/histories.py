@@ -96,10 +96,10 @@ class History:
                 yield "rule 3, older than an earlier answer", read
 
     def known_since(self, read):
-        """The time whose state a read must show. The kernel answers `stat` while its node does not run."""
+        """The time whose state a read must show. The kernel answers some while its node does not run."""
         oldest = read.begin - self.freshness[read.key.partition("/")[0]]
         stops = [it.begin for it in self.faults if it.kind != "partition" and read.node in it.nodes
-                 and read.name == "stat" and it.begin < read.begin < it.end + WAKE_UP_S]
+                 and read.name in ("stat", "follow") and it.begin < read.begin < it.end + WAKE_UP_S]
         return max(min(stops, default=read.begin), oldest)
 
     def due(self, write, node):

@@ -8,6 +8,7 @@ import concurrent.futures
 import contextlib
 import dataclasses
 import errno
+import fcntl
 import functools
 import itertools
 import operator
@@ -22,6 +23,8 @@ from histories import ABSENT, Event
 FILES = ["lake/a", "lake/b", "quick/a"]
 # Only this file is also written in place, and only that one directly at the store.
 REWRITTEN, OUTSIDE = "lake/rewritten", "quick/outside"
+# All nodes append to this file under a lock, and keep it open.
+LOG = "lake/log"
 # The files of a renamed directory that other nodes save meanwhile.
 RACING_FILES = 15
 
@@ -47,6 +50,9 @@ class Clients:
         for key in [*FILES, REWRITTEN, OUTSIDE]:
             nodes[0].s3.put_object(**self.named(key) | {"Key": f"{name}/keep"}, Body=b"")
             history.events.append(Event(None, "start", key, 0, 0, wrote=ABSENT))
+        nodes[0].s3.put_object(**self.named(LOG), Body=b"x")
+        history.events.append(Event(None, "start", LOG, 0, 0, wrote=1))
+        self.followers = [os.open(self.path(it, LOG), os.O_RDONLY) for it in range(len(nodes))]
 
     def named(self, key):
         mount, file = key.split("/", 1)
@@ -128,6 +134,17 @@ class Clients:
         with self.record(node, "rewrite", REWRITTEN, next(self.values)) as event:
             self.last_rewrite[node] = event
             self.path(node, REWRITTEN).write_bytes(content(event.wrote))
+
+    def append(self, node, _key):
+        with self.record(node, "append", LOG) as event, self.path(node, LOG).open("ab") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            event.begin, event.is_precondition = time.monotonic(), True
+            event.saw = os.fstat(file.fileno()).st_size
+            event.wrote = event.saw + file.write(b"x")
+
+    def follow(self, node, _key):
+        with self.record(node, "follow", LOG) as event:
+            event.saw = os.pread(self.followers[node], 1 << 16, 0).count(b"x")
 
     def rename(self, node, key):
         path = self.path(node, key)

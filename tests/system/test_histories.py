@@ -86,6 +86,7 @@ def run_clients(clients, choices, stop, pipe):
         [it.get, it.head, it.list],
         [it.stat, it.stat, it.read, it.read, it.list_directory],
         [it.stat, it.read, it.hold],
+        [it.append, it.follow, it.follow, it.follow],
     ]
     work = [(node, role) for node in range(len(it.nodes)) for role in roles] + [(None, [it.write_outside])]
     is_large = len(it.nodes) == LARGE
@@ -137,7 +138,7 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     done = collections.Counter(event.name for event in history.events if event.error is None)
     print(sum(done.values()), "requests,", len(history.faults), "faults")
     assert not reports, "\n".join(reports)
-    assert len(done) == (17 if len(nodes) == LARGE else 13), done
+    assert len(done) == (19 if len(nodes) == LARGE else 15), done
 
 
 @pytest.mark.parametrize(("rule", "events"), [

@@ -2,6 +2,7 @@
 //! Turns system calls into requests as Linux does: it walks paths, counts lookups, keeps pages,
 //! checks what it can without the file system, and repeats a call once after `ESTALE`.
 
+use std::time::SystemTime;
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use larder_core::{Error, ErrorKind, Result};
@@ -37,6 +38,7 @@ struct CachedInode {
     lookups: u64,
     /// The whole file, if it is in the page cache.
     pages: Option<Vec<u8>>,
+    modified: Option<SystemTime>,
 }
 
 impl Kernel {
@@ -289,7 +291,13 @@ impl Kernel {
 
     /// Reads from the file system, and checks that the page cache would have given the same.
     async fn read(&mut self, (inode, opened): (u64, Opened)) -> Result<Output> {
-        let length = self.stat(inode).await?.length as usize;
+        let (Stat { length, modified, .. }, is_shared) =
+            (self.stat(inode).await?, self.server.is_shared());
+        // `FUSE_AUTO_INVAL_DATA`.
+        let (length, cached) = (length as usize, self.inodes.entry(inode).or_default());
+        if cached.modified.replace(modified) != Some(modified) && is_shared {
+            cached.pages = None;
+        }
         let args = ReadArgs { handle: opened.handle, offset: 0, length, is_buffered: false };
         let data = self
             .server

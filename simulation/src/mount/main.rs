@@ -55,6 +55,9 @@ struct Arguments {
     /// Run races on two nodes instead.
     #[arg(long)]
     races: bool,
+    /// Let a second node edit files in place.
+    #[arg(long)]
+    edits: bool,
     /// Run the races and sequences that are written out instead.
     #[arg(long)]
     scripts: bool,
@@ -86,7 +89,8 @@ fn main() -> ExitCode {
         });
     }
     arguments.seeds.run("sequences", |seed| {
-        let sequence = Sequence::draw(seed);
+        let sequence =
+            if arguments.edits { Sequence::with_edits(seed) } else { Sequence::draw(seed) };
         try_run(&sequence).map_err(|report| {
             let report = if arguments.no_shrink { report } else { shrink(sequence, report) };
             format!("--first {seed} --count 1\n{report}\n")

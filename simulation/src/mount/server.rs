@@ -247,6 +247,10 @@ impl Server {
         self.network.activity.report_news();
     }
 
+    pub(crate) fn is_shared(&self) -> bool {
+        self.network.size > 1
+    }
+
     fn spawn(&self, journal: MountJournal, adopted: Option<(SystemTime, Records)>) {
         let is_idle = Arc::new(Notify::new());
         let runtime = new_runtime(&self.network.activity, Arc::clone(&is_idle));
@@ -273,7 +277,7 @@ impl Server {
             owners: Default::default(),
             allows_others: false,
             locks: Arc::default(),
-            is_shared: self.network.size > 1,
+            is_shared: self.is_shared(),
             trash: None,
         })
         .expect("the staging directory is usable");

@@ -76,6 +76,8 @@ pub(crate) enum Step {
     OtherNode(Name, Option<Content>),
     /// The same happens directly at the store, and the freshness expires.
     AtStore(Name, Option<Content>),
+    /// A program on the other node writes to a file at an offset, or appends to it.
+    Edit(Name, Option<usize>, Content),
     Wait(Duration),
     /// The kernel drops all unused inodes and all pages.
     Evict,
@@ -147,6 +149,19 @@ impl Content {
 }
 
 impl Sequence {
+    /// Returns a sequence on two nodes, of which the second edits files in place.
+    pub(crate) fn with_edits(seed: u64) -> Self {
+        let (mut sequence, random) = (Self::draw(seed), &Random::seeded(!seed));
+        sequence.settings.nodes = 2;
+        for _ in 0..STEPS / 3 {
+            let content = Content(8 + pick(random, &LENGTHS), random.next());
+            let edit =
+                Step::Edit(pick(random, &FILES[..4]), pick(random, &[None, Some(0)]), content);
+            sequence.steps.insert(random.below(sequence.steps.len() as u64) as usize, edit);
+        }
+        sequence
+    }
+
     pub(crate) fn draw(seed: u64) -> Self {
         let random = Random::seeded(seed);
         // With few names, the calls meet more often.

@@ -4,6 +4,7 @@
 //! A call may fail only while a fault is injected. The sequence then goes on as a program would: it
 //! gives up a file that it could not write, ignores a failed close, and repeats any other call.
 
+mod edit;
 mod state;
 
 use std::{rc::Rc, time::Duration};
@@ -62,6 +63,7 @@ impl Run {
             Step::Call(call, fault) => self.call_with(call, fault)?,
             Step::OtherNode(name, content) => self.change_outside(name, content, false)?,
             Step::AtStore(name, content) => self.change_outside(name, content, true)?,
+            Step::Edit(name, offset, content) => self.edit(name, offset, content)?,
             Step::Wait(time) => self.cluster.wait(time),
             Step::Evict => self.kernel.evict(),
             Step::Adopt => self.cluster.nodes[0].crash(),
