@@ -24,6 +24,7 @@ use crate::{
     handles::DraftHold,
     inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
     owners::{PERMISSIONS, without_set_id},
+    refusal::Refusal,
     rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
@@ -101,6 +102,10 @@ impl Vfs {
         let (uid, gid) = (uid.unwrap_or(before.uid), gid.unwrap_or(before.gid));
         let after = Stat { uid, gid, permissions: permissions.unwrap_or(mode), ..before };
         let ownership = self.ownership_change(&inode, &before, &after);
+        // Where policies decide, the kernel does not check this.
+        if ownership.uid.is_some() && request.user != 0 && self.callers.ignores_modes() {
+            return Err(Refusal::NotPermitted.error("only root can give a file to another user"));
+        }
         Ok(StoredChanges {
             length,
             permissions: permissions.map(|it| it & PERMISSIONS),
