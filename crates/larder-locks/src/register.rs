@@ -82,6 +82,8 @@ struct View {
     register: Register,
     requested: Duration,
     lease: Fence,
+    /// When the read that has last renewed the lease was sent.
+    renewed: Duration,
     /// When each mark was first seen.
     suspicions: HashMap<u64, Duration>,
 }
@@ -98,13 +100,27 @@ impl Membership {
             Fence::new(environment.clock.clone(), Duration::ZERO),
         );
         let (register, requested, suspicions, turn) = Default::default();
-        let view = Mutex::new(View { standing, register, requested, lease, suspicions });
+        let view = Mutex::new(View {
+            standing,
+            register,
+            requested,
+            renewed: requested,
+            lease,
+            suspicions,
+        });
         Arc::new(Self { environment: Arc::clone(environment), domain, own, turn, view })
     }
 
     /// Returns the lease, if it is valid.
     pub(crate) fn lease(&self) -> Option<Fence> {
         Some(self.view.lock().lease.clone()).filter(Fence::is_valid)
+    }
+
+    /// Returns whether the session needs a lease, or has one that is older than `age`.
+    pub(crate) fn needs_renewal(&self, age: Duration) -> bool {
+        let view = self.view.lock();
+        view.standing != Standing::Ended
+            && (!view.lease.is_valid() || view.renewed + age <= self.now())
     }
 
     pub(crate) fn has_ended(&self) -> bool {
@@ -221,6 +237,7 @@ impl Membership {
             (_, Some(Registration { suspicion: Some(_), .. })) => view.standing = Standing::Joined,
             (_, Some(_)) => {
                 view.standing = Standing::Joined;
+                view.renewed = requested;
                 view.lease.extend(requested + LEASE);
                 if !view.lease.is_valid() {
                     view.lease = Fence::new(self.environment.clock.clone(), requested + LEASE);

@@ -27,7 +27,10 @@ use crate::{
     table::{Lock, LockTable, cut},
 };
 
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+const TICK: Duration = Duration::from_secs(1);
+/// The age at which a lease is renewed: in the background, and before a change begins under it.
+const RENEWAL_AGE: Duration = Duration::from_secs(3);
+const USABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// A session without locks ends after this long without use.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long a request goes on without an answer. An eviction takes half of that.
@@ -143,8 +146,11 @@ impl Session {
     /// If the locks have lapsed, or the store does not confirm that they have not.
     pub async fn fence(&self) -> Result<Option<Fence>> {
         let Some(membership) = &self.membership else { return Ok(None) };
-        if membership.lease().is_none() && !self.has_ended() {
-            membership.sync(&[]).await?;
+        if membership.needs_renewal(USABLE_AGE_MAX)
+            && let Err(error) = membership.sync(&[]).await
+            && membership.lease().is_none()
+        {
+            return Err(error);
         }
         self.check_lease(membership).map(Some)
     }
@@ -166,7 +172,7 @@ impl Session {
     /// Renews the lease while there are locks, and leaves the register when the session is idle.
     pub(crate) async fn run(self: Arc<Self>, membership: Arc<Membership>) {
         while !self.has_ended() {
-            self.clock.sleep(RENEWAL_INTERVAL).await;
+            self.clock.sleep(TICK).await;
             let is_due = {
                 let (table, idle) = (
                     self.table.lock(),
@@ -176,7 +182,8 @@ impl Session {
                 if !has_locks && idle > IDLE_MAX {
                     membership.end();
                 }
-                has_locks != self.has_ended()
+                (!has_locks && self.has_ended())
+                    || ((has_locks || idle < RENEWAL_AGE) && membership.needs_renewal(RENEWAL_AGE))
             };
             if is_due && let Err(error) = membership.sync(&[]).await {
                 tracing::debug!(%error, "cannot read the register of locks");
