@@ -40,6 +40,8 @@ const SAVE_BACKOFF: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of directories that one rename saves concurrently.
 const CONCURRENCY: usize = 16;
+/// Older metadata of a marker is revalidated before it is rewritten.
+const MARKER_AGE_MAX: Duration = Duration::from_secs(3);
 /// How far the clock of another node may be ahead.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 /// The content type that object store tools use for directory markers.
@@ -265,7 +267,8 @@ impl Directories {
                     .entries
                     .is_empty());
         if is_needed {
-            let marker = new_marker(0o755, local.time, Ownership::default());
+            let marker =
+                new_marker(0o755, local.time, self.known_ownership(directory).unwrap_or_default());
             put_small(&self.filesystem, directory, (&[], marker), None).await?;
         }
         Ok(is_needed)
@@ -279,7 +282,12 @@ impl Directories {
         change: Ownership,
     ) -> Result<Attributes> {
         let (grant, stat) = (current_grant(), StatRequest::with_user_metadata(directory.clone()));
-        let status = self.filesystem.stat(&grant, stat).await?.status;
+        let mut found = self.filesystem.stat(&grant, stat.clone()).await?;
+        // The copy replaces the owners too, and no precondition covers those.
+        if found.age > MARKER_AGE_MAX {
+            found = self.filesystem.stat(&grant, StatRequest { now: true, ..stat }).await?;
+        }
+        let status = found.status;
         let mut attributes = status.attributes.as_deref().cloned().unwrap_or_default();
         // Another node may have saved a later change. A time far ahead was set by a program.
         let stored = PosixMetadata::from_attributes(&attributes)

@@ -75,7 +75,8 @@ struct TimeCache {
 struct CachedTime {
     /// The time in the store, if it is known.
     time: Option<SystemTime>,
-    ownership: Ownership,
+    /// `None` until the store has been asked.
+    ownership: Option<Ownership>,
     /// Whether the marker was looked for since it last changed.
     is_checked: bool,
     expires: Duration,
@@ -125,9 +126,23 @@ impl Directories {
         (local.map_or(time, |local| local.time.max(time)), ttl)
     }
 
-    /// Returns the last known owners and mode of `directory`.
+    /// Returns the last known owners and mode of `directory`. Until the store has told them, other
+    /// users are kept out.
     pub(crate) fn ownership(&self, directory: &Path) -> Ownership {
+        let closed = || Ownership {
+            mode: self.is_guarded(directory).then_some(0o700),
+            ..Ownership::default()
+        };
+        self.known_ownership(directory).unwrap_or_else(closed)
+    }
+
+    pub(super) fn known_ownership(&self, directory: &Path) -> Option<Ownership> {
         self.cached(directory).ownership
+    }
+
+    /// Returns whether the mode of `directory` decides about the access of other users.
+    fn is_guarded(&self, directory: &Path) -> bool {
+        self.namespace.settings.allows_others && self.namespace.owners(directory) != Owners::Off
     }
 
     /// Returns the object that holds the owners of `directory`. The root of a mount can have no
@@ -136,9 +151,9 @@ impl Directories {
         if !directory.key.is_root() {
             return Some(directory.clone());
         }
-        let is_kept = self.namespace.settings.allows_others
-            && self.namespace.owners(directory) != Owners::Off;
-        let key = Key::new(&format!("{SNAPSHOTS}root")).ok().filter(|_| is_kept)?;
+
+        let key =
+            Key::new(&format!("{SNAPSHOTS}root")).ok().filter(|_| self.is_guarded(directory))?;
         Some(Path::new(directory.mount.clone(), key))
     }
 
@@ -186,17 +201,21 @@ impl Directories {
         }
         let is_slow =
             self.cache.lock().slow.get(&directory.mount).is_some_and(|it| clock.elapsed() < *it);
+        let is_optional = cached.ownership.is_some() || !self.is_guarded(directory);
         let found = tokio::select! {
             biased;
-            () = async {}, if is_slow => None,
+            () = async {}, if is_slow && is_optional => None,
             found = self.fetch(directory, source, cached.is_unmarked) => found,
-            () = clock.sleep(STORE_WAIT_MAX) => {
+            () = clock.sleep(STORE_WAIT_MAX), if is_optional => {
                 self.cache.lock().slow.insert(directory.mount.clone(), expiry(BACKOFF));
                 None
             }
         };
         let (mut next, ttl) = match found {
-            Some(found) => (found, ttl),
+            Some(found) => (
+                CachedTime { ownership: found.ownership.or(Some(Ownership::default())), ..found },
+                ttl,
+            ),
             None => (CachedTime { time: cached.time.or(Some(self.mounted)), ..cached }, TTL_MIN),
         };
         // The removal of its latest file must not take a directory back in time.
@@ -226,7 +245,13 @@ impl Directories {
         if marked.time.is_some() {
             return Some(marked);
         }
-        let page = self.filesystem.leading_keys(directory).await?;
+        let Some(page) = self.filesystem.leading_keys(directory).await else {
+            let time = self.cached(directory).time.or(Some(self.mounted));
+            return marked
+                .ownership
+                .filter(|_| self.is_guarded(directory))
+                .map(|_| CachedTime { time, ..marked });
+        };
         let is_unmarked = page.entries.first().is_none_or(|it| it.key != directory.key);
         if uses_marker && was_unmarked && !is_unmarked {
             marked = self.read_marker(directory).await.ok()?;
@@ -251,7 +276,7 @@ impl Directories {
     fn parse_marker(&self, directory: &Path, marker: &Attributes) -> CachedTime {
         let time =
             PosixMetadata::from_attributes(marker).modified.filter(|_| !directory.key.is_root());
-        let ownership = Ownership::of(marker, self.namespace.owners(directory));
+        let ownership = Some(Ownership::of(marker, self.namespace.owners(directory)));
         CachedTime { time, ownership, is_checked: true, ..CachedTime::default() }
     }
 
