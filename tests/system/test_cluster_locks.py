@@ -59,7 +59,7 @@ def is_free(path, mode=fcntl.LOCK_EX):
 
 def hold(spawn, directory, then=""):
     """A shell that locks `lock`, and goes on when it gets a line."""
-    shell = spawn("sh", "-c", f"exec 9>>lock; flock 9; echo held; read line; {then}", cwd=directory)
+    shell = spawn("sh", "-c", f"touch lock; exec 9<lock; flock 9; echo held; read line; {then}", cwd=directory)
     assert shell.stdout.readline() == "held\n"
     return shell
 
@@ -130,6 +130,20 @@ def test_writes_under_locks_of_different_ranges_are_merged(lakes, stored):
     assert stored("f") == {"f": b"00.11.22"}
 
 
+def test_counters_in_adjacent_locked_ranges_lose_no_update(lakes):
+    def count(seed):
+        with open(lakes[seed % 2] / "f", "r+b", buffering=0) as file:
+            for at in random.Random(seed).sample([0, 1, 2] * 6, 18):
+                fcntl.fcntl(file, fcntl.F_OFD_SETLKW, FLOCK.pack(fcntl.F_WRLCK, 0, at, 1, 0))
+                os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] + 1]), at)
+                fcntl.fcntl(file, fcntl.F_OFD_SETLK, FLOCK.pack(fcntl.F_UNLCK, 0, at, 1, 0))
+
+    (lakes[0] / "f").write_bytes(bytes(3))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(count, range(4)))
+    assert list((lakes[2] / "f").read_bytes()) == [24] * 3
+
+
 def test_a_repeated_lock_needs_no_other_node(nodes, lakes, stored):
     assert is_free(lakes[0] / "lock") and is_free(lakes[1] / "lock")
     with open(lakes[1] / "lock") as file:
@@ -169,11 +183,13 @@ def test_a_signal_ends_a_wait_and_a_kill_frees_a_lock(lakes, spawn):
     until(lambda: is_free(lakes[2] / "lock"))
 
 
-def test_a_lock_follows_a_rename_and_leaves_the_name_of_a_removed_file(lakes):
+def test_a_lock_follows_a_rename_and_leaves_the_name_of_a_removed_file(lakes, spawn):
     with open(lakes[0] / "old", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
+        waiter = spawn("sh", "-c", "exec 9<old; echo; exec flock 9", cwd=lakes[0])
+        waiter.stdout.readline(), time.sleep(0.3)
         (lakes[0] / "old").rename(lakes[0] / "new")
-        assert is_free(lakes[1] / "old") and not is_free(lakes[1] / "new")
+        assert is_free(lakes[1] / "old") and not is_free(lakes[1] / "new") and waiter.poll() is None
         (lakes[0] / "new").unlink()
         assert is_free(lakes[0] / "new")
 

@@ -34,13 +34,15 @@ pub struct Lock {
     pub handle: u64,
     /// The process that took it, or zero if that is not known.
     pub process: u32,
+    /// The process that has opened its handle.
+    pub opener: u32,
     /// Whether this mount has removed the file, so that a new one of its name is free here.
     pub is_unlinked: bool,
     /// Whether it keeps other nodes from all fcntl(2) locks while this one has any on the file.
     pub is_monopoly: bool,
 }
 
-journal_field!(struct Lock { span, owner, inode, handle, process, is_unlinked, is_monopoly });
+journal_field!(struct Lock { span, owner, inode, handle, process, opener, is_unlinked, is_monopoly });
 
 #[derive(Debug, Default)]
 pub(crate) struct LockTable {
@@ -72,6 +74,7 @@ impl Lock {
             inode: 0,
             handle: 0,
             process: 0,
+            opener: 0,
             is_unlinked: false,
             is_monopoly: false,
         }

@@ -24,9 +24,25 @@ impl Draft {
     /// # Errors
     /// If the staging disk fails, or the draft has lost its claim to its name.
     pub fn write(&self, offset: u64, bytes: &[u8], now: SystemTime) -> Result<Option<()>> {
-        let end = checked_end(offset, bytes.len() as u64)?;
+        self.write_at(Some(offset), bytes, now, drop)
+    }
+
+    /// Like [`Draft::write`], but appends if there is no offset, and first tells `begin` where.
+    ///
+    /// # Errors
+    /// See [`Draft::write`].
+    pub fn write_at(
+        &self,
+        offset: Option<u64>,
+        bytes: &[u8],
+        now: SystemTime,
+        begin: impl Fn(u64),
+    ) -> Result<Option<()>> {
         let mut state = self.lock();
+        let offset = offset.unwrap_or(state.stat.length);
+        let end = checked_end(offset, bytes.len() as u64)?;
         let Some(staged) = self.prepare_write(&mut state, offset..end)? else { return Ok(None) };
+        begin(offset);
         let room = self.staging.check_room(offset, bytes.len());
         let written = room.and_then(|()| staged.write(bytes, offset));
         state.bytes.made += 1;

@@ -54,6 +54,8 @@ pub(crate) struct EditLog {
     pub(crate) edited: u64,
     /// The disjoint ranges with unsaved data.
     pub(crate) unsaved: Vec<Range<u64>>,
+    /// Those that were written since the last upload began.
+    pub(crate) unsent: Vec<Range<u64>>,
     /// The ranges that no other node may write.
     pub(crate) locked: Vec<Range<u64>>,
 }
@@ -133,23 +135,16 @@ impl EditLog {
     }
 
     /// Records that the change `number` writes `range` of a file with `length` bytes.
-    pub(crate) fn record(&mut self, number: u64, mut range: Range<u64>, length: u64) {
+    pub(crate) fn record(&mut self, number: u64, range: Range<u64>, length: u64) {
         if range.start < length {
             self.edited = number;
         }
         if self.mount.is_none() || range.is_empty() {
             return;
         }
-        if self.unsaved.len() == RANGES_MAX {
-            range = 0..u64::MAX;
+        for ranges in [&mut self.unsaved, &mut self.unsent] {
+            add_range(ranges, if ranges.len() < RANGES_MAX { range.clone() } else { 0..u64::MAX });
         }
-        let first = self.unsaved.partition_point(|it| it.end < range.start);
-        let last = self.unsaved.partition_point(|it| it.start <= range.end);
-        let joined = self
-            .unsaved
-            .drain(first..last)
-            .fold(range, |all, it| all.start.min(it.start)..all.end.max(it.end));
-        self.unsaved.insert(first, joined);
     }
 
     /// Returns whether all unsaved data is under locks, and can be merged with another node's.
@@ -160,6 +155,18 @@ impl EditLog {
         self.unsaved.last().is_some_and(|it| it.end < u64::MAX)
             && self.unsaved.iter().all(is_locked)
     }
+}
+
+/// Adds `range` to sorted, disjoint `ranges`.
+pub(crate) fn add_range(ranges: &mut Vec<Range<u64>>, range: Range<u64>) {
+    let (first, last) = (
+        ranges.partition_point(|it| it.end < range.start),
+        ranges.partition_point(|it| it.start <= range.end),
+    );
+    let joined = ranges
+        .drain(first..last)
+        .fold(range, |all, it| all.start.min(it.start)..all.end.max(it.end));
+    ranges.insert(first, joined);
 }
 
 fn checksum(uri: &str, attributes: &Attributes) -> u64 {

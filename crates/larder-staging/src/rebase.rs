@@ -15,7 +15,7 @@ use crate::{
     claim::ClaimState,
     download::copy,
     draft::{DataSource, Draft, DraftState, StatFields, StoredFile, attributes_to_keep},
-    lineage::{Lineage, Succession},
+    lineage::{Lineage, Succession, add_range},
     staging::join_error,
 };
 
@@ -26,9 +26,13 @@ impl Draft {
     }
 
     /// Sets the ranges that no other node may write.
-    pub fn set_locked(&self, ranges: Vec<Range<u64>>) {
-        if self.lock().edits.locked != ranges {
-            self.lock().edits.locked = ranges;
+    pub fn set_locked(&self, ranges: impl Iterator<Item = Range<u64>>) {
+        let (mut state, mut locked) = (self.lock(), Vec::new());
+        ranges.for_each(|it| add_range(&mut locked, it));
+        if state.edits.locked != locked {
+            state.edits.locked = locked;
+            // Whoever locks a saved file builds on it.
+            state.is_overwrite &= !state.bytes.are_saved();
         }
     }
 

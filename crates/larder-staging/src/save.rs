@@ -201,12 +201,10 @@ impl Draft {
         (state.bytes.saved, state.metadata.saved) = (snapshot.bytes.made, snapshot.metadata.made);
         (state.stored, state.progress) = (Some(status), UploadProgress::since(snapshot.at));
         // The writer that emptied the file may be gone, and the others only edit it.
-        state.is_overwrite &= state.writers <= 1 && !state.is_late;
+        state.is_overwrite &= state.writers <= 1 && !state.is_late && state.edits.locked.is_empty();
         (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
         state.is_stored_uncertain = false;
-        if state.bytes.are_saved() {
-            state.edits.unsaved.clear();
-        }
+        state.edits.unsaved = state.edits.unsent.clone();
         let is_saved = state.is_saved();
         match &state.source {
             DataSource::Staged(staged) if state.recorded.is_some() && is_saved => {

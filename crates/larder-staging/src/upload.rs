@@ -203,6 +203,7 @@ impl Draft {
             }
         };
         let (at, request) = (self.staging.now(), self.request(&mut state, &to, method));
+        state.edits.unsent.clear();
         state.attempt = Some(state.stat);
         state.progress.upload_length =
             Some(if state.bytes.are_saved() { 0 } else { state.stat.length });

@@ -197,9 +197,18 @@ impl Vfs {
         {
             let is_open = self.files.inodes().contains(&number)
                 || !self.draft_handles.find(|it| it.draft.number == number).is_empty();
-            self.follow(number, if is_open { Succession::Edited } else { Succession::Replaced })
-                .await?;
+            let access = || {
+                self.inode(number)
+                    .map(|it| self.stat_of(request, number, &it))
+                    .map(|it| (it.uid, it.gid, it.permissions))
+            };
+            let (least, checked) =
+                (if is_open { Succession::Edited } else { Succession::Replaced }, access()?);
+            self.follow(number, least).await?;
             self.kernel.expire_attributes(number);
+            if request.user != 0 && access()? != checked {
+                return Err(Error::stale("the kernel has checked the mode of the previous file"));
+            }
         }
         Ok(())
     }

@@ -55,6 +55,8 @@ pub struct Vfs {
     /// See [`VfsParts::is_shared`].
     pub(crate) is_shared: bool,
     pub(crate) locks: MountLocks,
+    /// Held while locks move to the new names of their files.
+    pub(crate) lock_renaming: tokio::sync::Mutex<()>,
     /// The threads whose changes under a lock are in progress.
     pub(crate) fenced_calls: Mutex<Vec<ProcessTask>>,
     /// Each task that brings a backing file up to date holds a clone.
@@ -182,6 +184,7 @@ impl Vfs {
             is_adopted: mounted.is_some(),
             is_shared: parts.is_shared,
             locks: MountLocks::new(parts.locks, journal.clone(), filesystem.clock().clone()),
+            lock_renaming: Default::default(),
             fenced_calls: Default::default(),
             following: Arc::default(),
             name_index: Default::default(),

@@ -2,8 +2,7 @@
 //! Turns system calls into requests as Linux does: it walks paths, counts lookups, keeps pages,
 //! checks what it can without the file system, and repeats a call once after `ESTALE`.
 
-use std::time::SystemTime;
-use std::{collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::SystemTime};
 
 use larder_core::{Error, ErrorKind, Result};
 use larder_vfs::{

@@ -175,10 +175,18 @@ impl Vfs {
     }
 
     /// Writes to an open file.
-    pub async fn write(&self, request: Request, args: WriteArgs, bytes: Arc<[u8]>) -> Result<()> {
+    pub async fn write(
+        self: &Arc<Self>,
+        request: Request,
+        args: WriteArgs,
+        bytes: Arc<[u8]>,
+    ) -> Result<()> {
         let handle = self.admit_write(request, args)?;
         let offset = self.write_offset(request, &handle.draft, args, &bytes).await;
-        let write = move |draft: &Draft, now| draft.write(offset, &bytes, now);
+        // A resent append must go where it went before.
+        let journaled = offset.is_none().then(|| Arc::clone(self));
+        let begin = move |at| journaled.iter().for_each(|it| it.requests.begin(request.id, at));
+        let write = move |draft: &Draft, now| draft.write_at(offset, &bytes, now, &begin);
         self.change_through(request, &handle, write).await
     }
 

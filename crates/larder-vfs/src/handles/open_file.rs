@@ -27,6 +27,8 @@ pub(crate) struct OpenFile {
     pub(crate) inode: u64,
     /// The user who opened the file.
     pub(super) user: u32,
+    /// The thread that opened it, or zero after a restart.
+    pub(crate) thread: u32,
     /// The version that is read, or `None` until a file of a previous process is opened again. A
     /// rename or a change of metadata replaces it with another that has the same data.
     stored: Mutex<Option<Arc<StoredFile>>>,
@@ -63,11 +65,24 @@ impl OpenFile {
     pub(super) fn new(
         stored: Option<Arc<StoredFile>>,
         (number, inode): (u64, u64),
-        user: u32,
+        (user, thread): (u32, u32),
     ) -> Self {
         let (slot, restored, draft, copy, held, is_edited, faults) = Default::default();
         let (number, stored) = (number.into(), Mutex::new(stored));
-        Self { slot, number, inode, user, stored, restored, draft, copy, held, is_edited, faults }
+        Self {
+            slot,
+            number,
+            inode,
+            user,
+            thread,
+            stored,
+            restored,
+            draft,
+            copy,
+            held,
+            is_edited,
+            faults,
+        }
     }
 
     pub(super) fn number(&self) -> u64 {

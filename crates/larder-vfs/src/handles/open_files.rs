@@ -92,7 +92,7 @@ impl OpenFiles {
         let file = Arc::new(OpenFile::new(
             Some(Arc::clone(&stored)),
             (request.id.number(), inode),
-            request.user,
+            (request.user, request.thread),
         ));
         self.table.insert(file.number(), Arc::clone(&file));
         PendingOpen { files: Arc::clone(self), file, stored, is_confirmed: false, mode: None }

@@ -39,7 +39,7 @@ impl OpenFiles {
             };
             opens.push((record.inode, record.backing));
             let (numbers, user) = ((found.key, record.inode), record.user);
-            let mut file = OpenFile::new(None, numbers, user);
+            let mut file = OpenFile::new(None, numbers, (user, 0));
             file.restored = Some(Box::new(record));
             (file.copy, file.slot) = (copy.into(), found.slot.into());
             self.table.insert(found.key, file);

@@ -13,30 +13,26 @@ impl Vfs {
             && (!draft.has_unsaved_data() || (args.is_append && args.offset != draft.stat().length))
     }
 
-    /// Brings `draft` up to date, and returns where to write `bytes`.
+    /// Brings `draft` up to date, and returns where to write `bytes`; `None` for its end.
     pub(crate) async fn write_offset(
         &self,
         request: Request,
         draft: &Draft,
         args: WriteArgs,
         bytes: &[u8],
-    ) -> u64 {
+    ) -> Option<u64> {
         if let Some(offset) = self.requests.repeated(request.id) {
-            return offset;
+            return Some(offset);
         }
-        if !self.may_be_behind(draft, args) {
-            return args.offset;
+        if !self.is_shared || args.is_writeback {
+            return Some(args.offset);
         }
         // If this fails, the upload's precondition reports a conflict.
         if !draft.has_unsaved_data() {
             _ = self.follow(draft.number, Succession::Edited).await;
         }
-        if !args.is_append || (request.id.is_resent() && ends_with(draft, args.offset, bytes)) {
-            return args.offset;
-        }
-        let end = draft.stat().length;
-        self.requests.begin(request.id, end);
-        end
+        (!args.is_append || (request.id.is_resent() && ends_with(draft, args.offset, bytes)))
+            .then_some(args.offset)
     }
 }
 

@@ -2,8 +2,7 @@
 //! Takes and releases locks. Taking one brings the file up to date, and giving up an exclusive one
 //! saves it first.
 
-use std::future::ready;
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use larder_client::{
@@ -67,14 +66,18 @@ impl Vfs {
             result = self.save_locked(request, exclusive).await;
             self.wait_for_killed_writers().await;
         }
-        for (session, name, _) in &held {
+        for (session, ..) in &held {
             // After a freeze, only the store knows whether the lock has held.
             if let (Err(error), true) = (session.fence().await, session.has_ended()) {
                 self.forfeit_lapsed();
                 result = Err(error);
             }
-            session.unlock(*name, &lock);
         }
+        // A rename may have moved them meanwhile.
+        self.locks
+            .find(|it| it.is_changed_by(&lock))
+            .iter()
+            .for_each(|it| it.0.unlock(it.1, &lock));
         self.update_locked_ranges(lock.inode);
         result
     }
@@ -134,11 +137,12 @@ impl Vfs {
             .find(|it| it.inode == draft.number && !it.span.is_flock && it.span != Span::WHOLE);
         let mut _turn = UndoLock(None);
         if let Some((session, name, _)) =
-            ranges.first().filter(|_| draft.has_own_data() && draft.can_rebase())
+            ranges.iter().find(|it| !it.0.has_ended() && draft.has_own_data())
         {
             let turn = Lock {
                 owner: current_request().number(),
                 process: u32::MAX,
+                opener: u32::MAX,
                 ..Lock::of(Span::WHOLE)
             };
             Box::pin(session.lock(!name, turn, Blocking::Wait, || ready(Ok(())))).await?;
@@ -163,7 +167,8 @@ impl Vfs {
         }
     }
 
-    async fn acquire(self: &Arc<Self>, lock: Lock, blocking: Blocking) -> Result<Option<Lock>> {
+    async fn acquire(self: &Arc<Self>, mut lock: Lock, blocking: Blocking) -> Result<Option<Lock>> {
+        lock.opener = self.opener_of(&lock);
         if let Some(conflict) = self.monopolize_database(&lock).await? {
             return Ok(Some(conflict));
         }
@@ -171,8 +176,10 @@ impl Vfs {
             let own = self.locks.find(|it| (it.inode, it.owner) == (lock.inode, lock.owner));
             let (session, name) = match own.first() {
                 Some((session, name, _)) => (Arc::clone(session), *name),
-                None => self.lock_name(lock.inode).await?,
+                None => self.lock_name(&lock).await?,
             };
+
+            lock.is_unlinked = own.iter().any(|it| it.2.is_unlinked);
             match session.lock(name, lock, blocking, || self.revalidate_locked(lock.inode)).await {
                 Err(_) if session.has_ended() && own.is_empty() => continue,
                 Ok(None) if blocking != Blocking::Test && session.domain().is_some() => {}
@@ -181,6 +188,10 @@ impl Vfs {
             // A conversion stays, because another node may have taken what it gave up.
             let is_new = !own.iter().any(|it| it.2.is_changed_by(&lock));
             let mut undo = UndoLock(is_new.then_some((&session, name, lock)));
+            // The file was renamed during the wait, and its holder has only given up the old name.
+            if own.is_empty() && self.lock_name(&lock).await?.1 != name {
+                continue;
+            }
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
             self.drop_outdated_pages(lock.inode).await;
@@ -259,7 +270,7 @@ impl Vfs {
                 .locks
                 .find(|it| it.inode == number && it.span.is_exclusive && !it.span.is_flock);
             let shared = locks.iter().filter(|it| it.0.domain().is_some() && !it.0.has_ended());
-            draft.set_locked(shared.map(|it| it.2.span.start..it.2.span.end).collect());
+            draft.set_locked(shared.map(|it| it.2.span.start..it.2.span.end));
         }
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use larder_core::Result;
-use larder_locks::Session;
+use larder_locks::{Lock, Session};
 use larder_staging::{Draft, OpenMode};
 use parking_lot::Mutex;
 
@@ -58,14 +58,25 @@ impl Vfs {
             .take(ANCESTORS_MAX)
             .collect();
         let guards = locks.into_iter().filter(|(session, _, lock)| {
-            let opener = self.draft_handles.get(lock.handle).map(|it| it.opener);
-            ancestors.contains(&ProcessTask(lock.process))
-                || opener.is_ok_and(|it| ancestors.contains(&it))
+            ancestors.iter().any(|it| [lock.process, lock.opener].contains(&it.0))
                 || (inode == Some(lock.inode) && !session.has_ended())
         });
         let mut sessions: Vec<_> = guards.map(|it| it.0).collect();
         sessions.dedup_by(|one, other| Arc::ptr_eq(one, other));
         sessions
+    }
+
+    /// Returns the process that has opened the handle of `lock`, or else its own.
+    pub(super) fn opener_of(&self, lock: &Lock) -> u32 {
+        let thread = self
+            .draft_handles
+            .get(lock.handle)
+            .map(|it| it.opener.0)
+            .or_else(|_| self.files.get(lock.handle).map(|it| it.thread));
+        thread
+            .ok()
+            .filter(|it| ![0, lock.process].contains(it))
+            .map_or(lock.process, |it| ProcessTask(it).process().0)
     }
 
     /// Keeps aside what a program has written under a lock and could not save.

@@ -15,11 +15,16 @@ use crate::{inodes::Inode, vfs::Vfs};
 const SHARED_MEMORY: &str = "-shm";
 
 impl Vfs {
-    /// Returns the session and the name under which an inode is locked.
-    pub(super) async fn lock_name(&self, number: u64) -> Result<(Arc<Session>, u64)> {
-        match self.locks.find(|it| it.inode == number).into_iter().find(|it| !it.0.has_ended()) {
+    /// Returns the session and the name under which a new owner locks an inode.
+    pub(super) async fn lock_name(&self, lock: &Lock) -> Result<(Arc<Session>, u64)> {
+        match self
+            .locks
+            .find(|it| it.inode == lock.inode && it.owner != lock.owner)
+            .into_iter()
+            .find(|it| !it.0.has_ended())
+        {
             Some((session, name, _)) => Ok((session, name)),
-            None => self.current_lock_name(number).await,
+            None => self.current_lock_name(lock.inode).await,
         }
     }
 
@@ -54,6 +59,7 @@ impl Vfs {
 
     /// Moves the locks of renamed files to their new names, unless another node has locked those.
     pub(crate) async fn rename_locks_of_files(&self) {
+        let _turn = self.lock_renaming.lock().await;
         for (session, old, lock) in self.locks.find(|it| !it.is_unlinked) {
             let new = self.path_of(lock.inode).map_or(old, |it| self.name_of(&it));
             if new == old || session.domain().is_none() {
