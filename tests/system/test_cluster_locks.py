@@ -144,6 +144,13 @@ def test_counters_in_adjacent_locked_ranges_lose_no_update(lakes):
     assert list((lakes[2] / "f").read_bytes()) == [24] * 3
 
 
+def test_two_nodes_create_one_lock_file(lakes):
+    with open(lakes[0] / "index.lock", "x"), pytest.raises(FileExistsError):
+        os.open(lakes[1] / "index.lock", os.O_CREAT | os.O_EXCL)
+    with open(lakes[0] / "guard", "x") as one, open(lakes[1] / "guard", "x") as two:
+        fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
+
+
 def test_a_repeated_lock_needs_no_other_node(nodes, lakes, stored):
     assert is_free(lakes[0] / "lock") and is_free(lakes[1] / "lock")
     with open(lakes[1] / "lock") as file:

@@ -130,6 +130,22 @@ def test_a_reader_sees_every_acknowledged_append_and_never_goes_back(paths):
     assert set(seen) <= set(acknowledged)
 
 
+def test_an_open_log_goes_on_after_a_truncation_and_shows_its_removal(paths):
+    paths[0].write_bytes(b"old")
+    with open(paths[0], "ab", buffering=0) as log:
+        os.truncate(paths[1], 0)
+        log.write(b"new"), os.fsync(log)
+        assert paths[1].read_bytes() == b"new"
+        paths[1].unlink()
+        assert os.fstat(log.fileno()).st_nlink == 0
+
+
+def test_a_chmod_just_after_a_close_shows_on_the_other_node(paths):
+    for mode in [0o700, 0o600] * 5:
+        paths[0].write_text(str(mode)), paths[0].chmod(mode)
+        assert paths[1].stat().st_mode & 0o777 == mode
+
+
 def test_the_close_of_an_edit_keeps_a_chmod_on_another_node(paths):
     paths[0].write_bytes(b"a")
     with open(paths[0], "ab", buffering=0) as file:

@@ -14,9 +14,9 @@ SCRIPT = [
     (0, "chown 1000:7 ."), (1001, "touch denied"), (1000, "mkdir -m 1777 tmp; mkdir -m 700 own; echo x > own/f"),
     (1001, "cat own/f"), (1001, "echo x > tmp/f; ln -s f tmp/link; mkfifo tmp/pipe"), (1002, "rm -f tmp/f"),
     (1000, "chown 1001 own"), (0, "mkdir team; chgrp 9 team; chmod 2777 team"), (1001, "mkdir team/d; touch team/d/f"),
-    (0, "for f in kept given written cut; do echo x > $f; chmod 6777 $f; done; mv kept team; sleep 1.5"), (0, "chown 5 given"),
+    (0, "for f in kept given written cut; do echo x > $f; chmod 6777 $f; done; mv kept team"), (0, "chown 5 given"),
     (1001, "echo y >> written; truncate -s 1 cut"), (0, "mknod tmp/null c 1 3; chown -h 3:4 tmp/link tmp/pipe"),
-    (0, "mkdir copy; tar c own team tmp | tar x -C copy; mv copy moved; sleep 1.5"),
+    (0, "mkdir copy; tar c own team tmp | tar x -C copy; mv copy moved"),
     (0, "find . -printf '%p %y %m %U:%G\\n' | sort; find . -type p | sort; stat -c %t,%T moved/tmp/null"),
 ]
 

@@ -42,7 +42,9 @@ pub struct Lock {
     pub is_monopoly: bool,
 }
 
-journal_field!(struct Lock { span, owner, inode, handle, process, opener, is_unlinked, is_monopoly });
+journal_field!(struct Lock {
+    span, owner, inode, handle, process, opener, is_unlinked, is_monopoly,
+});
 
 #[derive(Debug, Default)]
 pub(crate) struct LockTable {

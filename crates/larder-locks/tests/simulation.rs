@@ -221,9 +221,10 @@ async fn program(world: Arc<World>, node: usize, locks: Arc<MountLocks>) {
             locks.session(Some(domain.clone())).await.unwrap(),
             [Blocking::Wait, Blocking::Fail][random.below(2) as usize],
         );
+        let request = session.lock(name, lock, blocking, || ready(Ok(())));
         let is_granted = tokio::select! {
             biased;
-            result = session.lock(name, lock, blocking, || ready(Ok(()))) => matches!(result, Ok(None)),
+            result = request => matches!(result, Ok(None)),
             () = world.clock.sleep(world.up_to(40_000)) => false,
         };
         if is_granted {

@@ -147,7 +147,8 @@ impl Draft {
                 let state = self.lock();
                 // The one change is the creation, or else the edit of a file that was then removed.
                 let is_unwritten = state.bytes.made == 1 && state.stat.length == 0;
-                let is_empty = self.claim.get() == ClaimState::OpenOrCreate && is_unwritten;
+                let is_empty = is_unwritten
+                    && (self.claim.get() == ClaimState::OpenOrCreate || state.edits.is_lock_file);
                 self.claim.set(if is_empty { ClaimState::LostEmpty } else { ClaimState::Lost });
             }
             Err(_) => {}

@@ -58,6 +58,8 @@ pub(crate) struct EditLog {
     pub(crate) unsent: Vec<Range<u64>>,
     /// The ranges that no other node may write.
     pub(crate) locked: Vec<Range<u64>>,
+    /// Whether a program has asked for a lock of the file.
+    pub(crate) is_lock_file: bool,
 }
 
 impl Lineage {

@@ -25,12 +25,12 @@ impl Draft {
         self.lock().stored.clone()
     }
 
-    /// Sets the ranges that no other node may write.
+    /// Records that programs lock the file, and the ranges that no other node may write.
     pub fn set_locked(&self, ranges: impl Iterator<Item = Range<u64>>) {
         let (mut state, mut locked) = (self.lock(), Vec::new());
         ranges.for_each(|it| add_range(&mut locked, it));
-        if state.edits.locked != locked {
-            state.edits.locked = locked;
+        if state.edits.locked != locked || !state.edits.is_lock_file {
+            (state.edits.locked, state.edits.is_lock_file) = (locked, true);
             // Whoever locks a saved file builds on it.
             state.is_overwrite &= !state.bytes.are_saved();
         }

@@ -69,8 +69,11 @@ impl Vfs {
         if !is_open {
             self.check_name(request, number).await?;
         }
-        let retry =
-            if self.is_shared { Box::pin(self.follow_for_stat(number)).await } else { None };
+        let stat = self.known_stat(request, number, is_open);
+        if self.is_shared { Box::pin(self.followed_stat(number, stat)).await } else { stat.await }
+    }
+
+    async fn known_stat(&self, request: Request, number: u64, is_open: bool) -> Result<Stat> {
         let (inode, link) = self.inodes.get_with_link(number).ok_or_else(forgotten)?;
         // These errors make the kernel repeat a lookup that it has cached.
         match &*inode {
@@ -100,8 +103,7 @@ impl Vfs {
             }
             _ => {}
         }
-        let stat = self.stat_of(request, number, &inode);
-        Ok(self.uncached_if_revoked(Stat { ttl: retry.unwrap_or(stat.ttl), ..stat }))
+        Ok(self.uncached_if_revoked(self.stat_of(request, number, &inode)))
     }
 
     /// Finds the inode that `name` refers to, whether or not the caller may see it.

@@ -79,7 +79,7 @@ impl Vfs {
         let create = pin!(async {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {
-                let draft = self.create_draft(name, mode, if_exists).await?;
+                let draft = self.create_file(name, mode, if_exists).await?;
                 Ok((
                     self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone())?,
                     draft,

@@ -100,7 +100,7 @@ impl Vfs {
         if find().is_none() {
             self.files.changes.all_settled(old.handle.path()).await;
             let number = self.inode_of(handle).ok()?;
-            if self.follow(number, Succession::Edited).await.unwrap_or(false) {
+            if self.is_shared && self.follow(number, Succession::Edited).await.is_ok() {
                 self.expire_inode(number);
             }
         }

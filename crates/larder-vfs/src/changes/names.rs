@@ -208,6 +208,32 @@ impl Vfs {
         Ok(draft)
     }
 
+    /// Creates a file for open(2). In a cluster, a lock file with `O_EXCL` is saved at once, so
+    /// that the open fails on all nodes but one.
+    pub(crate) async fn create_file(
+        self: &Arc<Self>,
+        name: &EntryName,
+        mode: u16,
+        if_exists: IfExists,
+    ) -> Result<DraftHold> {
+        let text = name.name.to_string_lossy().to_ascii_lowercase();
+        let is_lock = matches!(
+            text.rsplit(['.', '-', '_']).next(),
+            Some("lock" | "lockfile" | "lck" | "pid")
+        );
+        if !(self.is_shared && is_lock && if_exists == IfExists::Fail) {
+            return self.create_draft(name, mode, if_exists).await;
+        }
+        let draft = self
+            .create_draft(name, mode, if self.is_repeat() { IfExists::Open } else { if_exists })
+            .await?;
+        self.begin_change();
+        self.save(&draft, SaveTrigger::Program)
+            .await
+            .inspect_err(|_| self.discard_draft(&draft))?;
+        Ok(draft)
+    }
+
     /// Gives up a new draft because another client created the same name first.
     pub(super) fn handle_name_conflict(
         &self,

@@ -205,6 +205,15 @@ impl Vfs {
         age.is_some_and(|age| age < BATCH_WINDOW) && self.namespace.is_object_store(path)
     }
 
+    /// Returns whether new permissions and times may wait for further ones. In a cluster the next
+    /// call may come on another node, so only a name like rsync's `.NAME.XXXXXX` waits there.
+    fn may_batch(&self, number: u64, path: &Path) -> bool {
+        let name = path.key.as_str().rsplit('/').next().unwrap_or_default();
+        let suffix = name.strip_prefix('.').and_then(|it| it.rsplit_once('.'));
+        self.is_just_saved(number, path)
+            && (!self.is_shared || suffix.is_some_and(|it| it.1.len() == 6))
+    }
+
     /// Turns a just-uploaded version back into a draft.
     async fn revert_to_draft(
         self: &Arc<Self>,
@@ -213,7 +222,7 @@ impl Vfs {
         status: &FileStatus,
     ) -> Option<DraftHold> {
         let is_due =
-            self.is_just_saved(number, path) && status.attributes.is_some() && !status.is_link();
+            self.may_batch(number, path) && status.attributes.is_some() && !status.is_link();
         if !is_due || self.files.io_modes.backing(number).is_some() {
             return None;
         }
@@ -226,7 +235,7 @@ impl Vfs {
     /// Waits for the batch window, then saves permissions and times if they are the only unsaved
     /// changes.
     pub(super) async fn save_metadata(&self, draft: &Arc<Draft>) {
-        if draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path()) {
+        if draft.has_only_metadata_changes() && self.may_batch(draft.number, &draft.path()) {
             self.namespace.filesystem().clock().sleep(BATCH_WINDOW).await;
         }
         self.at_fixed_path(draft, self.save_metadata_now(draft)).await;
@@ -274,9 +283,12 @@ impl Vfs {
         draft.set_metadata(changes.permissions, changes.modified);
         draft.set_ownership(changes.ownership);
         let waits =
-            draft.has_only_metadata_changes() && self.is_just_saved(draft.number, &draft.path());
-        // No close will follow, so save now.
-        if draft.has_no_writer() && !waits {
+            draft.has_only_metadata_changes() && self.may_batch(draft.number, &draft.path());
+        // No close will follow, so save now. That may also be so while the release of a closed
+        // file is on its way, which other nodes must not notice.
+        let is_due = draft.has_no_writer()
+            || (self.is_shared && changes.length.is_none() && draft.has_only_metadata_changes());
+        if is_due && !waits {
             self.save(draft, SaveTrigger::Program).await?;
         }
         Ok(())

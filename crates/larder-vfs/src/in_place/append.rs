@@ -29,7 +29,8 @@ impl Vfs {
         }
         // If this fails, the upload's precondition reports a conflict.
         if !draft.has_unsaved_data() {
-            _ = self.follow(draft.number, Succession::Edited).await;
+            let least = if args.is_append { Succession::Overwritten } else { Succession::Edited };
+            _ = self.follow(draft.number, least).await;
         }
         (!args.is_append || (request.id.is_resent() && ends_with(draft, args.offset, bytes)))
             .then_some(args.offset)

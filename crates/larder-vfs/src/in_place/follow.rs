@@ -5,6 +5,7 @@
 //! |---|---|
 //! | a lookup, `stat`, read or write | an append or an edit |
 //! | a lock | also an overwrite, since the writer has waited for the readers' locks |
+//! | an append | also an overwrite, as by the `copytruncate` of logrotate |
 //! | an open without a lookup, as of a bind mount | any version, unless the inode is open |
 //!
 //! Locking: the index is locked before the inode table.
@@ -18,14 +19,14 @@ use larder_staging::{Lineage, Succession};
 
 use crate::{
     handles::{DraftHold, has_small_base},
-    inodes::{DRAFT_TTL, Inode, InodeKind, Link, ROOT, UsePosixMetadata},
+    inodes::{DRAFT_TTL, Inode, InodeKind, Link, ROOT, Stat, UsePosixMetadata},
     vfs::Vfs,
 };
 
 /// How long a read or `stat` waits for the store. An open file stays usable during an outage.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long the attributes are cached after that.
-const OUTAGE_TTL: Duration = Duration::from_secs(10);
+const OUTAGE_TTL: Duration = Duration::from_secs(5);
 
 impl Vfs {
     /// Records the name of an inode.
@@ -77,42 +78,53 @@ impl Vfs {
         self.followed_path(inode).map_or(Duration::MAX, lifetime).max(DRAFT_TTL)
     }
 
-    /// Like [`Self::try_follow`], before the attributes are sent to the kernel.
-    pub(crate) async fn follow_for_stat(&self, number: u64) -> Option<Duration> {
-        let (began, retry) = (self.elapsed(), self.try_follow(number).await);
-        let mut index = self.name_index.lock();
-        index.answer(number, began, self.elapsed());
-        retry.filter(|_| !index.is_expired(number))
+    /// Follows edits, and returns the attributes that `stat` then computes.
+    pub(crate) async fn followed_stat(
+        &self,
+        number: u64,
+        stat: impl Future<Output = Result<Stat>>,
+    ) -> Result<Stat> {
+        let (began, exists) = (self.elapsed(), self.try_follow(number).await);
+        self.name_index.lock().answer(number, began, self.elapsed());
+        let stat = stat.await?;
+        Ok(match exists {
+            Some(true) => stat,
+            Some(false) => Stat { links: 0, ..stat },
+            None => Stat { ttl: if stat.ttl.is_zero() { stat.ttl } else { OUTAGE_TTL }, ..stat },
+        })
     }
 
-    /// Follows edits unless the store fails. In that case, returns when to try again.
-    pub(crate) async fn try_follow(&self, number: u64) -> Option<Duration> {
-        self.followed_path(&*self.inodes.get(number)?)?;
+    /// Follows edits, and returns whether the file still exists, or `None` if the store fails.
+    pub(crate) async fn try_follow(&self, number: u64) -> Option<bool> {
+        if self.followed_path(&*self.inodes.get(number)?).is_none() {
+            return Some(true);
+        }
         tokio::select! {
             biased;
-            followed = self.follow(number, Succession::Edited) => followed.err().map(|_| DRAFT_TTL),
-            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => Some(OUTAGE_TTL),
+            exists = self.follow(number, Succession::Edited) => exists.ok(),
+            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => None,
         }
     }
 
     /// Moves an inode to the current version, if that is at least as close as `least`. Returns
-    /// whether it has moved.
+    /// whether the file still exists.
     pub(crate) fn follow(&self, number: u64, least: Succession) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let Some((path, first)) = self.version_of(number) else { return Ok(false) };
-            let (version, mut base) =
-                (|it: &Option<FileStatus>| it.as_ref().map(|it| it.version.clone()), first.clone());
+            let Some((path, mut base)) = self.version_of(number) else { return Ok(true) };
+            let version = |it: &Option<FileStatus>| it.as_ref().map(|it| it.version.clone());
             // A new file has no edits, and asking for it would cost a request.
-            if (first.is_none() && least >= Succession::Edited)
+            if (base.is_none() && least >= Succession::Edited)
                 || !(self.is_shared || least == Succession::Replaced)
             {
-                return Ok(false);
+                return Ok(true);
             }
             loop {
                 let request = StatRequest::with_user_metadata(path.clone());
                 let found = match self.namespace.filesystem().stat(&Caller::larder(), request).await
                 {
-                    Err(error) if error.kind() == ErrorKind::NotFound => break,
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        return Ok(self.version_of(number) != Some((path, base)));
+                    }
                     found => found?.status,
                 };
                 self.advance(number, (&path, base.as_ref()), &found, least).await?;
@@ -120,10 +132,9 @@ impl Vfs {
                 let before =
                     std::mem::replace(&mut base, self.version_of(number).and_then(|it| it.1));
                 if [version(&before), Some(found.version)].contains(&version(&base)) {
-                    break;
+                    return Ok(true);
                 }
             }
-            Ok(version(&base) != version(&first))
         })
     }
 

@@ -49,6 +49,7 @@ impl Vfs {
         {
             session.unlock(*name, held);
         }
+        self.update_locked_ranges(lock.inode);
         let conflict = self.acquire(lock, blocking).await;
         conflict.map_err(|error| Refusal::NoLocks.error(format!("cannot lock a file: {error}")))
     }
@@ -59,6 +60,9 @@ impl Vfs {
     /// If the file could not be saved, or the lock had lapsed.
     pub async fn unlock(self: &Arc<Self>, request: Request, lock: Lock) -> Result<()> {
         let held = self.locks.find(|it| it.is_changed_by(&lock));
+        if held.is_empty() {
+            return Ok(());
+        }
         let mut result = Ok(());
         if let Some((.., exclusive)) =
             held.iter().find(|it| it.2.span.is_exclusive && it.0.domain().is_some())
