@@ -196,3 +196,27 @@ pub(crate) fn cut(locks: &mut Vec<Lock>, gone: &Lock) {
             .flat_map(|it| it.span.without(gone.span).map(move |span| Lock { span, ..it })),
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Domain;
+
+    #[test]
+    fn packed_journal_records_still_decode() {
+        let domain =
+            Domain { mount: larder_core::MountName::new("lake").unwrap(), location: "id".into() };
+        assert_eq!(JournalField::decode(&mut &b"\x01\x04lake\x02id"[..]), Some(Some(domain)));
+        let lock = Lock {
+            span: Span { is_flock: false, is_exclusive: true, start: 2, end: 3 },
+            owner: 4,
+            inode: 5,
+            handle: 6,
+            process: 7,
+            opener: 8,
+            is_unlinked: true,
+            is_monopoly: false,
+        };
+        assert_eq!(Vec::decode(&mut &[1, 0, 1, 2, 3, 4, 5, 6, 7, 8, 1, 0][..]), Some(vec![lock]));
+    }
+}
