@@ -17,6 +17,7 @@ use crate::{
         juicefs::{self, Volume},
         larder::{Larder, LaunchOptions, Settings, Store},
         minio::Minio,
+        wait::free_address,
     },
     report::row::{Bound, Row},
 };
@@ -24,6 +25,8 @@ use crate::{
 const BUCKET: &str = "programs";
 const LOCAL: &str = "a local disk";
 const JUICEFS: &str = "JuiceFS";
+/// The same build with a cluster's settings, so that it serves locks and follows edits.
+const CLUSTERED: &str = "a cluster of one";
 
 #[derive(Debug, Clone, Copy)]
 enum Workload {
@@ -59,7 +62,15 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
     let minio = Minio::start(&folder.join("store"), BUCKET)?;
     let store = Store { address: minio.s3.address, keys: minio.s3.keys.clone() };
     let (mut sides, mut nodes, mut peer) = (Vec::new(), Vec::new(), None);
-    for (at, (name, program)) in plan.builds().enumerate() {
+    for (at, (name, program)) in
+        plan.builds().chain([(CLUSTERED.into(), &*plan.larder)]).enumerate()
+    {
+        let mut options = LaunchOptions::writable("lake");
+        if name == CLUSTERED {
+            options
+                .arguments
+                .extend(["--shared=lake".into(), format!("--peer-listen={}", free_address()?)]);
+        }
         let home = folder.join(at.to_string());
         sides.push((name, home.join("mount/lake")));
         let settings = Settings {
@@ -70,7 +81,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Row>> {
             store: Some(store.clone()),
             memory_group: None,
         };
-        nodes.push(Larder::start_with(&settings, &LaunchOptions::writable("lake"))?);
+        nodes.push(Larder::start_with(&settings, &options)?);
     }
     sides.push((LOCAL.into(), folder.to_owned()));
     if juicefs::is_installed() {
