@@ -10,7 +10,7 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -34,6 +34,7 @@ use larder_protocol::{
         peer::{NodeReport, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest},
     },
 };
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
@@ -288,11 +289,11 @@ impl Cluster {
     }
 
     pub(crate) fn members(&self) -> RwLockReadGuard<'_, Membership> {
-        self.members.read().unwrap_or_else(PoisonError::into_inner)
+        self.members.read()
     }
 
     pub(crate) fn members_mut(&self) -> RwLockWriteGuard<'_, Membership> {
-        self.members.write().unwrap_or_else(PoisonError::into_inner)
+        self.members.write()
     }
 }
 

@@ -10,12 +10,13 @@ use std::{
     io::{self, IoSlice},
     os::fd::AsFd,
     pin::Pin,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, LazyLock},
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use larder_client::MappedBytes;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
     net::TcpStream,
@@ -37,13 +38,13 @@ pub(crate) struct SendfileStream(pub(crate) TcpStream, pub(crate) SendfileQueue)
 impl SendfileQueue {
     pub(crate) fn enqueue(&self, head: Vec<u8>, pages: MappedBytes) -> Bytes {
         let length = head.len() + pages.length();
-        self.lock().push_back((head, pages));
+        self.0.lock().push_back((head, pages));
         Bytes::from_static(&PLACEHOLDER[..length])
     }
 
     /// Sends up to `rest` bytes, the unsent remainder of the first queued frame.
     fn send(&self, stream: &TcpStream, rest: usize) -> io::Result<usize> {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let (head, pages) = queue.front().ok_or(io::ErrorKind::InvalidInput)?;
         let count =
             pages.send(stream.as_fd(), head, (head.len() + pages.length()).saturating_sub(rest))?;
@@ -51,10 +52,6 @@ impl SendfileQueue {
             queue.pop_front();
         }
         Ok(count)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

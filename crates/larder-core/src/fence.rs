@@ -9,10 +9,11 @@
 //! fence, so a [`WeakFence`] also tells when the last of them has ended.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{Clock, Error, Result};
@@ -66,13 +67,13 @@ impl Fence {
     /// Returns whether changes are still allowed.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let expiry = self.expiry();
+        let expiry = self.0.expiry.lock();
         self.0.clock.since_boot() < *expiry
     }
 
     /// Moves the deadline to `until` if that is later. Does nothing once the fence has expired.
     pub fn extend(&self, until: Duration) {
-        let mut expiry = self.expiry();
+        let mut expiry = self.0.expiry.lock();
         if self.0.clock.since_boot() < *expiry {
             *expiry = until.max(*expiry);
         }
@@ -80,7 +81,7 @@ impl Fence {
 
     /// Makes the fence expire now.
     pub fn revoke(&self) {
-        *self.expiry() = Duration::ZERO;
+        *self.0.expiry.lock() = Duration::ZERO;
         self.0.revoked.notify_waiters();
     }
 
@@ -88,10 +89,6 @@ impl Fence {
     #[must_use]
     pub fn downgrade(&self) -> WeakFence {
         WeakFence(Arc::downgrade(&self.0))
-    }
-
-    fn expiry(&self) -> MutexGuard<'_, Duration> {
-        self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,10 +5,9 @@
 //! report to [`TransferProgress::current`]. Reads are recorded by position, so a retry counts no
 //! byte twice.
 
-use std::{
-    ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{ops::Range, sync::Arc};
+
+use parking_lot::Mutex;
 
 tokio::task_local! {
     static CURRENT: TransferProgress;
@@ -42,7 +41,7 @@ impl TransferProgress {
 
     /// Records that `range` of the source has been read.
     pub fn record_read(&self, mut range: Range<u64>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.read.retain(|known| {
             let touches = known.start <= range.end && range.start <= known.end;
             if touches {
@@ -64,31 +63,31 @@ impl TransferProgress {
 
     /// Records that at least `bytes` have moved, at unknown positions.
     pub fn record_at_least(&self, bytes: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.moved = state.moved.max(bytes);
     }
 
     /// Records that `bytes` wait in an upload buffer.
     pub fn record_buffered(&self, bytes: u64) {
-        self.lock().buffered += bytes;
+        self.0.lock().buffered += bytes;
     }
 
     /// Records that `bytes` have left an upload buffer for the store.
     pub fn record_sent(&self, bytes: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.buffered = state.buffered.saturating_sub(bytes);
     }
 
     /// Returns the bytes that wait in upload buffers.
     #[must_use]
     pub fn buffered_bytes(&self) -> u64 {
-        self.lock().buffered
+        self.0.lock().buffered
     }
 
     /// Returns the bytes that were read and wait in no buffer: the progress of an upload.
     #[must_use]
     pub fn sent_bytes(&self) -> u64 {
-        let state = self.lock();
+        let state = self.0.lock();
         state.read_bytes().saturating_sub(state.buffered)
     }
 
@@ -96,13 +95,9 @@ impl TransferProgress {
     /// whichever of the two stores is the slow one.
     #[must_use]
     pub fn moved_bytes(&self) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.moved = state.moved.max(state.read_bytes().saturating_sub(state.buffered / 2));
         state.moved
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

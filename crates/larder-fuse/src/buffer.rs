@@ -5,7 +5,9 @@
 //! The buffers do not count against the memory budget. Their number is bounded: one per FUSE
 //! thread, and one per read that holds a permit.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Maximum read size negotiated with the kernel.
 pub(crate) const READ_MAX: usize = 1 << 20;
@@ -29,7 +31,7 @@ pub(crate) struct ReplyBuffer {
 impl ReplyBuffers {
     /// Returns a buffer of `length` bytes with unspecified contents.
     pub(crate) fn take(self: Arc<Self>, length: usize) -> ReplyBuffer {
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.idle.lock().pop();
         let mut bytes = idle.unwrap_or_else(|| vec![0; READ_MAX]);
         if bytes.len() < length {
             bytes.resize(length, 0);
@@ -56,7 +58,7 @@ impl ReplyBuffer {
 
 impl Drop for ReplyBuffer {
     fn drop(&mut self) {
-        let mut idle = self.pool.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.pool.idle.lock();
         if idle.len() < IDLE_MAX {
             idle.push(std::mem::take(&mut self.bytes));
         }

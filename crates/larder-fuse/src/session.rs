@@ -12,12 +12,13 @@ use std::{
         fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
         unix::net::UnixDatagram,
     },
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
 
 use fuser::{Config, InitFlags, Notifier, Session, SessionACL};
+use parking_lot::Mutex;
 use rustix::{io::Errno, process::Pid};
 
 use crate::{Settings, device::Device, drain::ReplyRelay, prefault::Prefault, state::FuseServer};
@@ -98,7 +99,7 @@ impl IdleSession {
 impl RunningSession {
     pub(crate) fn wait_for_end(&mut self, bound: Duration) {
         // No message is ever sent; the channel disconnects when the session ends.
-        let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.get_mut();
         let _ = ended.recv_timeout(bound);
     }
 

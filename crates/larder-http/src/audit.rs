@@ -6,11 +6,7 @@
 //! all strings redacted except those of allow-listed fields. Handlers add extra fields, such as the
 //! id of a new job, through [`HttpAudit`].
 
-use std::{
-    convert::Infallible,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
 use axum::{
     Router,
@@ -27,6 +23,7 @@ use larder_client::{
 };
 use larder_control::job::JobReport;
 use larder_core::{Error, Path, request::inherit};
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
@@ -151,14 +148,14 @@ async fn log_request(
     let captured = Arc::new(Mutex::new(Vec::new()));
     let capture = Arc::clone(&captured);
     let body = Body::from_stream(body.into_data_stream().inspect_ok(move |bytes| {
-        let mut captured = capture.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut captured = capture.lock();
         let remaining = limit - captured.len();
         captured.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
     }));
     // Run in a separate task, so that the outcome is logged even if the client disconnects.
     let handler = tokio::spawn(inherit(async move {
         let response = next.run(Request::from_parts(head, body)).await;
-        record_body(&entry, &captured.lock().unwrap_or_else(PoisonError::into_inner));
+        record_body(&entry, &captured.lock());
         record_response(&entry, &response);
         response
     }));

@@ -14,7 +14,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -26,6 +26,7 @@ use larder_core::{Error, MountName, Result};
 use larder_replication::{ReplicatedMap, Replicator};
 use larder_ufs::mount::StoreContext;
 use larder_worker::{OpenedMount, Worker};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::block_in_place;
 
 use crate::{
@@ -379,7 +380,7 @@ impl MountRegistry {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, RegistryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -5,15 +5,13 @@
 //! defined mount hides a bucket of the same name, and both hide a snapshot. A snapshot follows the
 //! settings of its origin, and is unmounted when the origin is removed or points elsewhere.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use larder_client::{Filesystem, MountRecord};
 use larder_core::{Freshness, MountName, SnapshotName, StoreKind};
 use larder_ufs::mount::StoreView;
 use larder_worker::{OpenedMount, Worker};
+use parking_lot::Mutex;
 
 /// Open stores by mount name. A store that is reopened is a new `Arc`.
 pub(crate) type Stores = BTreeMap<MountName, Arc<OpenedMount>>;
@@ -93,23 +91,23 @@ impl MountTable {
 
     /// Returns whether `name` has a definition of its own.
     pub(crate) fn is_defined(&self, name: &MountName) -> bool {
-        self.parts().defined.contains_key(name)
+        self.parts.lock().defined.contains_key(name)
     }
 
     /// Sets the observer, and calls it for the current mounts. Blocks.
     pub(crate) fn set_observer(&self, observer: TableObserver) {
-        let mut parts = self.parts();
+        let mut parts = self.parts.lock();
         parts.observer = Some(observer);
         parts.notify(&self.filesystem.mounts());
     }
 
     /// Returns why programs cannot write through the FUSE mount, if they should be able to.
     pub(crate) fn write_warning(&self) -> Option<String> {
-        self.parts().write_warning.clone()
+        self.parts.lock().write_warning.clone()
     }
 
     fn update(&self, edit: impl FnOnce(&mut Parts)) {
-        let mut parts = self.parts();
+        let mut parts = self.parts.lock();
         edit(&mut parts);
         let wanted = parts.resolve();
         let is_installed = |store: &Arc<OpenedMount>| {
@@ -124,10 +122,6 @@ impl MountTable {
         }
         parts.installed = wanted;
         parts.notify(&self.filesystem.mounts());
-    }
-
-    fn parts(&self) -> MutexGuard<'_, Parts> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One source of events, and what is known about its health.
 
-use std::{
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::fmt;
 
 use larder_control::{FeedKind, FeedReport};
 use larder_ufs::SqsQueue;
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 
 /// Where a feed's events come from.
@@ -34,7 +32,7 @@ impl Feed {
     }
 
     pub(crate) fn report(&self) -> MutexGuard<'_, FeedReport> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock()
     }
 
     /// Compares digests, so that timing reveals nothing about the token.

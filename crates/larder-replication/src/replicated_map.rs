@@ -10,7 +10,7 @@ use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -18,6 +18,7 @@ use std::{
 use futures::future::BoxFuture;
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Error, Random, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use tokio::sync::watch;
@@ -92,7 +93,7 @@ impl ReplicatedMap {
 
     /// Returns the current entries.
     pub fn snapshot(&self) -> Arc<VersionedMap> {
-        Arc::clone(&self.content().entries)
+        Arc::clone(&self.content.lock().entries)
     }
 
     /// Returns a receiver that is notified when entries change, locally or through a peer.
@@ -115,7 +116,7 @@ impl ReplicatedMap {
     /// # Errors
     /// See [`VersionedMap::prepare`].
     pub fn edit(&self, key: &str, edit: Edit) -> Result<Arc<Entry>> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         let entry = content.entries.prepare(key, edit, self.clock.now(), self.random.next())?;
         let entry = Arc::new(entry);
         Arc::make_mut(&mut content.entries).merge(key, Arc::clone(&entry));
@@ -125,7 +126,7 @@ impl ReplicatedMap {
 
     /// Merges entries as one change, and returns those that were newer.
     pub fn merge(&self, mut entries: Vec<(String, Arc<Entry>)>) -> Vec<(String, Arc<Entry>)> {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         entries.retain(|(key, entry)| {
             content.entries.is_newer(key, entry)
                 && Arc::make_mut(&mut content.entries).merge(key, Arc::clone(entry))
@@ -139,7 +140,7 @@ impl ReplicatedMap {
     /// Drops entries without leaving tombstones. The caller must also keep them from being merged
     /// again.
     pub fn discard(&self, is_expired: impl Fn(&str, &Entry) -> bool) {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         let expired = content.entries.iter().filter(|(key, entry)| is_expired(key, entry));
         let expired: Vec<String> = expired.map(|(key, _)| key.clone()).collect();
         for key in expired {
@@ -150,12 +151,17 @@ impl ReplicatedMap {
 
     /// Returns a field that is saved with the map but not replicated, or its default.
     pub fn local<T: DeserializeOwned + Default>(&self, field: &str) -> T {
-        self.content().local.get(field).and_then(|it| T::deserialize(it).ok()).unwrap_or_default()
+        self.content
+            .lock()
+            .local
+            .get(field)
+            .and_then(|it| T::deserialize(it).ok())
+            .unwrap_or_default()
     }
 
     /// Sets a field for [`ReplicatedMap::local`].
     pub fn set_local(&self, field: &str, value: Value) {
-        let mut content = self.content();
+        let mut content = self.content.lock();
         content.local.insert(field.to_owned(), value);
         self.revision.fetch_add(1, Ordering::SeqCst);
     }
@@ -164,10 +170,6 @@ impl ReplicatedMap {
     fn entries_changed(&self) {
         self.revision.fetch_add(1, Ordering::SeqCst);
         self.changes.send_replace(());
-    }
-
-    fn content(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -198,7 +200,7 @@ impl Replica for ReplicatedMap {
     async fn save(&self) -> Result<()> {
         let mut saved = Arc::clone(&self.saving).lock_owned().await;
         let (revision, content) = {
-            let content = self.content();
+            let content = self.content.lock();
             let revision = self.revision.load(Ordering::SeqCst);
             if revision == *saved {
                 return Ok(());

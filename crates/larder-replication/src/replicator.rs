@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use futures::{
@@ -12,6 +12,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use larder_core::{Clock, Error, Random, Result};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
@@ -53,7 +54,7 @@ impl Replicator {
     /// Replicates `replica` under its name, for as long as the caller keeps it.
     pub fn register(&self, replica: &Arc<impl Replica + 'static>) {
         let weak = Arc::downgrade(replica);
-        self.replicas().insert(replica.name(), weak);
+        self.replicas.lock().insert(replica.name(), weak);
         self.registered.notify_one();
     }
 
@@ -192,7 +193,7 @@ impl Replicator {
         Box::pin(async move {
             let (mut started, mut loops) = (Vec::new(), FuturesUnordered::new());
             loop {
-                let names: Vec<&str> = self.replicas().keys().copied().collect();
+                let names: Vec<&str> = self.replicas.lock().keys().copied().collect();
                 for name in names {
                     if !started.contains(&name) {
                         started.push(name);
@@ -249,14 +250,10 @@ impl Replicator {
     }
 
     fn replica(&self, name: &str) -> Result<Arc<dyn Replica>> {
-        self.replicas().get(name).and_then(Weak::upgrade).ok_or_else(|| {
+        self.replicas.lock().get(name).and_then(Weak::upgrade).ok_or_else(|| {
             Error::unavailable(format!(
                 "the node does not replicate {name}; it is starting, stopping or needs an upgrade"
             ))
         })
-    }
-
-    fn replicas(&self) -> MutexGuard<'_, BTreeMap<&'static str, Weak<dyn Replica>>> {
-        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

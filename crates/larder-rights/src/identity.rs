@@ -9,13 +9,14 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use larder_core::{Clock, Credentials, Error, Result, SnapshotName, UnixMillis, path::SNAPSHOTS};
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
     AccessRequest, Limits, Policy, PolicyDecision, RequestContext, Scope, Transport, action,
@@ -113,7 +114,7 @@ impl AccessControl {
     }
 
     fn keys(&self) -> Arc<KeySet> {
-        Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.keys.read())
     }
 
     /// Replaces all named keys.
@@ -133,7 +134,7 @@ impl AccessControl {
     }
 
     fn edit(&self, next: impl FnOnce(&KeySet) -> KeySet) {
-        let _guard = self.editing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.editing.lock();
         let previous = self.keys();
         let keys = KeySet { generation: previous.generation + 1, ..next(&previous) };
         for key in keys.owners.iter().filter_map(|it| keys.by_access_key.get(&it.access_key_id)) {
@@ -143,14 +144,14 @@ impl AccessControl {
                  access if the key were removed; remove them from there"
             );
         }
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
+        *self.keys.write() = Arc::new(keys);
         self.generation.fetch_add(1, Ordering::Release);
     }
 
     /// Registers a mounted snapshot, so that it is authorized like its origin.
     pub fn register_snapshot(&self, name: &SnapshotName) {
         let mount = name.mount_name().to_string();
-        self.snapshots.write().unwrap_or_else(PoisonError::into_inner).insert(mount);
+        self.snapshots.write().insert(mount);
     }
 
     /// Returns the generation of the key set, which increases with every change.
@@ -415,8 +416,7 @@ impl Identity {
 
     /// Returns the source mount if `mount` is a snapshot, and `mount` itself otherwise.
     pub fn origin<'a>(&self, mount: &'a str) -> &'a str {
-        let is_snapshot =
-            || self.snapshots.read().unwrap_or_else(PoisonError::into_inner).contains(mount);
+        let is_snapshot = || self.snapshots.read().contains(mount);
         SnapshotName::origin_in(mount).filter(|_| is_snapshot()).unwrap_or(mount)
     }
 

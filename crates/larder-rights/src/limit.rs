@@ -1,13 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Per-key rate limits and cache quotas. Each node enforces them independently.
 
-use std::{
-    num::NonZeroU64,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{num::NonZeroU64, time::Duration};
 
 use larder_core::{RateLimit, TokenBucket};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The limits of a key.
@@ -40,7 +37,7 @@ impl RateLimiter {
         now: Duration,
         max_wait: Duration,
     ) -> Option<Duration> {
-        let mut bucket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bucket = self.0.lock();
         bucket.reserve(amount as f64, now, max_wait)
     }
 }

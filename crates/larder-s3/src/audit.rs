@@ -8,7 +8,7 @@
 use std::{
     collections::HashMap,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -19,6 +19,7 @@ use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use larder_client::access::{AccessLogEntry, BatchItem, FinalStatus, SentReply};
 use larder_xml::Element;
+use parking_lot::Mutex;
 use s3s::{
     Body,
     dto::{CopySource, Delete},
@@ -86,7 +87,7 @@ impl S3Audit {
         Body::http_body(InspectedBody {
             body,
             watch: move |bytes: &Bytes| {
-                append_capped(&mut buffer.lock().unwrap_or_else(PoisonError::into_inner), bytes);
+                append_capped(&mut buffer.lock(), bytes);
             },
         })
     }
@@ -148,7 +149,7 @@ impl S3Audit {
             }
         }
         if self.operation == Some(Operation::DeleteObjects) && self.entry.has_requester() {
-            let request = self.request.lock().unwrap_or_else(PoisonError::into_inner);
+            let request = self.request.lock();
             let items = batch(&request, &root);
             self.entry.set("failed_keys", items.iter().filter(|it| it.error.is_some()).count());
             self.entry.set_batch(items);

@@ -1,13 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Caches bucket properties (region, creation date) that are fetched from the store only once.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use larder_client::MountRecord;
+use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::timeout};
 
 use crate::operation::Operation;
@@ -32,9 +29,7 @@ impl BucketInfoCache {
         fetch: impl Future<Output = Option<Option<String>>>,
     ) -> Option<String> {
         let key = (record.location_id(), operation.name());
-        let cell = Arc::clone(
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default(),
-        );
+        let cell = Arc::clone(self.0.lock().entry(key).or_default());
         let value = cell.get_or_try_init(|| async { fetch.await.ok_or(()) });
         timeout(FETCH_TIMEOUT, value).await.ok()?.ok()?.clone()
     }

@@ -9,14 +9,11 @@
 //! if it is old by the store's clock. A node also treats its own marker as stale if the operation
 //! that wrote it is no longer running.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, time::Duration};
 
 use futures::TryStreamExt;
 use larder_core::{Clock, Error, Key, Random, Result, path::SNAPSHOTS};
+use parking_lot::Mutex;
 
 use crate::store::SnapshotStore;
 
@@ -67,7 +64,7 @@ impl SnapshotLease {
         };
         let marker = format!("{name}@{}-{:016x}", self.node, self.random.next());
         let key = key_of(&marker)?;
-        self.active().insert(marker.clone());
+        self.active.lock().insert(marker.clone());
         let work = async {
             snapshot_store.write_empty(&key).await?;
             self.check_other_markers(snapshot_store, name, &marker).await?;
@@ -78,7 +75,7 @@ impl SnapshotLease {
             error = self.renew(snapshot_store, &key) => Err(error),
             done = work => done,
         };
-        self.active().remove(&marker);
+        self.active.lock().remove(&marker);
         done.and(snapshot_store.store.delete(&key).await)
     }
 
@@ -88,7 +85,7 @@ impl SnapshotLease {
         for entry in &all {
             let marker = entry.key.as_str();
             let is_own = marker.split_once('@').is_some_and(|(_, by)| by.starts_with(&self.node));
-            if is_own && !self.active().contains(marker) {
+            if is_own && !self.active.lock().contains(marker) {
                 snapshot_store.store.delete(&key_of(marker)?).await?;
             }
         }
@@ -111,7 +108,7 @@ impl SnapshotLease {
             let (snapshot, is_stale) = match marker.split_once('@') {
                 _ if marker == own => continue,
                 Some((snapshot, by)) if by.starts_with(&self.node) => {
-                    (snapshot, !self.active().contains(marker))
+                    (snapshot, !self.active.lock().contains(marker))
                 }
                 Some((snapshot, _)) => (snapshot, now.since(other.status.modified) > STALE_AFTER),
                 // Markers from earlier releases hold only the snapshot name and are never renewed.
@@ -149,9 +146,5 @@ impl SnapshotLease {
                 renewed = began;
             }
         }
-    }
-
-    fn active(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,17 +4,13 @@
 //! A line names the path, never a URL, header or key, so it holds no secret. Each kind of line
 //! has its own rate limit, so that a flood of one kind does not hide the other.
 
-use std::{
-    collections::HashMap,
-    mem,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
 use larder_core::{
     Clock, RateLimit, TokenBucket,
     request::{Outcome, Phase, RequestReport, RequestTracker, Wait},
 };
+use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How often the waiting requests are checked.
@@ -25,7 +21,7 @@ const LINES: RateLimit = RateLimit { per_second: 1.0, burst: 20.0 };
 pub(crate) fn spawn(tracker: &Arc<RequestTracker>, clock: &Clock) -> AbortOnDropHandle<()> {
     let ended = Mutex::new(LineLimiter::new(clock));
     tracker.set_slow_log(move |report, outcome| {
-        let admitted = ended.lock().unwrap_or_else(PoisonError::into_inner).admit();
+        let admitted = ended.lock().admit();
         admitted.into_iter().for_each(|suppressed| log(report, Some(outcome), suppressed));
     });
     AbortOnDropHandle::new(tokio::spawn(log_waiting(Arc::clone(tracker), clock.clone())))

@@ -1,12 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The record of a request's waits and progress, shared by all tasks that work for it.
 
-use std::{
-    future::poll_fn,
-    mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{future::poll_fn, mem, sync::Arc, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     RequestInfo, RequestReport, RequestTrace, Wait, WaitInterval,
@@ -71,7 +68,7 @@ impl Activity {
 
     /// Counts bytes of a request or reply body.
     pub fn count_bytes(&self, bytes: u64) {
-        let (now, mut state) = (now(), self.lock());
+        let (now, mut state) = (now(), self.0.state.lock());
         state.bytes += bytes;
         state.stall_max = state.stall_max.max(now.saturating_sub(state.progress_at));
         state.progress_at = now;
@@ -82,11 +79,11 @@ impl Activity {
     }
 
     pub(super) fn edit_path(&self, edit: impl FnOnce(&mut String)) {
-        edit(&mut self.lock().path);
+        edit(&mut self.0.state.lock().path);
     }
 
     pub(super) fn set_peer(&self, address: &str) {
-        self.lock().timeline.summary.peer = Some(address.into());
+        self.0.state.lock().timeline.summary.peer = Some(address.into());
     }
 
     pub(super) fn summary(&self) -> WaitSummary {
@@ -127,7 +124,7 @@ impl Activity {
 
     /// Locks the state and charges the time that has passed.
     fn advanced(&self) -> MutexGuard<'_, ActivityState> {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         let ActivityState { timeline, followed, .. } = &mut *state;
         let mut first = None;
         for (work, seen) in followed {
@@ -138,10 +135,6 @@ impl Activity {
         }
         timeline.advance(now(), first.as_ref().map(|(summary, times)| (summary, *times)));
         state
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ActivityState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

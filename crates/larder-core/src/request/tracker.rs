@@ -6,12 +6,13 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -64,7 +65,7 @@ impl RequestTracker {
     /// identifies it across calls.
     #[must_use]
     pub fn waiting(&self) -> Vec<(u64, RequestReport)> {
-        let requests = self.table().requests.clone();
+        let requests = self.waiting.lock().requests.clone();
         let mut reports: Vec<_> = requests
             .into_iter()
             .map(|(id, (info, started, activity))| (started, id, activity.report(info, started)))
@@ -100,7 +101,7 @@ impl RequestTracker {
     }
 
     pub(super) fn insert(&self, info: RequestInfo, started: Duration, activity: Activity) -> u64 {
-        let mut table = self.table();
+        let mut table = self.waiting.lock();
         let id = table.next_id;
         table.next_id += 1;
         table.requests.insert(id, (info, started, activity));
@@ -108,7 +109,7 @@ impl RequestTracker {
     }
 
     pub(super) fn remove(&self, id: u64) {
-        self.table().requests.remove(&id);
+        self.waiting.lock().requests.remove(&id);
     }
 
     /// Passes a finished request to the slow-request log and the tracer, as far as they apply.
@@ -120,10 +121,6 @@ impl RequestTracker {
         if let Some(tracer) = self.tracer().filter(|_| report.trace.is_some()) {
             tracer.record(report, outcome);
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, WaitingTable> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

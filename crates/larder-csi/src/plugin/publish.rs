@@ -7,13 +7,14 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use larder_control::{ControlClient, ControlError, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::Clock;
 use larder_fuse::mount_table;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use super::{
@@ -145,7 +146,7 @@ impl Publisher {
     }
 
     fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+        self.busy.lock()
     }
 }
 

@@ -15,7 +15,7 @@ use std::{
     fs,
     os::unix::fs::DirBuilderExt,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -26,6 +26,7 @@ use larder_core::{Error, Result};
 use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
 use larder_keeper::{Holdings, KeeperLink};
 use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime;
 
 use crate::mount_table::{detach_key_mounts, key_mounts_directory};
@@ -219,7 +220,7 @@ impl KeyMounts {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<Arc<str>, KeyMount>>> {
-        self.mounts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mounts.lock()
     }
 }
 

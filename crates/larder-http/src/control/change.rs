@@ -1,10 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Control routes that write, remove, copy and move files.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json, Router,
@@ -19,6 +16,7 @@ use larder_client::{
 };
 use larder_control::{CopyBody, CopyResponse, PathBody};
 use larder_core::{Attributes, Error, FileStatus, Path, TransferProgress};
+use parking_lot::Mutex;
 
 use super::transfers::{self, Transfers};
 use crate::{
@@ -57,9 +55,7 @@ async fn write(
     // Each reader continues where the previous one stopped.
     let rest = || {
         let incoming = Arc::clone(&incoming);
-        stream::poll_fn(move |context| {
-            incoming.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
-        })
+        stream::poll_fn(move |context| incoming.lock().poll_next_unpin(context))
     };
     let write = async {
         let record = TransferProgress::current().chunk_recorder(0);

@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The progress of the uploads and copies of single files, which their commands poll.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use axum::{Extension, Json};
 use larder_control::TransferReport;
 use larder_core::{Error, Path, TransferProgress};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{extract::PathParam, problem::JsonReply};
 
@@ -29,7 +27,7 @@ impl Transfers {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, TransferProgress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,12 @@
 //! The code that sends these calls is that of a single read. It learns from the current
 //! [`BatchScope`] that other calls are about to follow, so that waiting for them pays.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{future::Either, stream::BoxStream};
 use larder_core::{ByteRange, Result, Version};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::peer::{PeerRequest, PeerResponse, PieceRequest};
@@ -94,16 +95,12 @@ impl BatchScope {
 
     /// Keeps the data that came with an open.
     pub fn put(&self, data: Option<InlineData>) {
-        *self.data() = data;
+        *self.0.lock() = data;
     }
 
     /// Removes and returns the data that came with an open.
     #[must_use]
     pub fn take(&self) -> Option<InlineData> {
-        self.data().take()
-    }
-
-    fn data(&self) -> MutexGuard<'_, Option<InlineData>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().take()
     }
 }

@@ -17,7 +17,7 @@ use std::{
     collections::BTreeMap,
     fmt::Debug,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use larder_replication::{
     Entry, Fingerprints, LegacyProtocol, Record, Replica, ReplicatedMap, Replicator, decode_entries,
 };
 pub use membership::{ForgottenNode, KeyStoreCluster};
+use parking_lot::{Mutex, MutexGuard};
 pub use purge::{NodeReceipt, PurgeReceipt, PurgeResult};
 pub(crate) use record::KeyRecord;
 use record::KeyRecords;
@@ -141,7 +142,7 @@ impl ReplicatedKeyStore {
     }
 
     fn records(&self) -> MutexGuard<'_, KeyRecords> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 
     /// Merges entries into the map, and puts the newer ones into effect.

@@ -4,10 +4,7 @@
 //! A trailing checksum is verified here before the last bytes go to the store, so the store never
 //! commits a corrupted object.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use base64::Engine;
 use bytes::Bytes;
@@ -16,6 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use larder_client::write::{ByteStream, Trailer};
 use larder_core::Error;
+use parking_lot::Mutex;
 use s3s::{
     Body, S3Request, TrailingHeaders,
     checksum::ChecksumHasher,
@@ -37,12 +35,12 @@ pub(super) struct BodyError(Arc<Mutex<Option<ErrorReply>>>);
 
 impl BodyError {
     pub(super) fn take(&self) -> Option<ErrorReply> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     pub(super) fn record(&self, failure: ErrorReply) -> Error {
         let error = Error::invalid(failure.message.clone());
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
+        *self.0.lock() = Some(failure);
         error
     }
 }
@@ -125,12 +123,11 @@ fn verify_md5(body: ByteStream, expected: Option<String>, body_error: &BodyError
     let shared_md5 = Arc::clone(&md5);
     let body = body.inspect(move |chunk| {
         if let Ok(chunk) = chunk {
-            shared_md5.lock().unwrap_or_else(PoisonError::into_inner).update(chunk);
+            shared_md5.lock().update(chunk);
         }
     });
     let end = stream::iter([()]).filter_map(move |()| {
-        let md5 =
-            std::mem::replace(&mut *md5.lock().unwrap_or_else(PoisonError::into_inner), Md5::new());
+        let md5 = std::mem::replace(&mut *md5.lock(), Md5::new());
         let found = base64::engine::general_purpose::STANDARD.encode(md5.finalize());
         let failure = (found != expected).then(|| Err(body_error.record(mismatch("Content-MD5"))));
         std::future::ready(failure)

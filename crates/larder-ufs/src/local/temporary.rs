@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_core::{Random, UnixMillis};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::{
     fs::{
         AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, fstat, linkat, openat, renameat,
@@ -169,12 +169,8 @@ fn is_temporary_name(name: &str) -> bool {
 pub(super) struct SeenTemporaryFiles(Mutex<BTreeSet<String>>);
 
 impl SeenTemporaryFiles {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock()
-    }
-
     pub(super) fn record(&self, path: String) {
-        let mut seen = self.lock();
+        let mut seen = self.0.lock();
         if seen.len() < SEEN_MAX {
             seen.insert(path);
         }
@@ -183,7 +179,7 @@ impl SeenTemporaryFiles {
     /// Deletes the tracked temporary files that are abandoned, and clears the set. A later listing
     /// records the remaining files again.
     pub(super) fn remove_abandoned(&self, root_dir: &OpenRoot<'_>, now: UnixMillis) {
-        for path in take(&mut *self.lock()) {
+        for path in take(&mut *self.0.lock()) {
             let (parent, name) = split(&path);
             let directory = root_dir.resolve(parent, DIRECTORY);
             if directory.is_ok_and(|directory| remove_if_abandoned(directory, name, now)) {

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use larder_core::{ByteRange, ContentId, FileContent, PageIndex};
 use larder_ufs::priority::{Priority, Urgency};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{
     fetch::{Fetch, FetchReader, FetchSource},
@@ -55,10 +55,6 @@ impl Gap {
 }
 
 impl FetchTable {
-    fn table(&self) -> MutexGuard<'_, HashMap<ContentId, Vec<Arc<Fetch>>>> {
-        self.0.lock()
-    }
-
     /// Attaches to the fetch that covers the reader's page, or registers a new fetch that stops
     /// where the next in-flight fetch begins. If the covering fetch is still far from reaching the
     /// page, it is truncated at that page and a new fetch is registered.
@@ -70,7 +66,7 @@ impl FetchTable {
     /// registered and no competing fetch can start. This is race-free because a fetch leaves the
     /// table only after its pages are visible to `missing_to`.
     pub(super) fn join_or_start(&self, gap: Gap, missing_to: impl Fn(u64) -> u64) -> JoinOutcome {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let page = PageIndex::at(gap.position);
         let fetches = table.entry(gap.content.id).or_default();
         if let Some(fetch) = fetches.iter().find(|fetch| gap.may_join(fetch) && fetch.covers(page))
@@ -99,7 +95,7 @@ impl FetchTable {
         gap: Gap,
         missing_to: impl Fn(u64) -> u64,
     ) -> Option<(Arc<Fetch>, FetchReader)> {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let page = PageIndex::at(gap.position);
         let covers = |fetch: &Arc<Fetch>| gap.may_join(fetch) && fetch.covers(page);
         if table.get(&gap.content.id).is_some_and(|fetches| fetches.iter().any(covers))
@@ -122,7 +118,7 @@ impl FetchTable {
         fetch: Fetch,
         is_cached: impl FnOnce() -> bool,
     ) -> Option<(Arc<Fetch>, FetchReader)> {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let (content, first) = (fetch.content, PageIndex::at(fetch.start));
         let others = table.get(&content.id).map(Vec::as_slice).unwrap_or_default();
         let others = || others.iter().filter(|other| other.content == content);
@@ -140,7 +136,7 @@ impl FetchTable {
 
     /// Removes a fetch from the table.
     pub(super) fn remove(&self, fetch: &Arc<Fetch>) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         if let Some(fetches) = table.get_mut(&fetch.content.id) {
             fetches.retain(|other| !Arc::ptr_eq(other, fetch));
             if fetches.is_empty() {
@@ -152,18 +148,18 @@ impl FetchTable {
     /// Returns whether an in-flight fetch covers the byte at `position`.
     pub(crate) fn covers(&self, content: ContentId, position: u64) -> bool {
         let page = PageIndex::at(position);
-        let table = self.table();
+        let table = self.0.lock();
         table.get(&content).is_some_and(|fetches| fetches.iter().any(|fetch| fetch.covers(page)))
     }
 
     /// Returns the number of in-flight fetches of `content`.
     pub(crate) fn count(&self, content: ContentId) -> u64 {
-        self.table().get(&content).map_or(0, |fetches| fetches.len() as u64)
+        self.0.lock().get(&content).map_or(0, |fetches| fetches.len() as u64)
     }
 
     /// Waits until the page store has stored or rejected all pages received so far in `part`.
     pub(crate) async fn wait_settled(&self, content: ContentId, part: ByteRange) {
-        let fetches = self.table().get(&content).cloned().unwrap_or_default();
+        let fetches = self.0.lock().get(&content).cloned().unwrap_or_default();
         for fetch in fetches {
             fetch.wait_settled(part).await;
         }

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use larder_core::{ByteRange, ContentId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Maximum number of cached part boundaries. At this limit the cache is cleared, and each part must
 /// be looked up in the store again.
@@ -19,16 +19,12 @@ pub(super) type PartLocation = Option<(ByteRange, Option<u32>)>;
 pub(crate) struct PartMap(Mutex<HashMap<(ContentId, u32), PartLocation>>);
 
 impl PartMap {
-    fn table(&self) -> MutexGuard<'_, HashMap<(ContentId, u32), PartLocation>> {
-        self.0.lock()
-    }
-
     pub(super) fn get(&self, content: ContentId, number: u32) -> Option<PartLocation> {
-        self.table().get(&(content, number)).copied()
+        self.0.lock().get(&(content, number)).copied()
     }
 
     pub(super) fn put(&self, content: ContentId, number: u32, location: PartLocation) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         if table.len() >= PARTS_MAX {
             table.clear();
         }

@@ -3,14 +3,10 @@
 //! connection. While the certificate and key files do not match, the previous certificate stays in
 //! use.
 
-use std::{
-    fs,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
 use larder_core::{Clock, Error, Result};
+use parking_lot::Mutex;
 use rustls::{
     ServerConfig,
     crypto::ring::default_provider,
@@ -99,7 +95,7 @@ fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>> {
 
 impl ResolvesServerCert for ReloadingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let now = self.clock.elapsed();
         if now >= current.checked_at + RELOAD_INTERVAL {
             let read = read(&self.files);

@@ -8,14 +8,12 @@
 mod caches;
 mod plan;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use larder_client::access::AccessLogEntry;
 use larder_control::ReloadReport;
 use larder_core::{Error, Result};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{
@@ -228,7 +226,7 @@ impl Reloader {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }
 
