@@ -182,12 +182,12 @@ impl Vfs {
         let (filesystem, start) = (self.namespace.filesystem(), self.files.changes.count());
         let opening = match (pin, &*self.inode(number)?) {
             (Some(Pin::Version(pinned, _)), _) => pinned,
-            // A path in /proc leads to a removed file.
+            // A path in /proc leads to a removed file, and so does a lookup that has lost a race.
             (_, Inode::File(path, status)) if self.is_removed(number) => {
                 let handle = filesystem.reopen(&current_grant(), path, status.clone())?;
                 let mut opening = self.files.begin_open(request, number, handle);
                 opening.choose_mode(None, |_| false).await;
-                self.files.share_copy(&opening.file);
+                Box::pin(self.files.share_copy(&opening.file)).await?;
                 opening
             }
             (_, inode) => {

@@ -71,13 +71,14 @@ impl OpenFiles {
         self.inodes.get_with_link(file.inode).filter(|it| it.1 == Link::Named)?.0.file_path()
     }
 
-    /// Gives `file` the copy that another reader of its inode has, if any.
-    pub(crate) fn share_copy(&self, file: &OpenFile) {
+    /// Gives `file` the copy that another reader of its inode has, or else makes one.
+    pub(crate) async fn share_copy(&self, file: &OpenFile) -> Result<()> {
         let others = self.table.find(|other| other.inode == file.inode);
         others
             .iter()
             .find_map(|other| other.copy())
             .inspect(|it| self.set_copy(file, Arc::clone(it)));
+        self.preserve(file).await
     }
 
     /// Gives `file` a local copy, if it needs one to stay readable and is not too large for one.
