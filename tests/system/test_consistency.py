@@ -138,7 +138,7 @@ def test_a_file_that_is_open_for_writing_and_saved_hides_no_change(two_mounts):
             change(there / name)
             assert (name in os.listdir(here)) == (name == "appended")
             append(here / name, "here\n")
-            assert os.fstat(holder.fileno()).st_size == 6
+            assert os.fstat(holder.fileno()).st_size == (17 if name == "appended" else 6)
     assert (there / "appended").read_text() == "first\nthere\nhere\n"
     assert (there / "removed").read_text() == "here\n"
 

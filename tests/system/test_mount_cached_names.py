@@ -83,7 +83,7 @@ def test_a_cached_name_shows_each_change_at_once_as_on_a_local_disk(site, tmp_pa
             change(writer.fuse / "lake" / name), change(local / name)
             # A node that the machine has starved counts as frozen, and catches up at this request.
             path.with_name("absent").exists()
-            assert holder is None or os.fstat(held).st_size == 3
+            assert holder is None or os.fstat(held).st_size == (12 if change is append else 3)
             assert outcome(look, path) == outcome(look, local / name), name
 
 

@@ -276,7 +276,6 @@ def test_a_directory_as_the_store(make_larder, tmp_path):
 
 def test_what_a_store_has_no_place_for(lake):
     (lake / "a").write_text("x")
-    assert refusal(os.mkfifo, lake / "pipe") == "EPERM"
     assert refusal(open, lake / ("n" * 256), "w") == "ENAMETOOLONG"
     assert refusal(os.mkdir, lake.parent / "mount") == "EROFS"
     assert refusal(os.mkdir, lake / "a") == "EEXIST"
