@@ -22,6 +22,7 @@ use crate::{
     fill::FillQueue,
     index::IndexKey,
     lock::lock,
+    page_set::PageSet,
     state::SharedState,
 };
 
@@ -68,6 +69,7 @@ impl Catalogue {
         if access == AccessKind::Read {
             self.reads += 1;
             self.policy_handle(slot).touch(&mut self.policy, &read);
+            self.mark_if_loading(slot, &read);
         }
         Some(pinned)
     }
@@ -87,6 +89,13 @@ impl Catalogue {
         segment.pins += 1;
         let directory = self.residents[segment.resident as usize].directory;
         Some(PinnedSegment { slot, directory, pages })
+    }
+
+    /// Gives resident `pages` the priority of loaded data, if a user is loading their content.
+    pub(crate) fn mark_if_loading(&mut self, slot: u32, pages: &PageSet) {
+        if self.loads.contains(&self.key_of(slot).content) {
+            self.policy_handle(slot).mark_loaded(&mut self.policy, pages);
+        }
     }
 
     /// Releases one pin. If that leaves a small file's slot ready to be freed, returns its

@@ -127,6 +127,15 @@ impl PageStore {
         lookup::get(&self.shared, content, range, AccessKind::Peek)
     }
 
+    /// Until the guard is dropped, the pages of `content` that are put or read displace others.
+    #[must_use]
+    pub fn begin_load(&self, content: ContentId) -> impl Send + use<'_> {
+        self.shared.catalogue().loads.push(content);
+        scopeguard::guard((), move |()| {
+            self.shared.catalogue().loads.extract_if(.., |it| *it == content).next();
+        })
+    }
+
     /// Returns the length of the cached prefix of `range` and of the gap after it. Does no disk
     /// I/O.
     #[must_use]

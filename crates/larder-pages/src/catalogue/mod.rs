@@ -77,6 +77,8 @@ pub(crate) struct Catalogue {
     by_segment: HashMap<(u32, u32), u32>,
     pub(crate) pending_removals: HashMap<u32, RemovedContent>,
     pub(crate) policy: EvictionPolicy,
+    /// The contents that users are loading, once for each load.
+    pub(crate) loads: Vec<ContentId>,
     pub(crate) runs: NodeRanges,
     pub(crate) slab_table: SlabTable,
     /// Memory limit for the catalogue, in bytes.
@@ -110,6 +112,7 @@ impl Catalogue {
             by_segment: HashMap::new(),
             pending_removals: HashMap::new(),
             policy: EvictionPolicy::new(&[]),
+            loads: Vec::new(),
             runs: NodeRanges::default(),
             slab_table: SlabTable::default(),
             memory_max: u64::MAX,
@@ -244,6 +247,7 @@ impl Catalogue {
             self.set_ownership(slot, Ownership::Owned);
         }
         self.policy_handle(slot).admit(&mut self.policy, incoming);
+
         self.segments[slot as usize].pins += 1;
         let pages = self.pages_in(slot);
         let pinned = PinnedSegment { slot, directory: new.directory, pages };
@@ -262,6 +266,7 @@ impl Catalogue {
         if self.is_listed(slot) {
             let cost = self.cost_of(slot);
             self.policy_handle(slot).resize(&mut self.policy, &pages, cost);
+            self.mark_if_loading(slot, &filled.added);
             self.classes.update_bytes(class, weighed, weight);
         }
         self.classes.unreserve(filled.class, filled.reserved);

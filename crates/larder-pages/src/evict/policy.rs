@@ -149,6 +149,11 @@ impl EvictionPolicy {
         }
     }
 
+    /// Records that a user has asked for a queued section to be cached.
+    pub(crate) fn mark_loaded(&mut self, slot: NodeId, lane: LaneIndex) {
+        self.lanes[lane.0 as usize].queues.mark_loaded(&mut self.nodes, slot);
+    }
+
     /// Feeds a sampled read to the directory's rule selector and applies the selected rule.
     fn update_rule(&mut self, at: LaneIndex, hash: u64, weight: u16) {
         if at.is_class_lane() {

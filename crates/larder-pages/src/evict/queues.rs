@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queues of one lane: an admission window, and a main area that is a segmented LRU with a
-//! probation list and a protected list.
+//! probation list and a protected list. What a user has loaded is in a list of its own, which is
+//! evicted last. It stays there until the lane has admitted its capacity since the last use.
 
 use std::ops::Range;
 
@@ -31,6 +32,8 @@ const REFILL_DIVISOR: u64 = 16;
 const STEPS_FAIR: usize = 512;
 /// Victim selection gives up after this many steps if every entry seen is pinned.
 const STEPS_MAX: usize = 4096;
+/// The largest share of loaded data in a full lane. Read-ahead needs the rest.
+const LOADED_PERCENT_MAX: u64 = 95;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum QueueKind {
@@ -39,6 +42,7 @@ enum QueueKind {
     Window,
     Probation,
     Protected,
+    Loaded,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -93,6 +97,7 @@ pub(super) struct LaneQueues {
     window: QueueList,
     probation: QueueList,
     protected: QueueList,
+    loaded: QueueList,
     ghost: GhostTable,
     rule: EvictionRule,
     capacity: u64,
@@ -112,6 +117,7 @@ impl LaneQueues {
             window: QueueList::EMPTY,
             probation: QueueList::EMPTY,
             protected: QueueList::EMPTY,
+            loaded: QueueList::EMPTY,
             ghost: GhostTable::new(ghost_entries),
             rule,
             capacity: capacity.max(1),
@@ -134,11 +140,11 @@ impl LaneQueues {
 
     /// Returns the total weight of all queues.
     pub(super) fn weight(&self) -> u64 {
-        self.window.weight + self.probation.weight + self.protected.weight
+        self.window.weight + self.probation.weight + self.protected.weight + self.loaded.weight
     }
 
     pub(super) fn count(&self) -> usize {
-        self.window.count + self.probation.count + self.protected.count
+        self.window.count + self.probation.count + self.protected.count + self.loaded.count
     }
 
     /// Changes the lane's capacity. The `admitted` and `read` counters are scaled by the same
@@ -205,7 +211,7 @@ impl LaneQueues {
         node.count = node.count.incremented(self.epoch);
         let queue = match node.queue {
             QueueKind::Outside => return,
-            QueueKind::Window => QueueKind::Window,
+            QueueKind::Window | QueueKind::Loaded => node.queue,
             _ if self.rule.promotion == Promotion::Never => QueueKind::Window,
             _ => QueueKind::Protected,
         };
@@ -219,6 +225,11 @@ impl LaneQueues {
             }
             self.requeue(nodes, self.protected.oldest, QueueKind::Probation);
         }
+    }
+
+    pub(super) fn mark_loaded(&mut self, nodes: &mut QueueNodes, slot: NodeId) {
+        nodes[slot.0].tick = self.tick();
+        self.requeue(nodes, slot.0, QueueKind::Loaded);
     }
 
     pub(super) fn resize(&mut self, nodes: &mut QueueNodes, slot: NodeId, weight: u16) {
@@ -254,6 +265,14 @@ impl LaneQueues {
     ) -> Option<NodeId> {
         self.filling = false;
         let held = self.weight();
+        for _ in 0..STEPS_FAIR.min(self.loaded.count) {
+            let age = self.tick().wrapping_sub(nodes[self.loaded.oldest].tick);
+            let is_old = u64::from(age) * u64::from(STEPS_PER_TICK) >= STEPS_PER_CAPACITY;
+            if !is_old && self.loaded.weight * 100 <= held * LOADED_PERCENT_MAX {
+                break;
+            }
+            self.requeue(nodes, self.loaded.oldest, QueueKind::Probation);
+        }
         let target = self.window_target(held);
         // Estimate the incoming entry's weight as the average, so that it can be counted towards
         // the window's size.
@@ -271,7 +290,11 @@ impl LaneQueues {
                 candidate = nodes[candidate].newer;
             }
             if candidate == NONE && resident == NONE {
-                break;
+                match self.loaded.oldest {
+                    NONE => break,
+                    oldest => self.requeue(nodes, oldest, QueueKind::Probation),
+                }
+                continue;
             }
             let from_main =
                 candidate == NONE || resident != NONE && self.window.weight + next <= target;
@@ -315,7 +338,7 @@ impl LaneQueues {
         main_target: u64,
     ) -> WindowVerdict {
         let node = nodes[candidate];
-        let main = self.probation.weight + self.protected.weight + u64::from(node.weight);
+        let main = self.weight() - self.window.weight + u64::from(node.weight);
         match self.rule.promotion {
             Promotion::Never => WindowVerdict::Evict(candidate),
             // Promote regardless of hits while the main area is far below its target size, as after
@@ -381,6 +404,7 @@ impl LaneQueues {
         match queue {
             QueueKind::Window => &mut self.window,
             QueueKind::Protected => &mut self.protected,
+            QueueKind::Loaded => &mut self.loaded,
             QueueKind::Probation | QueueKind::Outside => &mut self.probation,
         }
     }

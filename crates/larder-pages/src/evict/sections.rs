@@ -125,6 +125,11 @@ impl SegmentHandle {
         }
     }
 
+    /// Records that a user has asked for `pages`, whose sections must be queued.
+    pub(crate) fn mark_loaded(&self, policy: &mut EvictionPolicy, pages: &PageSet) {
+        pages.groups(SECTION_PAGES).for_each(|it| policy.mark_loaded(self.slot(it), self.lane));
+    }
+
     /// Updates the section weights to match the resident `pages`.
     pub(crate) fn resize(
         &self,

@@ -142,6 +142,9 @@ impl Catalogue {
             self.reads += 1;
             let lane = self.small_lane(number);
             self.policy.touch(NodeId::small(number.0), lane, || hash(page));
+            if self.loads.contains(&page.content) {
+                self.policy.mark_loaded(NodeId::small(number.0), lane);
+            }
         }
         let file = self.slab_file(number.slab());
         Some(PinnedSlot {
@@ -255,6 +258,9 @@ impl Catalogue {
         let membership = SlabMembership { class, admitted: entry.origin.admitted };
         let admission = self.add_small_to_class(number, entry.page, membership);
         self.policy.admit(NodeId::small(number.0), admission);
+        if self.loads.contains(&entry.page.content) {
+            self.policy.mark_loaded(NodeId::small(number.0), admission.lane);
+        }
         self.directory_mut(directory).small_files += 1;
         self.release_slab(number.slab());
         PublishOutcome::Published

@@ -138,6 +138,8 @@ pub struct LoadRequest {
     pub part: Option<LoadPart>,
     /// Whether each piece is cached on the node that owns it instead of on this node.
     pub at_owners: bool,
+    /// Whether a node that leaves has sent it. Its data then displaces no more than a read's.
+    pub is_handover: bool,
     /// Set if this is a prefetch rather than an explicit load. The first read of prefetched data
     /// still counts as a miss.
     pub predictor: Option<Predictor>,
@@ -150,7 +152,8 @@ impl LoadRequest {
     /// Creates a request to load an entire file.
     #[must_use]
     pub fn whole(path: Path) -> Self {
-        Self { path, part: None, at_owners: false, predictor: None, revalidates: false }
+        let (at_owners, is_handover, revalidates) = Default::default();
+        Self { path, part: None, at_owners, is_handover, predictor: None, revalidates }
     }
 }
 

@@ -171,6 +171,9 @@ pub enum PeerOperation {
         age: Duration,
         /// The range to load, within one piece.
         range: ByteRange,
+        /// Whether the sender is leaving the cluster.
+        #[serde(default)]
+        is_handover: bool,
     },
     /// Load the first piece of the version that the store has now. Earlier releases reject this.
     LoadFirst {

@@ -127,7 +127,8 @@ impl Handover {
                         // A zero timestamp makes the new owner revalidate the entry.
                         let checked = if needs_revalidation { UnixMillis(0) } else { checked };
                         let path = Path::new(mount.record.name.clone(), key);
-                        let file = FileToLoad { path: &path, status: &status, checked };
+                        let file =
+                            FileToLoad { path: &path, status: &status, checked, is_handover: true };
                         self.hand_over_file(mount, file).await;
                     }
                     self.progress.update(|report| report.files_seen += 1);

@@ -23,6 +23,7 @@ const PEER_VERSION_TIMEOUT: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy)]
 pub(crate) struct FileToLoad<'a> {
     pub(crate) path: &'a Path,
+    pub(crate) is_handover: bool,
     pub(crate) status: &'a FileStatus,
     /// When the metadata was last validated against the store.
     pub(crate) checked: UnixMillis,
@@ -56,6 +57,7 @@ impl PeerRouter {
             status: file.status.clone(),
             age,
             range,
+            is_handover: file.is_handover,
         };
         match peers.send_request(node, peer_request(mount, request)).await? {
             PeerResponse::Loaded(reply) => Ok(reply),

@@ -242,8 +242,7 @@ impl ReadCursor {
             }
             match self.next_stretch() {
                 Some(RangePart::Resident { extent, part }) => {
-                    self.from_store += self.fetched.overlap_bytes(part);
-                    self.advance(part);
+                    self.advance(part, self.fetched.overlap_bytes(part));
                     return Ok(Some(Chunk::Resident { extent, part }));
                 }
                 Some(RangePart::Gap(gap)) => self.next = self.fill(gap),
@@ -297,15 +296,19 @@ impl ReadCursor {
         self.source.advisor.record_read(&self.file.mount, &access);
     }
 
-    /// Advances past `part` and counts its bytes according to the cursor's purpose.
-    fn advance(&mut self, part: ByteRange) {
+    /// Advances past `part`, of which `fetched` bytes were not cached here, and counts it.
+    fn advance(&mut self, part: ByteRange, mut fetched: u64) {
         self.rest.start = part.end;
         let claim = || self.source.fetcher.unread().claim_bytes(self.content.id, part);
         if self.purpose == CursorPurpose::Load {
-            self.file.mount.counters.loaded.inc_by(claim());
+            let claimed = claim();
+            self.file.mount.counters.loaded.inc_by(claimed);
+            // The rest came from the cache of a peer.
+            fetched = fetched.min(claimed);
         } else if let Some(meter) = &mut self.meter {
             meter.deliver(part.length(), claim());
         }
+        self.from_store += fetched;
         if self.rest.is_empty() {
             // Drop the meter now, so that the read is counted before the reader gets its last byte.
             self.meter = None;
@@ -316,8 +319,8 @@ impl ReadCursor {
     fn streamed_chunk(&mut self, mut bytes: Bytes, lease: Arc<Lease>) -> Chunk {
         let rest = usize::try_from(self.rest.length()).unwrap_or(usize::MAX);
         bytes.truncate(rest);
-        self.from_store += bytes.len() as u64;
-        self.advance(ByteRange::new(self.rest.start, self.rest.start + bytes.len() as u64));
+        let length = bytes.len() as u64;
+        self.advance(ByteRange::new(self.rest.start, self.rest.start + length), length);
         Chunk::Bytes(StreamedBytes { bytes, lease: Some(lease) })
     }
 

@@ -186,6 +186,8 @@ impl Loader {
         cursor.purpose = request.predictor.map_or(CursorPurpose::Load, CursorPurpose::Prefetch);
         cursor.for_peer = for_peer;
         cursor.set_initial_fetch(opened.fetch);
+        let is_requested = request.predictor.is_none() && !request.is_handover;
+        let _load = is_requested.then(|| self.pages.begin_load(cursor.content.id));
         let progress = TransferProgress::current();
         while cursor.next_chunk().await?.is_some() {
             progress.record_read(range.start..cursor.position().clamp(range.start, range.end));
@@ -274,7 +276,7 @@ impl Loader {
         let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version, checked };
         // The owners cache this metadata unless it predates their purge.
         let checked = if self.metadata.is_purged(&file) { UnixMillis(0) } else { checked };
-        let file = FileToLoad { path, status, checked };
+        let file = FileToLoad { path, status, checked, is_handover: false };
         let wanted = part.map_or(ByteRange::new(0, status.length), |part| part.range);
         let pieces = pieces(status.length).into_iter();
         let pieces = pieces.filter_map(|(piece, all)| Some((piece, all.overlap(wanted)?)));

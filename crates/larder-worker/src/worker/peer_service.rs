@@ -39,8 +39,8 @@ impl PeerService for Worker {
                     .cached_version(&mount, &path)
                     .unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
             }
-            PeerOperation::Load { path, status, age, range } => self
-                .load_for_peer(path, LoadPart { status, range }, age)
+            PeerOperation::Load { path, status, age, range, is_handover } => self
+                .load_for_peer(path, LoadPart { status, range }, age, is_handover)
                 .await
                 .map(PeerResponse::Loaded),
             PeerOperation::LoadFirst { key } => {
@@ -160,13 +160,18 @@ impl Worker {
         })
     }
 
-    async fn load_for_peer(&self, path: Path, part: LoadPart, age: Duration) -> Result<LoadReply> {
+    async fn load_for_peer(
+        &self,
+        path: Path,
+        part: LoadPart,
+        age: Duration,
+        is_handover: bool,
+    ) -> Result<LoadReply> {
         let checked = self.clock.timestamp().before(age);
         let mount = self.mounts.get(&path.mount)?;
         let state = PathState::Present(part.status.clone());
         self.invalidator.hold_and_cache(&mount, &path, state, checked).await;
-        self.loader
-            .load_locally(LoadRequest { part: Some(part), ..LoadRequest::whole(path) }, true)
-            .await
+        let request = LoadRequest { part: Some(part), is_handover, ..LoadRequest::whole(path) };
+        self.loader.load_locally(request, true).await
     }
 }

@@ -312,19 +312,21 @@ pub(super) fn report_outcome(
     if format == Format::Text && (files > 0 || last.why.is_none()) {
         output::message(&summary(last));
     }
-    if counters.not_kept_bytes > 0 && matches!(last.job.work, JobKind::Load { .. }) {
-        let lost = HumanBytes(counters.not_kept_bytes);
-        output::message(&format!(
-            "larder: {lost} not cached: either a rule excludes the files (see `larder explain`) \
-             or the cache is full (see `larder status`)"
-        ));
-    }
+
     if let Some(JobError { kind, why, .. }) = &last.why {
         let exit = if counters.failed_files > 0 { Exit::Failed } else { (*kind).into() };
         return Err(CliError::new(exit, why));
     }
     match (counters.failed_files, last.state) {
         (0, JobState::Stopped) => Err(CliError::new(Exit::Failed, "the job was stopped")),
+        (0, _) if counters.not_kept_bytes > 0 && matches!(last.job.work, JobKind::Load { .. }) => {
+            let message = format!(
+                "{} not cached: either a rule excludes the files (see `larder explain`) or they do \
+                 not fit in the cache (see `larder status`)",
+                HumanBytes(counters.not_kept_bytes)
+            );
+            Err(CliError::new(Exit::Failed, message))
+        }
         (0, _) => Ok(()),
         (count, _) if matches!(last.job.work, JobKind::Snapshot { .. }) => {
             let message =

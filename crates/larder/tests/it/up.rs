@@ -82,7 +82,10 @@ fn load_reports_bytes_that_were_not_cached() {
         let file = fs::File::create(server.data().join(file)).expect("made");
         file.set_len(LENGTH).expect("enough disk space");
     }
-    let loaded = server.run_json(&["load", "/data/sub"]).pop().expect("a line");
+    let result = server.run(&["load", "/data/sub", "--json"]);
+    assert!(result.code == 1 && result.stderr.contains("not fit"), "{}", result.stderr);
+    let loaded: serde_json::Value =
+        result.stdout.lines().last().expect("a line").parse().expect("JSON");
     let missing = loaded["bytes_not_kept"].as_u64().expect("a number");
     let resident = |file: &String| {
         let explained = server.run_json(&["explain", &format!("/data/{file}")]).remove(0);
