@@ -33,7 +33,7 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
 fn text(worker: &str, advice: &CapacityAdvice) -> String {
     let observed = display::duration(Duration::from_secs(advice.observed_s));
     let head = format!(
-        "worker {worker}: {} reads in {observed}; sampled {} reads, {} segments, sample rate {}",
+        "node {worker}: {} reads in {observed}; sampled {} reads, {} segments, sample rate {}",
         advice.reads,
         advice.sampled_reads,
         advice.sampled_segments,
@@ -125,7 +125,7 @@ mod tests {
         let text = text("1", &advice(Evidence::Enough));
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let head =
-            "worker 1: 9000 reads in 1h 1m; sampled 4400 reads, 700 segments, sample rate 50.0%";
+            "node 1: 9000 reads in 1h 1m; sampled 4400 reads, 700 segments, sample rate 50.0%";
         assert_eq!(lines[0], head);
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(words(lines[2]), "× 0.5 512 MiB 25.0% ± 1.2 20.0% -12 -12 MiB -3.00");

@@ -58,7 +58,7 @@ pub(super) async fn run(
     let lines = [
         format!("path       {}", explanation.path),
         format!("store      {}", explanation.uri),
-        format!("owner      worker {}", explanation.owner),
+        format!("owner      node {}", explanation.owner),
         format!("version    {version}"),
         format!("length     {length}"),
         format!("age        {age}"),
@@ -72,7 +72,7 @@ pub(super) async fn run(
     ];
     output::line(&lines.join("\n"))?;
     explanation.holders.iter().try_for_each(|holder| {
-        output::line(&format!("held by    worker {}, {}", holder.node, ByteSize(holder.bytes)))
+        output::line(&format!("held by    node {}, {}", holder.node, ByteSize(holder.bytes)))
     })?;
     print_waiting()
 }

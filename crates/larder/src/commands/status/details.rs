@@ -49,7 +49,7 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
 fn worker(report: &WorkerReport) -> Result<(), CliError> {
     let up = display::duration(Duration::from_secs(report.uptime_s));
     output::line(&format!(
-        "\nworker {}: up {up}, {} segments, {} metadata entries, memory {} of {}",
+        "\nnode {}: up {up}, {} segments, {} metadata entries, memory {} of {}",
         report.id,
         report.segments,
         report.statuses,
