@@ -9,6 +9,7 @@ import pathlib
 import random
 import signal
 import subprocess
+import sys
 import time
 import tomllib
 import urllib.error
@@ -37,6 +38,21 @@ def test_the_table_of_decisions(writable):
                    for request, (operation, arguments) in table["requests"].items()}
         assert [it for it in answers if answers[it] != DENIED] == policy["allowed"].split(), name
         assert {it for it in answers.values() if isinstance(it, str)} <= {"ok", DENIED, "NoSuchLifecycleConfiguration"}
+
+
+def test_flags_give_a_key_its_directories(writable):
+    added = writable.cli("--json", "keys", "add", "ana", "--read", "/lake/team/ana", "--write", "/lake/${x}/")
+    s3 = client(writable, pair_of(added))
+    assert [get(s3, it) for it in FILES] == [FILES[0].encode(), DENIED, DENIED] and not added.stderr
+    assert [code(s3.list_objects_v2, Bucket="lake", Prefix=it) for it in ("team/ana/", "${x}/", "team/")] == ["ok", "ok", DENIED]
+    assert code(s3.put_object, Bucket="lake", Key=FILES[0]) == code(s3.delete_object, Bucket="lake", Key=FILES[0]) == DENIED
+    keys = {"AWS_ACCESS_KEY_ID": pair_of(added)["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": pair_of(added)["SecretAccessKey"]}
+    for words in ["cp", "-", "s3://lake/${x}/a"], ["mv", "s3://lake/${x}/a", "s3://lake/${x}/b"]:
+        subprocess.run([sys.executable, "-m", "awscli", "s3", *words], input=bytes(9 << 20),
+                       env=writable.aws_environment() | keys, check=True)
+    assert "matches no mount; name one of lake" in writable.cli("keys", "set", "ana", "--read", "/lak/team").stderr
+    writable.cli("keys", "set", "ana", "--read", "/lake")
+    assert len(s3.list_objects_v2(Bucket="lake")["Contents"]) == 4
 
 
 def test_a_hit_and_a_miss_agree_at_all_faces_of_all_nodes(make_cluster):

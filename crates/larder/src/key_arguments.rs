@@ -66,6 +66,12 @@ pub(crate) struct KeyArgs {
     /// authorization to their store.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
+    /// Allow reading and listing below this directory. May be repeated. Replaces the policy.
+    #[arg(long, value_name = "PATH", conflicts_with = "policy")]
+    pub(crate) read: Vec<String>,
+    /// Like --read, but also allow writing, moving and removing.
+    #[arg(long, value_name = "PATH", conflicts_with = "policy")]
+    pub(crate) write: Vec<String>,
     /// Maximum S3 requests and FUSE opens and changes per second, per node (0 for no limit).
     #[arg(long, value_name = "COUNT")]
     pub(crate) requests_per_second: Option<u64>,

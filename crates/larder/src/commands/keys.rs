@@ -11,8 +11,10 @@ use larder_client::rights::{
     Policy,
     key_store::{KeyChange, KeyChangeResult, KeyOperation, KeyReport},
 };
+use larder_control::MountListing;
 use larder_core::{ByteSize, Error, Result};
 use larder_replication::describe_unconfirmed;
+use serde_json::json;
 
 use super::{display, server};
 use crate::{
@@ -28,6 +30,10 @@ const PARTLY_APPLIED: &str =
 const ROUTE: &str = "/v1/keys";
 /// Read limit for a policy file, larger than any valid policy.
 const READ_MAX: u64 = 1 << 20;
+/// The actions of `--read` and `--write`. The AWS CLI needs tags to copy a large file.
+const READ_ACTIONS: &str = "s3:GetObject s3:GetObjectTagging";
+const WRITE_ACTIONS: &str = "s3:GetObject s3:PutObject s3:DeleteObject s3:*ObjectTagging \
+                             s3:AbortMultipartUpload s3:ListMultipartUploadParts";
 
 pub(super) async fn run(
     state: &Path,
@@ -82,7 +88,9 @@ pub(super) async fn run(
              = \"store\"; attach one with `larder keys set {name} --policy FILE`"
         ));
     }
-    changes.iter().for_each(warn_of_unknown_conditions);
+    let mounts = server::get::<Vec<MountListing>>(state, "/v1/mounts", &[]).await;
+    let mounts: Vec<_> = mounts.iter().flatten().map(|it| &*it.name).collect();
+    changes.iter().for_each(|it| warn_of_policy(it, &mounts));
     if !overtaken.is_empty() {
         let names = overtaken.join(", ");
         let message = format!(
@@ -98,8 +106,13 @@ pub(super) async fn run(
     Err(CliError::new(Exit::Failed, format!("{PARTLY_APPLIED}; {nodes}")))
 }
 
-fn warn_of_unknown_conditions(KeyChange { name, policy, .. }: &KeyChange) {
+fn warn_of_policy(KeyChange { name, policy, .. }: &KeyChange, mounts: &[&str]) {
     let policy = policy.as_deref().and_then(|text| Policy::parse(text, name, name).ok());
+    let are_known = !mounts.is_empty() && !mounts.contains(&"*");
+    if are_known && policy.as_ref().is_some_and(|it| it.matches_no_mount(mounts)) {
+        let mounts = mounts.join(", ");
+        output::warning(format!("the policy of {name} matches no mount; name one of {mounts}"));
+    }
     for (statement, key) in policy.iter().flat_map(Policy::unknown_conditions) {
         output::warning(display::sanitize(&format!(
             "statement {statement} tests {key}, which Larder can't know, so the \
@@ -114,12 +127,35 @@ fn change(name: String, verb: KeyOperation) -> KeyChange {
 
 fn change_from_args(key: KeyArgs, verb: KeyOperation) -> Result<KeyChange> {
     Ok(KeyChange {
-        policy: key.policy.as_deref().map(read).transpose()?,
+        policy: key.policy.as_deref().map(read).transpose()?.or(directory_policy(&key)?),
         requests_per_second: key.requests_per_second,
         bytes_per_second: key.bytes_per_second.map(|it| it.0),
         cache_bytes: key.cache.map(|it| it.0),
         ..change(key.name, verb)
     })
+}
+
+/// Returns the policy that `--read` and `--write` describe, if either is given.
+fn directory_policy(key: &KeyArgs) -> Result<Option<String>> {
+    let mut statements = Vec::new();
+    let reads = key.read.iter().map(|it| (it, READ_ACTIONS));
+    for (path, actions) in reads.chain(key.write.iter().map(|it| (it, WRITE_ACTIONS))) {
+        if path.contains(['*', '?']) {
+            return Err(Error::invalid(format!("{path}: name a directory, without wildcards")));
+        }
+        let path: larder_core::Path = format!("{}/*", path.trim_end_matches('/')).parse()?;
+        let bucket = format!("arn:aws:s3:::{}", path.mount);
+        let prefix = path.key.as_str().replace('$', "${$}");
+        let (actions, files) = (Vec::from_iter(actions.split(' ')), format!("{bucket}/{prefix}"));
+        let mut list = json!({ "Effect": "Allow", "Action": "s3:ListBucket", "Resource": bucket });
+        if prefix != "*" {
+            list["Condition"] = json!({ "StringLike": { "s3:prefix": prefix } });
+        }
+        statements.push(json!({ "Effect": "Allow", "Action": actions, "Resource": files }));
+        statements.push(list);
+    }
+    let policy = json!({ "Version": "2012-10-17", "Statement": statements });
+    Ok((!statements.is_empty()).then(|| policy.to_string()))
 }
 
 fn read(file: &Path) -> Result<String> {
@@ -183,10 +219,7 @@ fn print_dry_run(changes: &[KeyChange], format: Format) -> Result<(), CliError> 
             KeyOperation::Rotate => "rotate",
             KeyOperation::Remove => "remove",
         };
-        format.print(
-            &serde_json::json!({ "name": name, "verb": verb }),
-            &format!("would {word} {name}"),
-        )
+        format.print(&json!({ "name": name, "verb": verb }), &format!("would {word} {name}"))
     })
 }
 
