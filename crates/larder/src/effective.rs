@@ -201,7 +201,9 @@ fn apply_mounts_and_caches(
                 "--mount {shown}: {name} is given twice; each mount needs a unique name"
             )));
         }
-        let values = vec![("name", Value::from(name)), ("uri", Value::from(uri))];
+        let mut values = vec![("name", Value::from(name)), ("uri", Value::from(uri))];
+        let endpoint = overrides.endpoint.as_deref().filter(|_| uri.starts_with("s3"));
+        values.extend(endpoint.map(|it| ("endpoint", Value::from(it))));
         layers.add("mount", values, sources.source_of("mount"))?;
     }
     for (setting, names) in [("shared", &overrides.shared), ("writable", &overrides.writable)] {

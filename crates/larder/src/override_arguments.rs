@@ -15,6 +15,9 @@ pub(crate) struct Overrides {
     /// Overrides the URI of a configured mount with the same name. May be repeated.
     #[arg(long, value_name = "NAME=URI", help_heading = OVERRIDES)]
     pub(crate) mount: Vec<String>,
+    /// Server of the s3:// stores of --mount, such as MinIO. Defaults to `AWS_ENDPOINT_URL`.
+    #[arg(long, value_name = "URL", requires = "mount", help_heading = OVERRIDES)]
+    pub(crate) endpoint: Option<String>,
     /// Cache directory and its maximum size, such as /fast/cache:100GiB. Replaces the configured
     /// cache directories. May be repeated.
     #[arg(long, value_name = "DIR[:SIZE]", help_heading = OVERRIDES)]

@@ -136,7 +136,7 @@ fn show_prints_the_source_of_each_value() {
     fs::write(&file, "[http]\nlisten = \"127.0.0.1:7\"\n").expect("written");
     let output = command(home.path())
         .env("LARDER_S3", "127.0.0.1:8")
-        .args(["config", "show", "--mount", "a=s3://abc"])
+        .args(["config", "show", "--mount", "a=s3://abc", "--endpoint", "http://127.0.0.1:9"])
         .output();
     let shown = decode_output(output.expect("the binary runs"));
     assert_eq!(shown.code, 0, "{}", shown.stderr);
@@ -144,6 +144,7 @@ fn show_prints_the_source_of_each_value() {
         "http.listen = \"127.0.0.1:7\"  # file, line 2",
         "s3.listen = \"127.0.0.1:8\"  # environment",
         "mount[0].uri = \"s3://abc\"  # flag",
+        "mount[0].endpoint = \"http://127.0.0.1:9\"  # flag",
         "mount[0].freshness = \"60s\"  # default",
         "# memory_budget is not set",
     ] {
