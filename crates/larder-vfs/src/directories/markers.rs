@@ -72,7 +72,9 @@ impl Directories {
         put_small(&self.filesystem, directory, (&[], marker.clone()), Some(Precondition::Absent))
             .await?;
         self.forget(directory);
-        self.set_stored(directory, &marker);
+        if self.filesystem.kind(&directory.mount) == StoreKind::Objects {
+            self.set_stored(directory, &marker);
+        }
         Ok(())
     }
 
