@@ -17,6 +17,7 @@ SCRIPT = [
     (0, "for f in kept given written cut; do echo x > $f; chmod 6777 $f; done; mv kept team"), (0, "chown 5 given"),
     (1001, "echo y >> written; truncate -s 1 cut"), (0, "mknod tmp/null c 1 3; chown -h 3:4 tmp/link tmp/pipe"),
     (0, "mkdir copy; tar c own team tmp | tar x -C copy; mv copy moved"),
+    (0, "touch -a -d @1000.5 given moved; cp -p given tmp/copy"), (0, "stat -c %x tmp/copy moved"),
     (0, "find . -printf '%p %y %m %U:%G\\n' | sort; find . -type p | sort; stat -c %t,%T moved/tmp/null"),
 ]
 

@@ -167,13 +167,15 @@ def test_a_directory_with_names_that_are_not_shown_says_why_it_stays(origin, buc
 
 
 # What docs/mount.md declares, and the cases of pjdfstest that meet it.
-DECLARED = {
+DECLARED_FOR_DIRECTORIES = {
     "pipes, sockets, devices": "::(fifo|socket|block|char)|^mkfifo|^mknod",
     "owners": "uid_gid_eq|create_flags|write_access_required_subdir|clear_isgid_bit",
     "permissions of directories": "mkdir::permission_bits|change_perm::dir",
     "access times": "utimensat::(subsecond|follow_symlink|changes_timestamps|y2038|utime_omit)",
-    "counts of links, and what they share": "updates_link_parent|multiply_linked|preserve_metadata::regular|not_freed"
-    "|^link::(remove_link|changed_ctime|share_metadata)|unlink::update_ctime_success",
+}
+DECLARED = {
+    "counts of links, and what they share": "updates_link_parent|multiply_linked|preserve_metadata"
+    "|^link::(remove_link|share_metadata)|unlink::update_ctime_success",
     "keys of 1,024 bytes": "enametoolong_path",
 }
 
@@ -192,8 +194,8 @@ def test_pjdfstest_fails_only_in_what_the_manual_declares(either, tmp_path):
             told = sh(f"pjdfstest -c posix.toml -p {either.fuse}/lake || true", tmp_path)
         finally:
             either.stop()
-    hard_links = [] if either.is_directory else ["^link::", "::link", "^unlink::unchanged_ctime_failed"]
-    declared = "|".join([*DECLARED.values(), *hard_links])
+    (tmp_path / "pjdfstest.log").write_text(told)
+    declared = "|".join((DECLARED | DECLARED_FOR_DIRECTORIES if either.is_directory else DECLARED).values())
     failed = re.findall(r"^(\S+) +FAILED", told, re.MULTILINE)
     assert not [name for name in failed if not re.search(declared, name)]
-    assert int(re.search(r"(\d+) passed", told)[1]) > 150
+    assert int(re.search(r"(\d+) passed", told)[1]) >= (170 if either.is_directory else 330)

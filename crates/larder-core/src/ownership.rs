@@ -5,6 +5,8 @@
 //! Other tools record the owners of whatever machine they ran on, and enforcing those would lock
 //! users out. So `larderposix` lists the fields that were set through a mount of Larder.
 
+use std::time::SystemTime;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Attributes, posix};
@@ -35,6 +37,8 @@ pub struct Ownership {
     pub mode: Option<u32>,
     /// The number of a device file.
     pub device: Option<u32>,
+    /// The access time that a program has set, as `atime`.
+    pub accessed: Option<SystemTime>,
 }
 
 impl Ownership {
@@ -49,7 +53,9 @@ impl Ownership {
         // The kernel refuses every change to a file whose id is -1.
         let id = |name| value(name)?.parse().ok().filter(|it| *it != u32::MAX);
         let device = value("rdev").and_then(|it| u32::from_str_radix(it, 16).ok());
-        Self { uid: id("uid"), gid: id("gid"), mode: value("mode").and_then(posix::mode), device }
+        let mode = value("mode").and_then(posix::mode);
+        let accessed = value("atime").and_then(posix::time);
+        Self { uid: id("uid"), gid: id("gid"), mode, device, accessed }
     }
 
     /// Returns whether no field is set.
@@ -66,6 +72,7 @@ impl Ownership {
             ("uid", self.uid.or(before.uid).map(|it| it.to_string())),
             ("gid", self.gid.or(before.gid).map(|it| it.to_string())),
             ("rdev", self.device.or(before.device).map(|it| format!("{it:x}"))),
+            ("atime", self.accessed.or(before.accessed).map(posix::format_time)),
         ] {
             let Some(value) = value else { continue };
             attributes.set_user_value(name, value);

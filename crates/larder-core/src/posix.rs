@@ -87,7 +87,7 @@ fn permissions(text: &str) -> Option<u16> {
     u16::try_from(mode & PERMISSIONS).ok()
 }
 
-fn time(text: &str) -> Option<SystemTime> {
+pub(crate) fn time(text: &str) -> Option<SystemTime> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let (is_before, seconds) = match seconds.strip_prefix('-') {
         Some(seconds) => (true, seconds),
@@ -102,7 +102,7 @@ fn time(text: &str) -> Option<SystemTime> {
     if is_before { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) }
 }
 
-fn format_time(time: SystemTime) -> String {
+pub(crate) fn format_time(time: SystemTime) -> String {
     let render = |sign: &str, distance: Duration| {
         format!("{sign}{}.{:09}", distance.as_secs(), distance.subsec_nanos())
     };

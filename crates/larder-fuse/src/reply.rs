@@ -20,7 +20,7 @@ pub(crate) fn file_attr(stat: &Stat) -> FileAttr {
         ino: INodeNo(stat.inode),
         size: stat.length,
         blocks: stat.length.div_ceil(512),
-        atime: stat.modified,
+        atime: stat.accessed.unwrap_or(stat.modified),
         mtime: stat.modified,
         ctime: stat.changed,
         crtime: stat.modified,

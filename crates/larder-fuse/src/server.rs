@@ -292,7 +292,7 @@ impl Filesystem for FuseServer {
         uid: Option<u32>,
         gid: Option<u32>,
         length: Option<u64>,
-        _atime: Option<TimeOrNow>,
+        atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
         _fh: Option<FileHandle>,
@@ -306,8 +306,13 @@ impl Filesystem for FuseServer {
             TimeOrNow::SpecificTime(time) => time,
             TimeOrNow::Now => self.vfs.now(),
         });
-        let changes =
-            AttributeChanges { length, permissions: mode.map(permissions), uid, gid, modified };
+        let accessed = atime.and_then(|time| match time {
+            TimeOrNow::SpecificTime(time) => Some(time),
+            // rsync sends this for every file, and it is not worth storing.
+            TimeOrNow::Now => modified,
+        });
+        let permissions = mode.map(permissions);
+        let changes = AttributeChanges { length, permissions, uid, gid, modified, accessed };
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.set_attributes(request, ino.0, changes).await };
         self.executor.run_mutation(FuseOperation("setattr").by(request), work, reply_stat(reply));

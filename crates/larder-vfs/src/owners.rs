@@ -30,13 +30,13 @@ impl Vfs {
             }
             Inode::Draft(draft) => Some(draft.ownership(self.namespace.owners(&draft.path()))),
         };
-        let Ownership { uid, gid, mode, device } = stored.unwrap_or_default();
+        let Ownership { uid, gid, mode, device, accessed } = stored.unwrap_or_default();
         // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it
         // sets the mode, which the kernel allows only for the owner.
         let caller =
             (self.callers.ignores_modes() && request.user != HIDDEN_USER).then_some(request.user);
         (stat.uid, stat.gid) = (uid.or(caller).unwrap_or(stat.uid), gid.unwrap_or(stat.gid));
-        stat.device = device.unwrap_or(0);
+        (stat.device, stat.accessed) = (device.unwrap_or(0), accessed);
         match mode.map(|it| (it & 0o7777) as u16) {
             Some(mode) if stat.kind == InodeKind::Directory => stat.permissions = mode,
             mode => stat.permissions |= mode.unwrap_or(0) & !PERMISSIONS,
@@ -65,7 +65,7 @@ impl Vfs {
             uid: creator.map(|it| it.user).filter(|it| *it != self.defaults.uid),
             gid: gid.filter(|it| *it != self.defaults.gid),
             mode: (!is_usual).then(|| kind.with_mode(mode)),
-            device: None,
+            ..Ownership::default()
         }
     }
 
@@ -81,6 +81,7 @@ impl Vfs {
             gid: Some(after.gid).filter(|it| *it != before.gid),
             mode: has_new_mode.then(|| before.kind.with_mode(after.permissions)),
             device: None,
+            accessed: after.accessed,
         }
     }
 

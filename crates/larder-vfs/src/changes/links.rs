@@ -140,6 +140,7 @@ impl Vfs {
             self.create_once(name, Box::pin(creation)).await?
         };
         self.touch_ctime(number);
+        self.kernel.expire_attributes(number);
         self.directories.on_added(&location.directory);
         Ok(inode)
     }

@@ -46,6 +46,8 @@ pub struct AttributeChanges {
     pub gid: Option<u32>,
     /// The modification time.
     pub modified: Option<SystemTime>,
+    /// The access time.
+    pub accessed: Option<SystemTime>,
 }
 
 /// [`AttributeChanges`] as they are stored.
@@ -89,7 +91,7 @@ impl Vfs {
         number: u64,
         changes: AttributeChanges,
     ) -> Result<StoredChanges> {
-        let (inode, AttributeChanges { length, permissions, uid, gid, modified }) =
+        let (inode, AttributeChanges { length, permissions, uid, gid, modified, accessed }) =
             (self.inode(number)?, changes);
         if let Inode::Directory(path) = &*inode {
             self.prefetcher.refresh_time(path).await;
@@ -100,7 +102,9 @@ impl Vfs {
         let mode =
             if loses_set_id { without_set_id(before.permissions) } else { before.permissions };
         let (uid, gid) = (uid.unwrap_or(before.uid), gid.unwrap_or(before.gid));
-        let after = Stat { uid, gid, permissions: permissions.unwrap_or(mode), ..before };
+        // Without a stored access time, the modification time is shown.
+        let accessed = accessed.filter(|it| before.accessed.or(modified) != Some(*it));
+        let after = Stat { uid, gid, accessed, permissions: permissions.unwrap_or(mode), ..before };
         let ownership = self.ownership_change(&inode, &before, &after);
         // Where policies decide, the kernel does not check this.
         if ownership.uid.is_some() && request.user != 0 && self.callers.ignores_modes() {

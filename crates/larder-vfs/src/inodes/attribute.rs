@@ -48,6 +48,8 @@ pub struct Stat {
     pub modified: SystemTime,
     /// The change time.
     pub changed: SystemTime,
+    /// The access time, if a program has set one. Reads don't change it.
+    pub accessed: Option<SystemTime>,
     /// How long the kernel may cache these attributes.
     pub ttl: Duration,
 }
@@ -114,6 +116,7 @@ impl AttributeDefaults {
             device: 0,
             modified,
             changed,
+            accessed: None,
             ttl,
         }
     }
