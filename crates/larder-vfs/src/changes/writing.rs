@@ -411,6 +411,7 @@ impl Vfs {
         if is_displaced {
             self.inodes.detach(draft.number, Link::Removed);
         }
+        self.name_index.lock().retire(draft.number);
         self.release_inode(draft);
         if let Some(drafts) = &self.drafts {
             drafts.remove(draft);

@@ -54,6 +54,13 @@ impl NameIndex {
         self.expired.insert(inode, (now, None)).is_none()
     }
 
+    /// Records that a draft has ended. The kernel knows the changes that were made through it.
+    pub(crate) fn retire(&mut self, inode: u64) {
+        if !self.followed.contains_key(&inode) {
+            self.expired.remove(&inode);
+        }
+    }
+
     pub(super) fn is_expired(&self, inode: u64) -> bool {
         self.expired.contains_key(&inode)
     }
