@@ -27,6 +27,13 @@ def test_a_load_displaces_data_that_was_read_more_often(make_larder, tmp_path, c
     assert any(read(old[:16]) <= {"hit", "revalidated"} for _ in range(30)), "loaded data that is no longer read gives way"
 
 
+def test_a_file_that_a_rule_excludes_does_not_fail_a_load(make_larder, origin, bucket):
+    origin.s3.put_object(Bucket=bucket, Key="logs/a", Body=b"x")
+    node = make_larder({"lake": f"s3://{bucket}"}, config='[[rules]]\npath = "/lake/logs"\ncache = false')
+    node.start()
+    assert "not cached" in node.cli("load", "/lake").stderr
+
+
 def test_a_load_counts_the_bytes_that_the_store_has_sent(make_cluster, origin, bucket):
     for at in range(30):
         origin.s3.put_object(Bucket=bucket, Key=f"set/{at}", Body=os.urandom(50_000))

@@ -84,16 +84,8 @@ impl Draft {
             let mut state = draft.lock();
             let all = 0..state.stat.length;
             state.streaming.invalidate(&all);
-            // A program that has kept its writes within its locks does so in a mapping too.
-            let written = if state.edits.is_mergeable() {
-                state.edits.locked.clone()
-            } else {
-                vec![all.clone()]
-            };
             let number = state.bytes.made;
-            written
-                .into_iter()
-                .for_each(|it| state.edits.record(number, it.start..it.end.min(all.end), all.end));
+            state.edits.record(number, all.clone(), all.end);
             if state.bytes.are_saved() {
                 draft.prepare_write(&mut state, all)?;
                 state.bytes.made += 1;

@@ -223,7 +223,8 @@ impl Loader {
 pub(super) fn count_loaded(
     LoadReply { length, fetched_bytes, not_kept_bytes }: LoadReply,
 ) -> JobCounters {
-    JobCounters { fetched_bytes, not_kept_bytes, ..count_processed(length) }
+    let uncacheable_bytes = if (fetched_bytes, not_kept_bytes) == (0, length) { length } else { 0 };
+    JobCounters { fetched_bytes, not_kept_bytes, uncacheable_bytes, ..count_processed(length) }
 }
 
 fn part_length(throttle: &Throttle) -> u64 {

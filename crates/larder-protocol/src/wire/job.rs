@@ -299,6 +299,8 @@ pub struct JobCounters {
     pub fetched_bytes: u64,
     /// Bytes that a load could not cache.
     pub not_kept_bytes: u64,
+    /// Those of them that a rule excludes from the cache.
+    pub uncacheable_bytes: u64,
     /// Pages that the node evicted while the job ran.
     pub evicted_pages: u64,
     /// Files excluded by the job's filters.
@@ -419,6 +421,7 @@ impl JobCounters {
         self.destination_files += other.destination_files;
         self.fetched_bytes += other.fetched_bytes;
         self.not_kept_bytes += other.not_kept_bytes;
+        self.uncacheable_bytes += other.uncacheable_bytes;
         self.evicted_pages += other.evicted_pages;
         self.excluded_files += other.excluded_files;
         self.spared_files += other.spared_files;

@@ -171,9 +171,9 @@ pub enum PeerOperation {
         age: Duration,
         /// The range to load, within one piece.
         range: ByteRange,
-        /// Whether the sender is leaving the cluster.
+        /// Whether a user has asked for it, and not a node that leaves.
         #[serde(default)]
-        is_handover: bool,
+        displaces: bool,
     },
     /// Load the first piece of the version that the store has now. Earlier releases reject this.
     LoadFirst {

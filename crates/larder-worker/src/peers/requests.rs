@@ -57,7 +57,7 @@ impl PeerRouter {
             status: file.status.clone(),
             age,
             range,
-            is_handover: file.is_handover,
+            displaces: !file.is_handover,
         };
         match peers.send_request(node, peer_request(mount, request)).await? {
             PeerResponse::Loaded(reply) => Ok(reply),

@@ -39,8 +39,8 @@ impl PeerService for Worker {
                     .cached_version(&mount, &path)
                     .unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
             }
-            PeerOperation::Load { path, status, age, range, is_handover } => self
-                .load_for_peer(path, LoadPart { status, range }, age, is_handover)
+            PeerOperation::Load { path, status, age, range, displaces } => self
+                .load_for_peer(path, LoadPart { status, range }, age, !displaces)
                 .await
                 .map(PeerResponse::Loaded),
             PeerOperation::LoadFirst { key } => {

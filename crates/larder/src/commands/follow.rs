@@ -325,7 +325,11 @@ pub(super) fn report_outcome(
                  not fit in the cache (see `larder status`)",
                 HumanBytes(counters.not_kept_bytes)
             );
-            Err(CliError::new(Exit::Failed, message))
+            if counters.not_kept_bytes > counters.uncacheable_bytes {
+                return Err(CliError::new(Exit::Failed, message));
+            }
+            output::warning(message);
+            Ok(())
         }
         (0, _) => Ok(()),
         (count, _) if matches!(last.job.work, JobKind::Snapshot { .. }) => {
