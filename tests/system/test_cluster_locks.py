@@ -4,6 +4,8 @@
 import contextlib
 import errno
 import fcntl
+import json
+import mmap
 import os
 import pathlib
 import random
@@ -16,7 +18,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import ROOT, WAIT_S, rounds, until
+from conftest import ROOT, WAIT_S, call, rounds, until
 
 EARLIER = ROOT / ".tools/larder-05baa280"
 FLOCK = struct.Struct("hhqqi4x")
@@ -149,6 +151,29 @@ def test_two_nodes_create_one_lock_file(lakes):
         os.open(lakes[1] / "index.lock", os.O_CREAT | os.O_EXCL)
     with open(lakes[0] / "guard", "x") as one, open(lakes[1] / "guard", "x") as two:
         fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
+
+
+def test_a_resent_create_does_not_take_the_lock_file_of_another_node(nodes, lakes, proxy, spawn):
+    proxy.faults({"match": {"method": "PUT", "path_contains": "x.lock", "times": 1}, "action": {"delay": {"ms": 60_000}}})
+    loser = spawn("sh", "-Cc", ": > x.lock", cwd=lakes[0], stderr=subprocess.STDOUT)
+    until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+    nodes[0].crash()
+    (lakes[1] / "x.lock").touch(exist_ok=False)
+    nodes[0].start()
+    assert "exist" in loser.communicate(timeout=WAIT_S)[0]
+
+
+def test_a_mapped_write_outside_the_locked_ranges_is_a_conflict(lakes, stored):
+    (lakes[0] / "f").write_bytes(bytes(4 << 20))
+    for _ in range(3):
+        (lakes[0] / "f").read_bytes(), time.sleep(0.2)
+    with pytest.raises(OSError), open(lakes[0] / "f", "rb"), open(lakes[0] / "f", "r+b", buffering=0) as own:
+        fcntl.lockf(own, fcntl.LOCK_EX, 1, 0), own.write(b"a")
+        (memory := mmap.mmap(own.fileno(), 0))[5] = 1
+        with open(lakes[1] / "f", "r+b") as other:
+            fcntl.lockf(other, fcntl.LOCK_EX, 1, 9), os.pwrite(other.fileno(), b"b", 9)
+        memory.close(), os.fsync(own)
+    assert stored("f")["f"][9:10] == b"b"
 
 
 def test_a_repeated_lock_needs_no_other_node(nodes, lakes, stored):

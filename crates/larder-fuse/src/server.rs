@@ -309,7 +309,7 @@ impl Filesystem for FuseServer {
         let accessed = atime.and_then(|time| match time {
             TimeOrNow::SpecificTime(time) => Some(time),
             // rsync sends this for every file, and it is not worth storing.
-            TimeOrNow::Now => modified,
+            TimeOrNow::Now => modified.or(Some(self.vfs.now())),
         });
         let permissions = mode.map(permissions);
         let changes = AttributeChanges { length, permissions, uid, gid, modified, accessed };

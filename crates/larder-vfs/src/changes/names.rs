@@ -8,7 +8,9 @@ use std::{
 };
 
 use larder_client::{message::ListRequest, write::Precondition};
-use larder_core::{Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result};
+use larder_core::{
+    Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result, UnixMillis,
+};
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
 };
@@ -21,7 +23,7 @@ use crate::{
     inodes::{Entry, Inode, InodeKind, ROOT, child_path},
     refusal::{Refusal, read_only, too_long},
     rename_locks::Intent,
-    request::{Request, current_caller, current_grant, with_grant},
+    request::{Request, current_caller, current_grant, current_request, with_grant},
     store::{LISTED_TARGET_MAX, ResolvedEntry, put_small},
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs},
 };
@@ -224,10 +226,17 @@ impl Vfs {
         if !(self.is_shared && is_lock && if_exists == IfExists::Fail) {
             return self.create_draft(name, mode, if_exists).await;
         }
-        let draft = self
-            .create_draft(name, mode, if self.is_repeat() { IfExists::Open } else { if_exists })
-            .await?;
-        self.begin_change();
+        let begun = self.requests.repeated(current_request());
+        let draft =
+            self.create_draft(name, mode, begun.map_or(if_exists, |_| IfExists::Open)).await?;
+        // The time tells a repeat whether the file is its own.
+        let time = UnixMillis::from_system_time(draft.stat().modified).0.cast_unsigned();
+        if draft.stored().is_none() {
+            draft.claim.set(ClaimState::Exclusive);
+        } else if begun != Some(time) {
+            return Err(name_conflict(&draft.path()));
+        }
+        self.requests.begin(current_request(), time);
         self.save(&draft, SaveTrigger::Program)
             .await
             .inspect_err(|_| self.discard_draft(&draft))?;

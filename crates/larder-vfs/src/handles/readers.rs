@@ -19,7 +19,7 @@ use super::{
     open_files::{OpenFiles, PendingOpen},
     pending_changes::{ChangeCount, ChangeGuard},
 };
-use crate::inodes::Link;
+use crate::{inodes::Link, open_retry::is_outdated};
 
 /// Maximum size of a file that is downloaded for its readers.
 const DOWNLOADED_MAX: u64 = 256 << 20;
@@ -78,7 +78,7 @@ impl OpenFiles {
             .iter()
             .find_map(|other| other.copy())
             .inspect(|it| self.set_copy(file, Arc::clone(it)));
-        self.preserve(file).await
+        self.preserve(file).await.or_else(|it| if is_outdated(&it) { Err(it) } else { Ok(()) })
     }
 
     /// Gives `file` a local copy, if it needs one to stay readable and is not too large for one.
