@@ -21,7 +21,7 @@ use larder_vfs::{AttributeChanges, InodeKind, ReadArgs, WriteArgs, XATTR_PREFIX}
 use rustix::fs::{Access, FallocateFlags, OFlags};
 
 use crate::{
-    arguments::{entry, permissions, request},
+    arguments::{entry, permissions, request, time_or},
     data::is_buffered,
     executor::{FuseOperation, METADATA_TIMEOUT},
     negotiate,
@@ -302,15 +302,9 @@ impl Filesystem for FuseServer {
         _flags: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        let modified = mtime.map(|time| match time {
-            TimeOrNow::SpecificTime(time) => time,
-            TimeOrNow::Now => self.vfs.now(),
-        });
-        let accessed = atime.and_then(|time| match time {
-            TimeOrNow::SpecificTime(time) => Some(time),
-            // rsync sends this for every file, and it is not worth storing.
-            TimeOrNow::Now => modified.or(Some(self.vfs.now())),
-        });
+        let modified = mtime.map(|it| time_or(it, self.vfs.now()));
+        // rsync sends "now" with every modification time, and that is not worth storing.
+        let accessed = atime.map(|it| time_or(it, modified.unwrap_or(self.vfs.now())));
         let permissions = mode.map(permissions);
         let changes = AttributeChanges { length, permissions, uid, gid, modified, accessed };
         let (vfs, request) = self.begin(req);
