@@ -242,7 +242,7 @@ def test_permissions_and_times_are_kept(mounted, lake, origin, bucket, tmp_path)
     (lake / "later").chmod(0o600)
     os.utime(lake / "later", (5, 1_000_000_000))
     kept = origin.s3.head_object(Bucket=bucket, Key="tool")["Metadata"]
-    assert kept == {"mode": "0100750", "mtime": "1234567890.123456789"}
+    assert kept == {"mode": "0100750", "mtime": "1234567890.123456789", "atime": "0.000000001", "larderposix": "atime"}
     mounted.stop()
     mounted.start()
     for name, mode, modified in [("tool", 0o750, 1_234_567_890_123_456_789),

@@ -113,13 +113,13 @@ def test_what_is_pinned_stays_and_low_goes_first(origin, bucket, proxy, make_lar
     bulk = [f"bulk/{at}" for at in range(60)]
     lake.put(*hot, *some, *bulk)
     lake.load("hot", "some")
-    lake.load("bulk")
+    assert "not fit" in lake.larder.cli("load", "/lake/bulk", check=False).stderr
     assert lake.fetched(*hot, *some) == 0, "60 files of low priority took nothing from others"
     lake.larder.stop()
     lake.larder.start()
     more = [f"more/{at}" for at in range(60)]
     lake.put(*more)
-    lake.load("more")
+    assert "not fit" in lake.larder.cli("load", "/lake/more", check=False).stderr
     assert lake.fetched(*hot) == 0, "also after a restart"
     assert all(lake.rule(key)[1] == 0 for key in bulk[:5] + bulk[-5:])
     lake.larder.stop()
