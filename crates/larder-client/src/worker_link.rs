@@ -58,11 +58,11 @@ pub(crate) async fn with_timeout<T>(
     clock: &Clock,
     reply: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    tokio::select! {
-        biased;
-        reply = reply => reply,
-        () = clock.sleep(REPLY_WAIT_MAX) => Err(Error::unavailable(format!(
-            "no reply from the worker within {} s", REPLY_WAIT_MAX.as_secs()
-        ))),
-    }
+    let late = || {
+        Error::unavailable(format!(
+            "no reply from the worker within {} s",
+            REPLY_WAIT_MAX.as_secs()
+        ))
+    };
+    clock.timeout(REPLY_WAIT_MAX, reply).await.ok_or_else(late)?
 }

@@ -98,10 +98,12 @@ impl MountPeers for Cluster {
             let is_present =
                 self.members().peers.values().any(|it| !it.is_away && it.member.address == address);
             let wait = if is_present { wait } else { REQUEST_TIMEOUT };
-            let answer = tokio::select! {
-                answer = self.send(&self.client, &address, MOUNT_CHANGE, question) => answer.ok(),
-                () = self.settings.clock.sleep(wait) => None,
-            };
+            let answer = self
+                .settings
+                .clock
+                .timeout(wait, self.send(&self.client, &address, MOUNT_CHANGE, question))
+                .await
+                .and_then(Result::ok);
             Some((address, answer?))
         };
         join_all(self.member_addresses().into_iter().map(ask)).await.into_iter().flatten().collect()
@@ -168,12 +170,7 @@ impl Cluster {
         let mut empty = None;
         for address in &addresses {
             let reply = self.send::<String>(&self.client, address, MOUNTS, &source);
-            let reply = tokio::select! {
-                reply = reply => reply,
-                () = self.settings.clock.sleep(REQUEST_TIMEOUT) => {
-                    Err(Error::unavailable("request timed out"))
-                }
-            };
+            let reply = self.settings.clock.within(REQUEST_TIMEOUT, reply).await;
             match reply {
                 Ok(mounts) if !mounts.is_empty() => {
                     let by =

@@ -6,16 +6,20 @@
 
 use std::{
     fmt,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
     },
+    task::{Context, Poll},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+
+use crate::{Error, Result};
 
 /// Milliseconds since the Unix epoch; negative for earlier times.
 #[derive(
@@ -198,6 +202,26 @@ impl Clock {
         }
     }
 
+    /// Returns the output of `work`, or drops it and returns `None` if it takes longer than `limit`.
+    pub fn timeout<F: Future>(
+        &self,
+        limit: Duration,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        Timeout { work, expiry: self.sleep(limit) }
+    }
+
+    /// Like [`Clock::timeout`], for `work` that can fail. A timeout is an `Unavailable` error.
+    pub async fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        self.timeout(limit, work)
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("request timed out")))
+    }
+
     /// Sleeps until the next multiple of `interval` since the clock was created. Periodic tasks
     /// that use this wake up together, which costs an idle process far less.
     pub async fn tick(&self, interval: Duration) {
@@ -240,6 +264,23 @@ impl fmt::Debug for Clock {
             TimeSource::Manual { now_ms, .. } => {
                 write!(f, "Clock::Manual({})", now_ms.load(Ordering::SeqCst))
             }
+        }
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// An `async fn` would hold `work` twice, and these futures are nested deeply.
+    struct Timeout<F, S> { #[pin] work: F, #[pin] expiry: S }
+}
+
+impl<F: Future, S: Future> Future for Timeout<F, S> {
+    type Output = Option<F::Output>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        match this.work.poll(context) {
+            Poll::Pending => this.expiry.poll(context).map(|_| None),
+            done => done.map(Some),
         }
     }
 }

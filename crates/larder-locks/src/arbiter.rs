@@ -17,7 +17,7 @@ use larder_core::{Error, Result};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::{
-    protocol::{ClaimRequest, Member, Message, Name, within},
+    protocol::{ClaimRequest, Member, Message, Name},
     register::Membership,
     span::Span,
 };
@@ -124,7 +124,6 @@ async fn take_turn<'a, T>(
     membership: &Membership,
     turns: &'a Mutex<T>,
 ) -> Result<MutexGuard<'a, T>> {
-    let turn =
-        within(&membership.environment.clock, TURN_TIMEOUT, async { Ok(turns.lock().await) });
+    let turn = membership.environment.clock.within(TURN_TIMEOUT, async { Ok(turns.lock().await) });
     turn.await.map_err(|_| Error::unavailable("the arbiter is waiting for another node"))
 }

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The messages between sessions, and what they need of their node.
 
-use std::{fmt::Debug, time::Duration};
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use larder_async_trait::async_trait;
-use larder_core::{Clock, Error, MountName, Result, Version};
+use larder_core::{Error, MountName, Result, Version};
 use larder_staging::journal_field;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -93,17 +93,4 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
     serde_json::from_slice(bytes)
         .map_err(|it| Error::corrupt(format!("cannot parse {what}")).with_source(it))
-}
-
-/// Fails unless `work` ends within `limit`.
-pub(crate) async fn within<T>(
-    clock: &Clock,
-    limit: Duration,
-    work: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    tokio::select! {
-        biased;
-        result = work => result,
-        () = clock.sleep(limit) => Err(Error::unavailable("timed out")),
-    }
 }

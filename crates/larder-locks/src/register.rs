@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    protocol::{Domain, LockHost, Member, Message, Name, Reply, decode, encode, within},
+    protocol::{Domain, LockHost, Member, Message, Name, Reply, decode, encode},
     span::Span,
 };
 
@@ -191,8 +191,7 @@ impl Membership {
     async fn call(&self, to: Member, message: Message) -> Result<Reply> {
         let Environment { host, clock, .. } = &*self.environment;
         let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
-        let reply =
-            within(clock, limit, host.call(to.node, encode(&(to.session, message)))).await?;
+        let reply = clock.within(limit, host.call(to.node, encode(&(to.session, message)))).await?;
         decode::<Option<Reply>>("a reply", &reply)?
             .ok_or_else(|| Error::unavailable("it has no such session"))
     }
@@ -205,17 +204,17 @@ impl Membership {
         for conflicts in 1..=CONFLICTS_MAX {
             let requested = self.now();
             let (content, version) =
-                within(clock, STORE_TIMEOUT, fence::exempt(host.read(&self.domain))).await?.unzip();
+                clock.within(STORE_TIMEOUT, fence::exempt(host.read(&self.domain))).await?.unzip();
             let found =
                 content.map(|it| decode("the store's register of locks", &it)).transpose()?;
             self.observe(found.unwrap_or_default(), requested);
             let Some(next) = self.next_register(suspects) else { return Ok(()) };
-            if within(
-                clock,
-                STORE_TIMEOUT,
-                fence::exempt(host.write(&self.domain, encode(&next), version)),
-            )
-            .await?
+            if clock
+                .within(
+                    STORE_TIMEOUT,
+                    fence::exempt(host.write(&self.domain, encode(&next), version)),
+                )
+                .await?
             {
                 self.observe(next, requested);
                 return Ok(());

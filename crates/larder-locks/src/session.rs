@@ -120,11 +120,7 @@ impl Session {
                     if error.is_transient() && now < *doubted.get_or_insert(now) + DOUBT_MAX => {}
                 decided => return decided,
             }
-            tokio::select! {
-                biased;
-                () = released => {}
-                () = self.clock.sleep(pause(now - began)) => {}
-            }
+            self.clock.timeout(pause(now - began), released).await;
         }
     }
 

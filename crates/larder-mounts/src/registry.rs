@@ -204,9 +204,14 @@ impl MountRegistry {
             changes.borrow_and_update();
             self.reconcile().await;
             loop {
-                tokio::select! {
-                    _ = changes.changed() => break,
-                    () = self.filesystem().clock().sleep(RETRY_INTERVAL) => {}
+                if self
+                    .filesystem()
+                    .clock()
+                    .timeout(RETRY_INTERVAL, changes.changed())
+                    .await
+                    .is_some()
+                {
+                    break;
                 }
                 if !self.state().problems.is_empty() {
                     break;

@@ -23,9 +23,14 @@ impl MountRegistry {
             block_in_place(|| self.table.set_always_revalidates(true));
             // What was cached until the twin stopped must expire before the cache is trusted again.
             while has_twin.wait_for(|it| !*it).await.is_ok() {
-                tokio::select! {
-                    () = self.filesystem().clock().sleep(trusted_for) => break,
-                    _ = has_twin.changed() => {}
+                if self
+                    .filesystem()
+                    .clock()
+                    .timeout(trusted_for, has_twin.changed())
+                    .await
+                    .is_none()
+                {
+                    break;
                 }
             }
             tracing::info!("this node's ID is unique again");

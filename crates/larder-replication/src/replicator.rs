@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::{
     Confirmation, Message, Peer, Record, Replica, Reply, Transport,
     message::{Answer, answer},
-    session::{Delivery, REQUEST_TIMEOUT, Session, Settled, within},
+    session::{Delivery, REQUEST_TIMEOUT, Session, Settled},
 };
 
 /// The maximum number of unreachable nodes probed per change, and of members contacted at startup.
@@ -154,7 +154,7 @@ impl Replicator {
         let replica = self.replica(name)?;
         let session = self.session(&*replica, peer)?;
         let pushed = session.push(records, Delivery::Commit(Some(receipt)));
-        within(&self.clock, REQUEST_TIMEOUT, pushed).await
+        self.clock.within(REQUEST_TIMEOUT, pushed).await
     }
 
     /// Exchanges the state of `keys` with one peer, in both directions.
@@ -174,7 +174,7 @@ impl Replicator {
         Box::pin(async move {
             let Some(transport) = self.transport.get() else { return };
             hints.extend(transport.known().into_iter().take(PROBED_MAX).map(|it| it.address));
-            let seeds = within(&self.clock, REQUEST_TIMEOUT, transport.seeds().map(Ok)).await;
+            let seeds = self.clock.within(REQUEST_TIMEOUT, transport.seeds().map(Ok)).await;
             hints.extend(seeds.unwrap_or_default().into_iter().take(SEEDS_MAX));
             hints.sort();
             hints.dedup();

@@ -120,7 +120,7 @@ impl Session<'_> {
                 None => {
                     let records = records();
                     let pushed = self.legacy()?.push(self.peer, &records, receipt);
-                    within(self.clock, limit, pushed).await?
+                    self.clock.within(limit, pushed).await?
                 }
                 Some(Answer::Accepted { receipt }) => receipt,
                 // Without a commit nobody waits for the outcome, so the other batches still go.
@@ -136,7 +136,7 @@ impl Session<'_> {
         let is_push = matches!(request, Request::Push { .. });
         let message = Message { map: self.replica.name().to_owned(), request };
         let reply = self.transport.exchange(&self.peer.address, &message);
-        match within(self.clock, limit, reply).await? {
+        match self.clock.within(limit, reply).await? {
             Some(Reply(Answer::Failed { message })) if !is_push => Err(Error::unavailable(message)),
             reply => Ok(reply.map(|reply| reply.0)),
         }
@@ -154,19 +154,6 @@ pub(crate) enum Delivery<'a> {
     Merge,
     /// Merge, then [`Replica::commit`] with this receipt.
     Commit(Option<&'a str>),
-}
-
-/// Awaits `work` for at most `limit`.
-pub(crate) async fn within<T>(
-    clock: &Clock,
-    limit: Duration,
-    work: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    tokio::select! {
-        biased;
-        result = work => result,
-        () = clock.sleep(limit) => Err(Error::unavailable("request timed out")),
-    }
 }
 
 fn unexpected_reply() -> Error {

@@ -252,15 +252,11 @@ impl S3FrontEnd {
 /// Waits for the connections to close, and aborts those that take too long.
 async fn drain(mut connections: JoinSet<()>, clock: &Clock) {
     let ended = async { while connections.join_next().await.is_some() {} };
-    tokio::select! {
-        biased;
-        () = ended => {}
-        () = clock.sleep(DRAIN_WAIT_MAX) => {
-            tracing::warn!(
-                connections = connections.len(),
-                "shutdown timed out; aborting s3 replies in progress"
-            );
-        }
+    if clock.timeout(DRAIN_WAIT_MAX, ended).await.is_none() {
+        tracing::warn!(
+            connections = connections.len(),
+            "shutdown timed out; aborting s3 replies in progress"
+        );
     }
 }
 

@@ -96,11 +96,7 @@ impl DirectoryTree {
     /// Fetches a listing page on a best-effort basis. Returns `None` if the request is slow or
     /// fails.
     pub(super) async fn optional_page(&self, request: ListRequest) -> Option<ListReply> {
-        tokio::select! {
-            biased;
-            reply = self.worker.fetch_page(request) => reply.ok(),
-            () = self.clock.sleep(HEDGE_AFTER) => None,
-        }
+        self.clock.timeout(HEDGE_AFTER, self.worker.fetch_page(request)).await.and_then(Result::ok)
     }
 
     /// Returns the first page of a directory's listing. If that has only subdirectories, is slow or

@@ -84,10 +84,12 @@ impl Scheduler {
                 "job {id} is being {verb}, but may still be at work: {nodes}"
             )));
         }
-        tokio::select! {
-            () = self.wait_until(id, |tracked| tracked.last_change.ending.is_none()) => {}
-            () = self.clock().sleep(STOP_WAIT_MAX) => {}
-        }
+        self.clock()
+            .timeout(
+                STOP_WAIT_MAX,
+                self.wait_until(id, |tracked| tracked.last_change.ending.is_none()),
+            )
+            .await;
         let outcome = |tracked: &TrackedJob| match (&tracked.last_change, &tracked.waiting) {
             (last, why) if last.ending.is_some() => Err(Error::unavailable(format!(
                 "job {id} has not ended yet: {}",

@@ -176,10 +176,7 @@ impl Jobs {
                         return Some((report, (!has_ended).then_some((jobs, last))));
                     }
                     silence += 1;
-                    tokio::select! {
-                        () = jobs.0.clock().sleep(POLL_INTERVAL) => {}
-                        () = jobs.0.wait_until_ended(&id) => {}
-                    }
+                    jobs.0.clock().timeout(POLL_INTERVAL, jobs.0.wait_until_ended(&id)).await;
                 }
             }
         });

@@ -142,10 +142,7 @@ impl JobRunner {
                 self.count(done, &mut range, &mut pending);
             }
         };
-        tokio::select! {
-            () = counting => {}
-            () = self.scheduler.clock().sleep(fence::REQUEST_DEADLINE) => {}
-        }
+        self.scheduler.clock().timeout(fence::REQUEST_DEADLINE, counting).await;
         self.persist(pending).await;
         range.counters.moving_bytes = 0;
         self.publish_progress(&mut range);

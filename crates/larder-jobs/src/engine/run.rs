@@ -201,12 +201,16 @@ impl JobRunner {
     async fn end_in_turn(&self, nodes: &[WorkerId]) {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         let turn = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
-        tokio::select! {
-            biased;
-            () = scheduler.wait_until(id, TrackedJob::is_over) => {}
-            () = scheduler.clock().sleep(wait_for_turn(turn, nodes.len())) => {
-                scheduler.end(id, None);
-            }
+        if scheduler
+            .clock()
+            .timeout(
+                wait_for_turn(turn, nodes.len()),
+                scheduler.wait_until(id, TrackedJob::is_over),
+            )
+            .await
+            .is_none()
+        {
+            scheduler.end(id, None);
         }
     }
 
@@ -244,10 +248,13 @@ impl JobRunner {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         if JOB_RETRIES.allows(&error, errors) && self.has_begun() {
             tracing::warn!(id, %error, "store unavailable; retrying the job with backoff");
-            tokio::select! {
-                () = scheduler.clock().sleep(JOB_RETRIES.base_delay(errors)) => {}
-                () = scheduler.wait_until(id, TrackedJob::is_over) => {}
-            }
+            scheduler
+                .clock()
+                .timeout(
+                    JOB_RETRIES.base_delay(errors),
+                    scheduler.wait_until(id, TrackedJob::is_over),
+                )
+                .await;
         } else if self.job.node != scheduler.id
             && scheduler.candidate_nodes(&self.job).contains(&self.job.node)
         {

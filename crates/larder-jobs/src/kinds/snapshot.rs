@@ -77,17 +77,20 @@ impl Kind for CreateSnapshot {
     async fn validate(&self, context: &JobContext) -> Result<()> {
         let name = SnapshotName::new(&self.path.parse::<Path>()?.mount, &self.name)?;
         let snapshots = service(context)?;
-        tokio::select! {
-            checked = snapshots.check_creation(&name) => checked,
-            () = context.filesystem.clock().sleep(VALIDATION_TIMEOUT) => {
-                Err(Error::unavailable(format!(
-                    "the store of mount {} did not respond within {} s, so no snapshot was \
+        let late = || {
+            Error::unavailable(format!(
+                "the store of mount {} did not respond within {} s, so no snapshot was \
                      started; see `larder status`",
-                    name.origin(),
-                    VALIDATION_TIMEOUT.as_secs()
-                )))
-            }
-        }
+                name.origin(),
+                VALIDATION_TIMEOUT.as_secs()
+            ))
+        };
+        context
+            .filesystem
+            .clock()
+            .timeout(VALIDATION_TIMEOUT, snapshots.check_creation(&name))
+            .await
+            .ok_or_else(late)?
     }
 
     fn is_reported_mistake(&self, report: &JobReport) -> bool {

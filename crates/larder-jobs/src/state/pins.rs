@@ -152,9 +152,8 @@ impl TablePins {
             }
             // Wait after reading the members, so that the ring has followed them.
             let members = Some(peers());
-            tokio::select! {
-                _ = changes.changed() => continue,
-                () = self.filesystem.clock().sleep(POLL_INTERVAL) => {}
+            if self.filesystem.clock().timeout(POLL_INTERVAL, changes.changed()).await.is_some() {
+                continue;
             }
             if std::mem::replace(&mut applied_with, members) != applied_with {
                 let AppliedPins { tables, changed } = &mut *self.applied.lock().await;

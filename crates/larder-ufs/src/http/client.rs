@@ -239,10 +239,7 @@ impl StoreHttpClient {
                 body.map_err(|_| Error::unavailable("incomplete or oversized response body"))?;
             Ok(Response::from_parts(head, body.to_bytes()))
         };
-        tokio::select! {
-            reply = exchange => reply,
-            () = self.clock.sleep(wait) => Err(Error::unavailable("request timed out")),
-        }
+        self.clock.within(wait, exchange).await
     }
 
     /// Reads an entire body of at most `max` bytes within `wait`.

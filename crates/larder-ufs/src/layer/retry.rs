@@ -179,10 +179,7 @@ impl Retrier {
             let Some(wait) = wait.filter(|_| repeat(&error)) else { return Err(error) };
             tracing::debug!(attempts, ?wait, %error, "store request failed; retrying");
             let _waiting = request::wait(Wait::Backoff);
-            tokio::select! {
-                () = self.clock.sleep(wait) => {}
-                () = self.limits_source.priority_raised() => {}
-            }
+            self.clock.timeout(wait, self.limits_source.priority_raised()).await;
             attempts += 1;
         }
     }

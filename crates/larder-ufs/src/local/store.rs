@@ -110,12 +110,8 @@ pub(super) async fn with_timeout<T>(
     clock: &Clock,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    tokio::select! {
-        done = work => done,
-        () = clock.sleep(CALL_TIMEOUT) => Err(Error::unavailable(
-            "file system call timed out; check the disk or file server",
-        )),
-    }
+    let late = || Error::unavailable("file system call timed out; check the disk or file server");
+    clock.timeout(CALL_TIMEOUT, work).await.ok_or_else(late)?
 }
 
 #[async_trait]

@@ -111,12 +111,12 @@ impl S3Store {
         let progress = TransferProgress::current();
         while left > 0 {
             let http = &self.client.http;
-            let chunk = tokio::select! {
-                chunk = source.next_chunk(left) => chunk?,
-                () = http.clock().sleep(http.read_timeout()) => {
-                    return Err(Error::unavailable("timed out waiting for upload data"));
-                }
-            };
+            let late = || Error::unavailable("timed out waiting for upload data");
+            let chunk = http
+                .clock()
+                .timeout(http.read_timeout(), source.next_chunk(left))
+                .await
+                .ok_or_else(late)??;
             left -= chunk.len() as u64;
             progress.record_buffered(chunk.len() as u64);
             checksum.update(&chunk);

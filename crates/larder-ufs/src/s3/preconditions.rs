@@ -134,10 +134,7 @@ impl S3Store {
                 let attempts = self.probe_attempts.0.lock();
                 attempts.get(&kind).map(|attempt| attempt.finished.clone())
             };
-            tokio::select! {
-                _ = OptionFuture::from(finished) => {}
-                () = self.client.http.clock().sleep(PROBE_ALL_TIMEOUT) => {}
-            }
+            self.client.http.clock().timeout(PROBE_ALL_TIMEOUT, OptionFuture::from(finished)).await;
         }
         self.known_enforcement(kind) == Some(true)
     }
@@ -205,10 +202,7 @@ impl S3Store {
         let probe = finished.clone();
         let ended = async move {
             let left = (now + WRITER_WAIT_MAX).saturating_sub(clock.elapsed());
-            tokio::select! {
-                () = probe => {}
-                () = clock.sleep(left) => {}
-            }
+            clock.timeout(left, probe).await;
         };
         let ended = ended.boxed().shared();
         let retry_at = now + PROBE_BACKOFF.base_delay(retries);

@@ -64,10 +64,7 @@ impl SystemCall {
                 }
             }
         };
-        tokio::select! {
-            call = inspect => call,
-            () = clock.sleep(INSPECTION_TIMEOUT) => None,
-        }
+        clock.timeout(INSPECTION_TIMEOUT, inspect).await.flatten()
     }
 
     /// Parses the call's number in decimal, followed by its arguments in hexadecimal.

@@ -152,10 +152,13 @@ impl Vfs {
         }
         let (inspected, device) = (Arc::clone(handle), self.device.clone());
         let inspection = spawn_blocking(move || inspected.is_held(request.task(), &device));
-        let is_held = tokio::select! {
-            is_held = inspection => is_held.ok(),
-            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
-        };
+        let is_held = self
+            .namespace
+            .filesystem()
+            .clock()
+            .timeout(INSPECTION_TIMEOUT, inspection)
+            .await
+            .and_then(Result::ok);
         match is_held {
             None if handle.draft.is_rewrite() => Err(Error::unavailable(
                 "cannot tell whether the file is still open; it is uploaded at its last close",

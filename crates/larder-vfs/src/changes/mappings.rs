@@ -80,10 +80,15 @@ impl Vfs {
     /// Returns whether any program has such a mapping of an inode, unless that takes too long.
     pub(super) async fn is_mapped(&self, inode: u64, kind: Mappings) -> Option<bool> {
         let device = self.device.clone();
-        tokio::select! {
-            found = spawn_blocking(move || process::is_mapped(inode, &device, kind)) => found.ok(),
-            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
-        }
+        self.namespace
+            .filesystem()
+            .clock()
+            .timeout(
+                INSPECTION_TIMEOUT,
+                spawn_blocking(move || process::is_mapped(inode, &device, kind)),
+            )
+            .await
+            .and_then(Result::ok)
     }
 }
 

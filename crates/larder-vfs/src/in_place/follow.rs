@@ -99,11 +99,12 @@ impl Vfs {
         if self.followed_path(&*self.inodes.get(number)?).is_none() {
             return Some(true);
         }
-        tokio::select! {
-            biased;
-            exists = self.follow(number, Succession::Edited) => exists.ok(),
-            () = self.namespace.filesystem().clock().sleep(STORE_WAIT_MAX) => None,
-        }
+        self.namespace
+            .filesystem()
+            .clock()
+            .timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited))
+            .await
+            .and_then(Result::ok)
     }
 
     /// Moves an inode to the current version, if that is at least as close as `least`. Returns

@@ -53,10 +53,8 @@ impl WriteProbe {
         }
         let (this, probed) = (Arc::clone(self), file.clone());
         let probe = tokio::spawn(async move { this.probe_upload(&probed).await });
-        let response = tokio::select! {
-            response = probe => response.ok(),
-            () = self.filesystem.clock().sleep(PROBE_TIMEOUT) => None,
-        };
+        let response =
+            self.filesystem.clock().timeout(PROBE_TIMEOUT, probe).await.and_then(Result::ok);
         // Any other failure is left for the actual upload to report.
         if matches!(response, Some(Ok(StatusCode::FORBIDDEN))) {
             self.known.deny(file, now);

@@ -60,10 +60,7 @@ impl Interests {
                 && needs.iter().any(|it| state.leases.find(*it, now).is_none())
         };
         if must_wait {
-            tokio::select! {
-                () = settled => {}
-                () = self.clock.sleep(SETTLING_WAIT_MAX) => {}
-            }
+            self.clock.timeout(SETTLING_WAIT_MAX, settled).await;
         }
         let requests = self.lock().lease_requests(needs, self.clock.since_boot());
         if let Some(requests) = requests {

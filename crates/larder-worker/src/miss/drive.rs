@@ -220,10 +220,10 @@ impl Fetcher {
     /// timeout.
     async fn wait_for_disk(&self, fetch: &Fetch) -> bool {
         let _waiting = request::wait(Wait::Disk);
-        tokio::select! {
-            () = fetch.wait_for_disk(|| !self.is_disk_behind(fetch)) => true,
-            () = self.clock.sleep(DISK_WAIT_MAX) => false,
-        }
+        self.clock
+            .timeout(DISK_WAIT_MAX, fetch.wait_for_disk(|| !self.is_disk_behind(fetch)))
+            .await
+            .is_some()
     }
 
     /// Requests the remainder of a fetch from the cached source of a copy, a peer or the store.

@@ -87,10 +87,7 @@ impl Handover {
         if report.wait_for(is_done).await.is_err() {
             return std::future::pending().await;
         }
-        tokio::select! {
-            () = self.progress.reported.notified() => {}
-            () = self.clock.sleep(REPORT_WAIT_MAX) => {}
-        }
+        self.clock.timeout(REPORT_WAIT_MAX, self.progress.reported.notified()).await;
     }
 
     /// Returns whether the handover is complete.

@@ -166,10 +166,10 @@ impl PeerRouter {
         path: &Path,
     ) -> Option<PeerResponse> {
         let request = peer_request(mount, PeerOperation::CachedVersion { key: path.key.clone() });
-        tokio::select! {
-            response = self.batcher.ask(peer, request) => response.ok(),
-            () = self.clock.sleep(PEER_VERSION_TIMEOUT) => None,
-        }
+        self.clock
+            .timeout(PEER_VERSION_TIMEOUT, self.batcher.ask(peer, request))
+            .await
+            .and_then(Result::ok)
     }
 
     /// Asks peers which version of a file they have cached. Called on the file's owner: if the

@@ -129,11 +129,11 @@ impl PeerRouter {
 
     async fn send(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {
         let peers = self.cluster().ok_or_else(|| Error::unavailable("this node has no peers"))?;
-        tokio::select! {
-            biased;
-            response = self.batcher.tell((peers, node), request) => response,
-            () = self.clock.sleep(TELL_WAIT_MAX) => Err(Error::unavailable("a peer has timed out")),
-        }
+        let late = || Error::unavailable("a peer has timed out");
+        self.clock
+            .timeout(TELL_WAIT_MAX, self.batcher.tell((peers, node), request))
+            .await
+            .ok_or_else(late)?
     }
 
     /// Sets the peers. Only the first call has an effect.

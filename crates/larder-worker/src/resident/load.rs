@@ -204,10 +204,9 @@ impl Loader {
         drop(cursor);
         if self.resident_bytes(content, range) < length {
             // Bound the wait, since other readers can keep the fetch running indefinitely.
-            tokio::select! {
-                () = self.fetcher.fetches.wait_settled(content.id, range) => {}
-                () = self.clock.sleep(SETTLE_WAIT_MAX) => {}
-            }
+            self.clock
+                .timeout(SETTLE_WAIT_MAX, self.fetcher.fetches.wait_settled(content.id, range))
+                .await;
         }
         let not_kept_bytes = length.saturating_sub(self.resident_bytes(content, range));
         Ok(LoadReply { length, fetched_bytes, not_kept_bytes })

@@ -139,10 +139,7 @@ impl Copies {
         range: ByteRange,
     ) -> Option<(ByteStream, u64)> {
         let link = self.table.lock().get(copy.id).cloned()?;
-        let _stable = tokio::select! {
-            guard = link.renaming.read() => guard,
-            () = self.clock.sleep(RENAME_WAIT_MAX) => return None,
-        };
+        let _stable = self.clock.timeout(RENAME_WAIT_MAX, link.renaming.read()).await?;
         let range = ByteRange::new(range.start, range.end.min(range.start + SEGMENT_SIZE));
         let source = self.table.lock().get(copy.id)?.source;
         let read = |id| read_cached(&self.pages, FileContent { id, ..copy }, range);

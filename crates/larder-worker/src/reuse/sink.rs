@@ -136,11 +136,10 @@ impl PageSink {
             let Some(last) = within.last().filter(|_| self.fence.admit().is_some()) else { return };
             let window = page::align(ByteRange::new(start, last.end()), to.length);
             position = window.end;
-            if self.pages.cached_prefix(to, window).cached < window.length() {
-                tokio::select! {
-                    () = self.copy_window(within, to, window) => {}
-                    () = self.clock.sleep(STALL_MAX) => return,
-                }
+            let is_cached = self.pages.cached_prefix(to, window).cached >= window.length();
+            let copy = self.clock.timeout(STALL_MAX, self.copy_window(within, to, window));
+            if !is_cached && copy.await.is_none() {
+                return;
             }
         }
     }

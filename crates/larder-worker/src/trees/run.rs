@@ -243,10 +243,7 @@ impl TreeRun {
             if is_done(&mut self.shared.trees()) {
                 return Some(());
             }
-            tokio::select! {
-                () = read => {}
-                () = self.shared.clock.sleep(rest) => {}
-            }
+            self.shared.clock.timeout(rest, read).await;
         }
         None
     }

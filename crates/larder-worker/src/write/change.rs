@@ -121,10 +121,7 @@ impl ChangePublisher {
             let audience = this.invalidator.interests.audience(&mount, &[], touched).await;
             this.notifier.notify(&mount, &audience, keys, PeerOperation::Expire).await;
         };
-        tokio::select! {
-            _ = tokio::spawn(notified) => {}
-            () = self.clock.sleep(EXPIRE_WAIT_MAX) => {}
-        }
+        self.clock.timeout(EXPIRE_WAIT_MAX, tokio::spawn(notified)).await;
     }
 
     pub(crate) async fn apply_changes_of_peer(&self, mount: &Mount, keys: &[Key]) {

@@ -109,11 +109,7 @@ impl MoveLocks {
             if let Some(number) = self.table().begin_change(kind, &files, self.clock.elapsed()) {
                 return Ok(Some(ChangeGuard(Arc::clone(self), number)));
             }
-            tokio::select! {
-                biased;
-                () = waiting(Wait::Peer, unlocked) => {}
-                () = self.clock.sleep(PAUSE_MAX) => {}
-            }
+            self.clock.timeout(PAUSE_MAX, waiting(Wait::Peer, unlocked)).await;
         }
         Err(Error::exhausted("the file's directory is still being renamed; try again later"))
     }
@@ -238,11 +234,7 @@ impl MoveLocks {
         mut ended: oneshot::Receiver<()>,
     ) {
         loop {
-            let has_ended = tokio::select! {
-                biased;
-                _ = &mut ended => true,
-                () = self.clock.sleep(RENEWAL_INTERVAL) => false,
-            };
+            let has_ended = self.clock.timeout(RENEWAL_INTERVAL, &mut ended).await.is_some();
             if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
                 nodes = peers.reachable();
             }

@@ -236,8 +236,5 @@ pub(super) async fn wait_for_commit(
 ) {
     let bytes = length.min(QUEUED_BYTES_MAX) + copied;
     let wait = DISK_WAIT_MIN + Duration::from_millis(bytes / SLOW_DISK_BYTES_PER_MILLISECOND);
-    tokio::select! {
-        _ = tokio::spawn(commit) => {}
-        () = clock.sleep(wait.min(DISK_WAIT_MAX)) => {}
-    }
+    clock.timeout(wait.min(DISK_WAIT_MAX), tokio::spawn(commit)).await;
 }

@@ -275,12 +275,9 @@ impl CredentialLoader {
     /// Loads credentials from the chain. Fails on timeout or if they have already expired.
     async fn load(&self) -> Result<Option<Credential>> {
         let timeout = if self.chain.runs_program() { PROCESS_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
-        let loaded = tokio::select! {
-            loaded = self.chain.credential() => loaded?,
-            () = self.clock.sleep(timeout) => {
-                return Err(Error::unavailable(format!("timed out after {timeout:?}")));
-            }
-        };
+        let late = || Error::unavailable(format!("timed out after {timeout:?}"));
+        let loaded =
+            self.clock.timeout(timeout, self.chain.credential()).await.ok_or_else(late)??;
         let is_expired = |given: &Credential| !given.is_valid_at(Timestamp::now());
         if loaded.as_ref().is_some_and(is_expired) {
             return Err(Error::denied("the provider returned expired credentials"));

@@ -160,11 +160,7 @@ async fn blocked_state(clock: &Clock, thread: ProcessTask, waits: bool) -> Threa
             clock.sleep(BLOCK_POLL_INTERVAL).await;
         }
     };
-    tokio::select! {
-        biased;
-        state = poll => state,
-        () = clock.sleep(BLOCK_WAIT_MAX) => ThreadState::Running,
-    }
+    clock.timeout(BLOCK_WAIT_MAX, poll).await.unwrap_or(ThreadState::Running)
 }
 
 #[cfg(test)]

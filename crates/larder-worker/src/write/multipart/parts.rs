@@ -120,11 +120,11 @@ impl CachedUpload {
             offset = predict_offset(lengths, number);
             offset.is_some()
         });
-        tokio::select! {
-            biased;
-            () = async { drop(predicted.await) } => {}
-            () = self.provisional.sink.clock.sleep(EARLIER_WAIT_MAX) => {}
-        }
+        self.provisional
+            .sink
+            .clock
+            .timeout(EARLIER_WAIT_MAX, async { drop(predicted.await) })
+            .await;
         self.cache_part_at(number, offset, length, body)
     }
 
