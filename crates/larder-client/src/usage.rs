@@ -14,7 +14,7 @@ use std::{
 };
 
 use larder_protocol::wire::message::{CacheOutcome, ReadObserver};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::{Caller, FrontEndKind, Principal};
@@ -121,7 +121,7 @@ impl UsageTracker {
         let mut taken = Vec::new();
         self.accounts.write().retain(|_, account| {
             let is_held = Arc::strong_count(account) > 1;
-            let counts = std::mem::take(&mut *account.counts());
+            let counts = std::mem::take(&mut *account.counts.lock());
             if counts != UsageCounts::default() {
                 taken.push((Arc::clone(account), counts));
             }
@@ -134,22 +134,18 @@ impl UsageTracker {
 impl ReadObserver for UsageAccount {
     fn observe(&self, outcome: CacheOutcome, bytes: u64, missed_bytes: u64) {
         let misses = u64::from(matches!(outcome, CacheOutcome::Part | CacheOutcome::Miss));
-        self.counts().add(UsageCounts { reads: 1, bytes, misses, missed_bytes, refusals: 0 });
+        self.counts.lock().add(UsageCounts { reads: 1, bytes, misses, missed_bytes, refusals: 0 });
     }
 
     fn observe_hits(&self, reads: u64, bytes: u64) {
-        self.counts().add(UsageCounts { reads, bytes, ..UsageCounts::default() });
+        self.counts.lock().add(UsageCounts { reads, bytes, ..UsageCounts::default() });
     }
 }
 
 impl UsageAccount {
     /// Counts a denied request.
     pub fn record_denial(&self) {
-        self.counts().refusals += 1;
-    }
-
-    fn counts(&self) -> MutexGuard<'_, UsageCounts> {
-        self.counts.lock()
+        self.counts.lock().refusals += 1;
     }
 }
 

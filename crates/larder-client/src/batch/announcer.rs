@@ -19,7 +19,7 @@ use larder_protocol::wire::{
     service::LoadService,
 };
 use larder_rights::{AccessRequest, Scope, action};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::{JoinSet, coop},
@@ -155,7 +155,7 @@ impl Announcer {
         let key = identity.as_ref().map_or(&*principal, |it| it.name()).to_owned();
         let id = QueueId { key, name: format!("{principal} {queue}") };
         let quota = identity.and_then(|it| it.limits().cache_bytes);
-        let (mut state, now, mut overflow) = (self.state(), self.clock.elapsed(), Vec::new());
+        let (mut state, now, mut overflow) = (self.state.lock(), self.clock.elapsed(), Vec::new());
         if replace {
             state.queues.clear(&id);
         }
@@ -180,7 +180,7 @@ impl Announcer {
     /// have ended.
     pub(crate) async fn cancel(&self, path: &Path) {
         let running: Vec<_> = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.queues.remove(|file| path.covers(&file.path));
             state.running.extract_if(.., |(file, _)| path.covers(file)).collect()
         };
@@ -216,7 +216,7 @@ impl Announcer {
             let now = self.clock.elapsed();
             if swept_at.is_none_or(|then| now >= then + interval) {
                 let unread_max = self.worker.cache_capacity() / UNREAD_DIVISOR;
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.queues.unread_max = unread_max;
                 let has_freed = state.queues.sweep(now, |it| self.worker.is_unread(it));
                 if state.queues.is_empty() {
@@ -245,7 +245,7 @@ impl Announcer {
 
     /// Takes the next entry, with the receiver that tells when it is cancelled.
     fn start_next(&self) -> Option<(Ticket, AnnouncedFile, watch::Receiver<()>)> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let ((ticket, file), (cancel, cancelled)) =
             (state.queues.start_next()?, watch::channel(()));
         state.running.retain(|(_, cancel)| !cancel.is_closed());
@@ -266,12 +266,8 @@ impl Announcer {
         let guard = self.transfers.transfer_guard(&caller, Action::Read, &path);
         self.transfers.charge(guard.as_ref(), &path);
         let this = Arc::clone(&self);
-        let grant = Box::new(move |length| this.state().queues.grant(&ticket, length));
+        let grant = Box::new(move |length| this.state.lock().queues.grant(&ticket, length));
         BatchScope::run(self.worker.prefetch(PrefetchRequest { path, span, grant })).await
-    }
-
-    fn state(&self) -> MutexGuard<'_, AnnouncerState> {
-        self.state.lock()
     }
 }
 
@@ -294,7 +290,7 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         let now = self.announcer.clock.elapsed();
-        self.announcer.state().queues.finish(&self.ticket, self.fetched, now);
+        self.announcer.state.lock().queues.finish(&self.ticket, self.fetched, now);
     }
 }
 

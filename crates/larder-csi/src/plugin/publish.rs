@@ -14,7 +14,7 @@ use std::{
 use larder_control::{ControlClient, ControlError, VolumeRequest, VolumeSource, VolumesInUse};
 use larder_core::Clock;
 use larder_fuse::mount_table;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
@@ -45,7 +45,7 @@ struct TargetGuard<'a>(&'a Publisher, PathBuf);
 
 impl Drop for TargetGuard<'_> {
     fn drop(&mut self) {
-        self.0.busy().remove(&self.1);
+        self.0.busy.lock().remove(&self.1);
     }
 }
 
@@ -139,14 +139,10 @@ impl Publisher {
     }
 
     fn claim(&self, target: &Path) -> Result<TargetGuard<'_>, Status> {
-        if !self.busy().insert(target.to_owned()) {
+        if !self.busy.lock().insert(target.to_owned()) {
             return Err(Code::Aborted.because("another call for this volume is in progress"));
         }
         Ok(TargetGuard(self, target.to_owned()))
-    }
-
-    fn busy(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.busy.lock()
     }
 }
 

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use http::Extensions;
 use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo, dns::Name};
 use larder_core::Clock;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tower::Service;
 
 /// A response is slow if it takes this many times the median, plus [`SLOW_MARGIN`].
@@ -79,17 +79,13 @@ impl Addresses {
         host: &str,
         capture: impl FnOnce() -> CaptureConnection,
     ) -> Option<ResponseTimer> {
-        self.hosts().contains_key(host).then(|| ResponseTimer {
+        self.hosts.lock().contains_key(host).then(|| ResponseTimer {
             addresses: self.clone(),
             host: host.to_owned(),
             connection: capture(),
             started: self.clock.elapsed(),
             is_answered: false,
         })
-    }
-
-    fn hosts(&self) -> MutexGuard<'_, HashMap<String, Host>> {
-        self.hosts.lock()
     }
 }
 
@@ -139,7 +135,7 @@ impl Resolver {
     /// Demotes the address that was tried first, unless the connection leads there.
     pub(super) fn record_connection(&self, peer: IpAddr) {
         if let Some((host, first)) = self.first.get().filter(|it| it.1 != peer)
-            && let Some(host) = self.addresses.hosts().get_mut(host)
+            && let Some(host) = self.addresses.hosts.lock().get_mut(host)
         {
             host.strike(*first, STRIKES_MAX, self.addresses.clock.elapsed());
         }
@@ -159,7 +155,7 @@ impl Service<Name> for Resolver {
         let Self { addresses, first } = self.clone();
         Box::pin(async move {
             let mut found = Vec::from_iter(tokio::net::lookup_host((name.as_str(), 0)).await?);
-            let (name, mut hosts) = (name.to_string(), addresses.hosts());
+            let (name, mut hosts) = (name.to_string(), addresses.hosts.lock());
             if found.len() > 1 && (hosts.len() < HOSTS_MAX || hosts.contains_key(&name)) {
                 hosts.entry(name.clone()).or_default().order(&mut found, addresses.clock.elapsed());
                 first.get_or_init(|| (name, found[0].ip()));
@@ -174,7 +170,7 @@ impl Drop for ResponseTimer {
         let (connection, mut extras) = (self.connection.connection_metadata(), Extensions::new());
         let Some(connection) = connection.as_ref() else { return };
         connection.get_extras(&mut extras);
-        let (now, mut hosts) = (self.addresses.clock.elapsed(), self.addresses.hosts());
+        let (now, mut hosts) = (self.addresses.clock.elapsed(), self.addresses.hosts.lock());
         if let Some((info, host)) = extras.get::<HttpInfo>().zip(hosts.get_mut(&self.host)) {
             let address = info.remote_addr().ip();
             host.record(address, now - self.started, self.is_answered, now);

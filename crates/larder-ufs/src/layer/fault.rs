@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use larder_core::{
     Attributes, Clock, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{Layer, Operation};
 use crate::{ByteStream, Condition, NewFile, ReadOutcome, UnderStorage, WritePrecondition};
@@ -105,38 +105,34 @@ struct FaultsState {
 impl Faults {
     /// Adds a rule.
     pub fn add(&self, rule: Rule) {
-        self.inner().rules.push(rule);
+        self.0.lock().rules.push(rule);
     }
 
     /// Removes all rules, but keeps the call counts.
     pub fn clear(&self) {
-        self.inner().rules.clear();
+        self.0.lock().rules.clear();
     }
 
     /// Returns the number of calls of `operation`, including those that a rule failed.
     #[must_use]
     pub fn calls(&self, operation: Operation) -> usize {
-        self.inner().calls.iter().filter(|call| **call == operation).count()
+        self.0.lock().calls.iter().filter(|call| **call == operation).count()
     }
 
     /// Returns the total number of calls.
     #[must_use]
     pub fn all_calls(&self) -> usize {
-        self.inner().calls.len()
+        self.0.lock().calls.len()
     }
 
     fn record_call(&self, operation: Operation) -> Vec<Toxic> {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         inner.calls.push(operation);
         let hit = inner.rules.iter_mut().filter_map(|rule| {
             let hits = rule.hits(operation);
             hits.then(|| rule.toxic.clone())
         });
         hit.collect()
-    }
-
-    fn inner(&self) -> MutexGuard<'_, FaultsState> {
-        self.0.lock()
     }
 }
 

@@ -47,10 +47,6 @@ impl ThreadPool {
         Arc::new(Self { clock, parallelism, state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, PoolState> {
-        self.state.lock()
-    }
-
     /// Runs `work` on a pool thread. Dropping the future does not cancel work that has already
     /// started.
     pub(super) async fn run<T: Send + 'static>(
@@ -78,7 +74,7 @@ impl ThreadPool {
     }
 
     fn enqueue(self: &Arc<Self>, call: Call) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.waiting.push_back(call);
         if state.threads < self.parallelism || state.average > SHORT_CALL_MAX {
             self.add_thread(state);
@@ -87,7 +83,7 @@ impl ThreadPool {
 
     /// Adds a thread if calls are still queued after a timeout, since all threads may be blocked.
     fn add_thread_if_queued(self: &Arc<Self>) {
-        let state = self.state();
+        let state = self.state.lock();
         if !state.waiting.is_empty() {
             self.add_thread(state);
         }
@@ -131,7 +127,7 @@ impl PoolThread {
     /// Takes the next queued call. If the queue is empty, the thread is deregistered under the same
     /// lock, so that a new call never waits for a thread that is exiting.
     fn next_call(&mut self, took: Option<Duration>) -> Option<Call> {
-        let mut state = self.thread_pool.state();
+        let mut state = self.thread_pool.state.lock();
         if let Some(took) = took {
             state.average = (state.average * (WEIGHT - 1) + took.min(SAMPLE_MAX)) / WEIGHT;
         }
@@ -148,7 +144,7 @@ impl Drop for PoolThread {
     fn drop(&mut self) {
         // A panicking call terminates its thread.
         if self.counted {
-            self.thread_pool.state().threads -= 1;
+            self.thread_pool.state.lock().threads -= 1;
         }
     }
 }
@@ -177,7 +173,7 @@ mod tests {
         let thread_pool = thread_pool(1);
         let (release, held) = mpsc::channel::<()>();
         let stuck = tokio::spawn(Arc::clone(&thread_pool).run(move || Ok(held.recv().is_ok())));
-        while thread_pool.state().threads == 0 {
+        while thread_pool.state.lock().threads == 0 {
             tokio::task::yield_now().await;
         }
         for nth in 0..3 {
@@ -191,7 +187,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn long_calls_have_a_thread_each() {
         let thread_pool = frozen_pool(1);
-        thread_pool.state().average = SHORT_CALL_MAX * 2;
+        thread_pool.state.lock().average = SHORT_CALL_MAX * 2;
         // No call can finish until all of them are running.
         let all = Arc::new(Barrier::new(8));
         let calls = (0..8).map(|_| {
@@ -211,13 +207,14 @@ mod tests {
         let thread_pool = thread_pool(1);
         let (release, held) = mpsc::channel::<()>();
         let stuck = tokio::spawn(Arc::clone(&thread_pool).run(move || Ok(held.recv().is_ok())));
-        while thread_pool.state().threads == 0 || !thread_pool.state().waiting.is_empty() {
+        while thread_pool.state.lock().threads == 0 || !thread_pool.state.lock().waiting.is_empty()
+        {
             tokio::task::yield_now().await;
         }
         let cancelled = Arc::clone(&thread_pool)
             .run(|| -> Result<()> { panic!("a cancelled call must not run") });
         assert!(cancelled.now_or_never().is_none());
-        assert_eq!(thread_pool.state().waiting.len(), 1);
+        assert_eq!(thread_pool.state.lock().waiting.len(), 1);
         assert_eq!(Arc::clone(&thread_pool).run(|| Ok(7)).await.unwrap(), 7);
         release.send(()).unwrap();
         assert!(stuck.await.unwrap().unwrap());
@@ -229,7 +226,7 @@ mod tests {
         let lost = Arc::clone(&thread_pool).run::<()>(|| panic!("deliberate panic")).await;
         assert_eq!(lost.unwrap_err().kind(), ErrorKind::Internal);
         assert_eq!(Arc::clone(&thread_pool).run(|| Ok(7)).await.unwrap(), 7);
-        while thread_pool.state().threads > 0 {
+        while thread_pool.state.lock().threads > 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -251,6 +248,6 @@ mod tests {
         for caller in callers {
             assert_eq!(caller.await.unwrap(), 499 * 500 / 2);
         }
-        assert!(thread_pool.state().waiting.is_empty());
+        assert!(thread_pool.state.lock().waiting.is_empty());
     }
 }

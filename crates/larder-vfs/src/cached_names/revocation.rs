@@ -9,9 +9,8 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use larder_client::{ChangeListener, message::StatRequest};
 use larder_core::{Error, FileStatus, Path, Result};
-use parking_lot::MutexGuard;
 
-use super::{NameLeases, leases::LeaseState, system_call::SystemCall};
+use super::{leases::LeaseState, system_call::SystemCall};
 use crate::{
     Entry, Request, Stat, Vfs,
     inodes::{ENTRY_TTL_MAX, Inode},
@@ -41,21 +40,22 @@ impl Vfs {
             && self.may_lease(&path)
             && self.files.io_modes.is_undecided(number)
             && self.may_trace(request);
-        if is_eligible && self.leases().grant(number, &path, began, now..now + entry.ttl) {
+        if is_eligible && self.name_leases.lock().grant(number, &path, began, now..now + entry.ttl)
+        {
             return entry;
         }
-        self.leases().deny(number, request.thread, now);
+        self.name_leases.lock().deny(number, request.thread, now);
         Entry { stat: self.uncached_if_revoked(entry.stat), ttl: Duration::ZERO }
     }
 
     /// Returns the rest of a valid lease, which a listing would otherwise end.
     pub(crate) fn remaining_lease(&self, number: u64) -> Option<Duration> {
-        self.leases().remaining(number, self.elapsed())
+        self.name_leases.lock().remaining(number, self.elapsed())
     }
 
     /// Keeps the kernel from caching attributes that an outdated name may lead to.
     pub(crate) fn uncached_if_revoked(&self, stat: Stat) -> Stat {
-        let is_revoked = self.leases().is_revoked(stat.inode, self.elapsed());
+        let is_revoked = self.name_leases.lock().is_revoked(stat.inode, self.elapsed());
         Stat { ttl: if is_revoked { Duration::ZERO } else { stat.ttl }, ..stat }
     }
 
@@ -65,7 +65,7 @@ impl Vfs {
     /// `Stale`, once for each thread. Its next call follows a lookup, or uses a path that needs
     /// none, such as one in /proc or a bind mount.
     pub(crate) async fn check_name(self: &Arc<Self>, request: Request, number: u64) -> Result<()> {
-        let state = self.leases().used_by(number, request.thread, self.elapsed());
+        let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {
             None | Some(LeaseState::Valid(_)) => Ok(()),
             // A previous process has admitted the call, or has used up its retry.
@@ -81,7 +81,7 @@ impl Vfs {
     /// # Errors
     /// `Stale`. The lookup of the kernel's retry then ends the caching.
     pub(crate) fn check_opener(&self, request: Request, number: u64) -> Result<()> {
-        let state = self.leases().used_by(number, request.thread, self.elapsed());
+        let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {
             Some(LeaseState::Valid(_)) if !self.may_trace(request) => {
                 Err(self.turn_away(request, number))
@@ -92,7 +92,7 @@ impl Vfs {
 
     /// Ends the lease of an inode that the kernel has forgotten.
     pub(crate) fn end_lease(&self, number: u64) {
-        let mut leases = self.leases();
+        let mut leases = self.name_leases.lock();
         if self.inodes.get(number).is_none() {
             leases.remove(number);
         }
@@ -104,7 +104,7 @@ impl Vfs {
         let mut inodes = self.inodes.find(|_| true);
         inodes.retain(|(_, inode)| inode.file_path().as_ref().is_some_and(may_have_lease));
         for (number, _) in inodes {
-            self.leases().inherit(number, self.elapsed() + ENTRY_TTL_MAX);
+            self.name_leases.lock().inherit(number, self.elapsed() + ENTRY_TTL_MAX);
             self.kernel.expire_attributes(number);
         }
     }
@@ -146,7 +146,7 @@ impl Vfs {
     }
 
     fn turn_away(&self, request: Request, number: u64) -> Error {
-        self.leases().inform(number, request.thread);
+        self.name_leases.lock().inform(number, request.thread);
         // The kernel retries only once, so that lookup must get no lease that could be revoked.
         self.inodes.get(number).and_then(|it| it.file_path()).inspect(|it| self.on_changed(it));
         Error::stale("the name that the kernel has cached may lead to another file by now")
@@ -162,14 +162,10 @@ impl Vfs {
 
     /// Repeats the revocations that came too early, and returns whether the kernel is up to date.
     fn confirm_revocations(&self) -> bool {
-        let unconfirmed = &mut self.leases().unconfirmed;
+        let unconfirmed = &mut self.name_leases.lock().unconfirmed;
         unconfirmed
             .retain(|it| self.inodes.get(*it).is_some() && !self.kernel.expire_attributes(*it));
         unconfirmed.is_empty() && Arc::strong_count(&self.following) == 1
-    }
-
-    fn leases(&self) -> MutexGuard<'_, NameLeases> {
-        self.name_leases.lock()
     }
 }
 
@@ -189,7 +185,7 @@ impl ChangeListener for Vfs {
         if let Some(directory) = self.directories.on_changed(path) {
             self.kernel.expire_attributes(self.inodes.number(&Inode::Directory(directory)));
         }
-        let (mut leases, now) = (self.leases(), self.elapsed());
+        let (mut leases, now) = (self.name_leases.lock(), self.elapsed());
         let revoked =
             if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };
         let before = leases.unconfirmed.len();
@@ -204,13 +200,13 @@ impl ChangeListener for Vfs {
 
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
         let vfs = self.this.upgrade().filter(|_| !self.confirm_revocations())?;
-        let pending: HashSet<u64> = self.leases().unconfirmed.iter().copied().collect();
+        let pending: HashSet<u64> = self.name_leases.lock().unconfirmed.iter().copied().collect();
         Some(Box::pin(async move {
             for _ in (0..CONFIRMATIONS_MAX).take_while(|_| !vfs.confirm_revocations()) {
                 vfs.namespace.filesystem().clock().sleep(CONFIRMATION_PAUSE).await;
             }
             // After a crash the table can hold inodes that the kernel never forgets.
-            vfs.leases().unconfirmed.retain(|it| !pending.contains(it));
+            vfs.name_leases.lock().unconfirmed.retain(|it| !pending.contains(it));
         }))
     }
 }

@@ -24,7 +24,7 @@ use std::{
 };
 
 use larder_core::Clock;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Minimum size of a response body whose throughput is measured. A shorter body's duration is
 /// dominated by the time to first byte.
@@ -77,20 +77,16 @@ fn level_of(streams: usize) -> usize {
 }
 
 impl ParallelismEstimator {
-    fn state(&self) -> MutexGuard<'_, EstimatorState> {
-        self.0.lock()
-    }
-
     /// Returns whether `more` additional streams are worthwhile or worth probing.
     pub(crate) fn should_add(&self, more: usize, now: Duration) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         let width = state.width(now);
         width > 1 && state.active + more <= width
     }
 
     /// Returns the number of streams that is worthwhile or worth probing.
     pub(crate) fn target(&self, now: Duration) -> usize {
-        self.state().width(now)
+        self.0.lock().width(now)
     }
 }
 
@@ -225,14 +221,14 @@ impl StreamTracker {
     /// Records that the reader is behind or the body failed.
     pub(crate) fn pause(&mut self, now: Duration) {
         if let Some(streams) = self.streams.as_ref().filter(|_| self.phase != StreamPhase::Paused) {
-            streams.state().interrupt();
+            streams.0.lock().interrupt();
         }
         self.set(StreamPhase::Paused, now);
     }
 
     fn set(&mut self, phase: StreamPhase, now: Duration) {
         let Some(streams) = self.streams.as_ref().filter(|_| self.phase != phase) else { return };
-        let mut state = streams.state();
+        let mut state = streams.0.lock();
         state.advance(now);
         state.leave(self.phase);
         state.enter(phase);
@@ -278,11 +274,11 @@ impl StreamTracker {
             StreamPhase::Pending | StreamPhase::Ready => true,
             // Count the first chunk only with parallel streams, whose samples include the time to
             // first byte.
-            StreamPhase::Starting => streams.state().active > 1,
+            StreamPhase::Starting => streams.0.lock().active > 1,
             StreamPhase::Resuming | StreamPhase::Paused => false,
         };
         if counts {
-            streams.state().record_bytes(bytes, now);
+            streams.0.lock().record_bytes(bytes, now);
         }
         let is_measured =
             has_waited || !matches!(self.phase, StreamPhase::Starting | StreamPhase::Resuming);
@@ -297,7 +293,7 @@ impl Drop for StreamTracker {
         // Unregister without adding the time since the last byte, which was not spent waiting for
         // the store.
         if let Some(streams) = &self.streams {
-            streams.state().leave(self.phase);
+            streams.0.lock().leave(self.phase);
         }
     }
 }
@@ -328,7 +324,7 @@ mod tests {
     }
 
     fn width(streams: &ParallelismEstimator, now: Duration) -> usize {
-        streams.state().width(now)
+        streams.0.lock().width(now)
     }
 
     #[test]
@@ -390,12 +386,12 @@ mod tests {
         }
         assert_eq!(width(&streams, now), 1, "the reader is slow, not the store");
         let _short = StreamTracker::new(&streams, LONG_BODY - 1, now);
-        assert_eq!(streams.state().active, 0, "a short body is not counted");
+        assert_eq!(streams.0.lock().active, 0, "a short body is not counted");
     }
 
     /// Returns the single-stream rate in MiB/s, if it has been measured.
     fn single_stream_rate(streams: &ParallelismEstimator, now: Duration) -> Option<f64> {
-        streams.state().rate(0, now).map(|rate| (rate / 1048576.0).round())
+        streams.0.lock().rate(0, now).map(|rate| (rate / 1048576.0).round())
     }
 
     #[test]

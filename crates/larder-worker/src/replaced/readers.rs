@@ -6,7 +6,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use larder_core::{ContentId, FileContent, page::SMALL_FILE_MAX};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Idle time after which a reader is considered gone. A timeout is needed because each read on a
 /// FUSE mount is a separate request.
@@ -39,15 +39,11 @@ impl ReadActivity {
 }
 
 impl ActiveReaders {
-    fn table(&self) -> MutexGuard<'_, ReaderTable> {
-        self.0.lock()
-    }
-
     pub(crate) fn enter(&self, content: FileContent, now: Duration) {
         if content.length <= SMALL_FILE_MAX {
             return;
         }
-        let mut table = self.table();
+        let mut table = self.0.lock();
         if table.contents.len() >= table.prune_at.max(PRUNE_THRESHOLD_MIN) {
             table.contents.retain(|_, read| !read.is_idle(now));
             table.prune_at = 2 * table.contents.len();
@@ -57,14 +53,14 @@ impl ActiveReaders {
     }
 
     pub(crate) fn leave(&self, content: ContentId, now: Duration) {
-        if let Some(read) = self.table().contents.get_mut(&content) {
+        if let Some(read) = self.0.lock().contents.get_mut(&content) {
             (read.readers, read.last) = (read.readers - 1, now);
         }
     }
 
     /// Returns whether `content` is being read or was read recently.
     pub(crate) fn is_active(&self, content: ContentId, now: Duration) -> bool {
-        self.table().contents.get(&content).is_some_and(|read| !read.is_idle(now))
+        self.0.lock().contents.get(&content).is_some_and(|read| !read.is_idle(now))
     }
 }
 
@@ -93,6 +89,6 @@ mod tests {
             readers.enter(big(number), at(2_000 + number as u64));
             readers.leave(ContentId(number), at(2_000 + number as u64));
         }
-        assert!(readers.table().contents.len() <= PRUNE_THRESHOLD_MIN);
+        assert!(readers.0.lock().contents.len() <= PRUNE_THRESHOLD_MIN);
     }
 }

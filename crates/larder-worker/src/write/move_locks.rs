@@ -30,7 +30,7 @@ use larder_protocol::{
         peer::{PeerOperation, PeerResponse},
     },
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::lock_table::{ChangeKind, LockTable};
@@ -106,7 +106,8 @@ impl MoveLocks {
         let deadline = self.clock.elapsed() + LOCK_WAIT_MAX;
         while self.clock.elapsed() < deadline {
             let unlocked = self.unlocked.notified();
-            if let Some(number) = self.table().begin_change(kind, &files, self.clock.elapsed()) {
+            if let Some(number) = self.table.lock().begin_change(kind, &files, self.clock.elapsed())
+            {
                 return Ok(Some(ChangeGuard(Arc::clone(self), number)));
             }
             self.clock.timeout(PAUSE_MAX, waiting(Wait::Peer, unlocked)).await;
@@ -116,7 +117,7 @@ impl MoveLocks {
 
     /// Returns whether a change of `key` would have to wait for the rename of a directory.
     pub(super) fn is_renaming(&self, mount: &Mount, key: &Key) -> bool {
-        !MoveGuard::is_in_scope() && self.table().must_wait(&mount.record.store_uri(key))
+        !MoveGuard::is_in_scope() && self.table.lock().must_wait(&mount.record.store_uri(key))
     }
 
     /// Takes the lock of a move.
@@ -165,12 +166,12 @@ impl MoveLocks {
     /// same peer is over, or belongs to a process that has ended.
     pub(crate) fn lock_for_peer(&self, lock: &MoveLock) -> LockReply {
         let now = self.clock.elapsed();
-        self.table().lock(lock, (now, now + LEASE), |other| other.node == lock.node)
+        self.table.lock().lock(lock, (now, now + LEASE), |other| other.node == lock.node)
     }
 
     /// Releases a lock on this node.
     pub(crate) fn unlock(&self, lock: &MoveLock) {
-        self.table().unlock(lock);
+        self.table.lock().unlock(lock);
         self.unlocked.notify_waiters();
     }
 
@@ -181,7 +182,7 @@ impl MoveLocks {
         mut nodes: Vec<WorkerId>,
     ) -> Result<Option<Attempt>> {
         let lock_here =
-            || self.table().lock(lock, (self.clock.elapsed(), Duration::MAX), |_| false);
+            || self.table.lock().lock(lock, (self.clock.elapsed(), Duration::MAX), |_| false);
         if lock_here() == LockReply::Refused {
             return Ok(None);
         }
@@ -253,15 +254,11 @@ impl MoveLocks {
         let pause = Duration::from_millis(1 + self.random.below(most.subsec_millis().into()));
         waiting(Wait::Peer, self.clock.sleep(pause)).await;
     }
-
-    fn table(&self) -> MutexGuard<'_, LockTable> {
-        self.table.lock()
-    }
 }
 
 impl Drop for ChangeGuard {
     fn drop(&mut self) {
-        self.0.table().end_change(self.1);
+        self.0.table.lock().end_change(self.1);
     }
 }
 

@@ -81,23 +81,19 @@ impl ProvisionalPages {
             pieces.iter().partition(|piece| piece.from.id == main);
         let keep = in_main.iter().map(|piece| piece.range).collect();
         let is_renamed = is_renamable(main, pieces)
-            && self.used().contains(&main)
+            && self.used.lock().contains(&main)
             && self.sink.take_over(main, keep, content).await;
         if is_renamed {
-            self.used().retain(|used| *used != main);
+            self.used.lock().retain(|used| *used != main);
         }
         self.sink.copy(if is_renamed { &others } else { pieces }, content).await;
-    }
-
-    fn used(&self) -> MutexGuard<'_, Vec<ContentId>> {
-        self.used.lock()
     }
 }
 
 impl Drop for ProvisionalPages {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        for temporary in std::mem::take(&mut *self.used()) {
+        for temporary in std::mem::take(&mut *self.used.lock()) {
             let pages = Arc::clone(&self.sink.pages);
             runtime.spawn_blocking(move || pages.remove(temporary));
         }
@@ -173,7 +169,7 @@ impl BodyCacher {
         if missing > 0 {
             page.bytes.push(Bytes::from_static(&PADDING[..missing]));
         }
-        let mut used = self.provisional.used();
+        let mut used = self.provisional.used.lock();
         if !used.contains(&content.id) {
             used.push(content.id);
         }

@@ -23,7 +23,7 @@ use larder_core::{
     metric::CountGauge,
     request::{self, Wait},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::oneshot};
 
 use super::queue::{AdmissionGate, Dequeued, FairQueue, Readiness, Ticket};
@@ -154,7 +154,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
 
     /// Adds a mount and returns its index. `add` registers the mount's limits.
     pub(super) fn add_mount(&self, add: impl FnOnce(&mut L)) -> usize {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         add(&mut state.limits);
         state.last_admitted.push([Duration::ZERO; 2]);
         state.queue.add_mount()
@@ -215,7 +215,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         urgency: Urgency,
         predicate: impl FnOnce(&mut L, Duration) -> bool,
     ) -> Option<AdmissionPermit<L>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = self.clock.elapsed();
         let free = state.is_free(mount, urgency, now, predicate);
         let grant = free.then(|| state.limits.acquire(mount, urgency, now))?;
@@ -229,7 +229,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         urgency: Urgency,
         predicate: impl FnOnce(&mut L, Duration) -> bool,
     ) -> bool {
-        self.state().is_free(mount, urgency, self.clock.elapsed(), predicate)
+        self.state.lock().is_free(mount, urgency, self.clock.elapsed(), predicate)
     }
 
     /// Modifies the limits, then admits all eligible requests.
@@ -237,12 +237,8 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         self.change(|state, now| change(&mut state.limits, now));
     }
 
-    fn state(&self) -> MutexGuard<'_, AdmissionState<L>> {
-        self.state.lock()
-    }
-
     fn change(&self, change: impl FnOnce(&mut AdmissionState<L>, Duration)) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = self.clock.elapsed();
         change(&mut state, now);
         self.dispatch(&mut state, now);
@@ -257,7 +253,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         arrival: Arrival,
     ) -> Result<(Waiter<'_, L>, Duration)> {
         let (sender, receiver) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = self.clock.elapsed();
         let waiting = state.queue.waiting(mount, urgency);
         let ahead = match arrival {
@@ -284,7 +280,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         if arrival == Arrival::New {
             return Duration::ZERO;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let waiting = state.queue.waiting(mount, urgency);
         let now = self.clock.elapsed();
         state.limits.estimate_wait(mount, waiting, now)
@@ -298,7 +294,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
         urgency: Urgency,
         arrived_at: Duration,
     ) -> Option<Duration> {
-        let last_admitted = self.state().last_admitted[mount][urgency as usize];
+        let last_admitted = self.state.lock().last_admitted[mount][urgency as usize];
         let wait = wait_max(urgency);
         let until = (last_admitted + wait).min(arrived_at + wait * MOVING_WAITS_MAX);
         until.checked_sub(self.clock.elapsed()).filter(|more| !more.is_zero())
@@ -306,7 +302,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
 
     /// Returns whether requests of this mount are waiting because all of its permits are in use.
     pub(super) fn has_permit_waiters(&self, mount: usize) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = self.clock.elapsed();
         Urgency::ALL.into_iter().any(|urgency| state.queue.waiting(mount, urgency) > 0)
             && state.limits.readiness(mount, Urgency::Foreground, now) == Readiness::Blocked
@@ -349,7 +345,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
     }
 
     fn rejection(&self, mount: usize, urgency: Urgency) -> Error {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let now = self.clock.elapsed();
         let (cause, waiting) = (
             state.limits.blocking_reason(mount, urgency, now),
@@ -365,7 +361,7 @@ impl<L: AdmissionLimits> AdmissionController<L> {
 
 impl<L: AdmissionLimits> fmt::Debug for AdmissionController<L> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AdmissionController({:?})", self.state().queue)
+        write!(f, "AdmissionController({:?})", self.state.lock().queue)
     }
 }
 
@@ -401,7 +397,7 @@ impl<L: AdmissionLimits> Waiter<'_, L> {
 
 impl<L: AdmissionLimits> Drop for Waiter<'_, L> {
     fn drop(&mut self) {
-        let mut state = self.controller.state();
+        let mut state = self.controller.state.lock();
         state.queue.remove(self.mount, self.ticket);
         state.waiting.remove(&self.ticket);
         // If the request was admitted just before it was dropped, release its unused capacity.

@@ -12,7 +12,7 @@ use larder_core::{
     Clock, Error, ErrorKind, Metrics, MountName, Result, fence,
     metric::{MountLabels, StoreAddressLabels, WaitingLabels},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{
     admission::{AdmissionController, AdmissionPermit, Arrival, MountQueueHandle},
@@ -102,10 +102,6 @@ impl StoreBudget {
             requests: AdmissionController::new(RequestLimits::default(), clock),
             latencies: Mutex::new([LatencyTracker::new(), LatencyTracker::new()]),
         }
-    }
-
-    fn latencies(&self) -> MutexGuard<'_, [LatencyTracker; 2]> {
-        self.latencies.lock()
     }
 }
 
@@ -285,7 +281,7 @@ impl BudgetShare {
     /// Returns a permit for a hedged request, if no request is waiting, the store is not throttling
     /// `key`, and the hedge budget allows it.
     pub(super) fn try_hedge(&self, operation: HedgedOperation, key: &str) -> Option<Permit> {
-        let (is_throttled, mut latencies) = (self.is_throttled(key), self.budget.latencies());
+        let (is_throttled, mut latencies) = (self.is_throttled(key), self.budget.latencies.lock());
         let may_hedge = |_: &mut _, _| !is_throttled && latencies[operation as usize].take_hedge();
         let permit =
             self.budget.requests.try_acquire(self.queue.mount, Urgency::Foreground, may_hedge)?;
@@ -308,12 +304,12 @@ impl BudgetShare {
 
     /// Returns the delay after which to hedge, or `None` during warm-up.
     pub(super) fn hedge_delay(&self, operation: HedgedOperation) -> Option<Duration> {
-        self.budget.latencies()[operation as usize].hedge_delay()
+        self.budget.latencies.lock()[operation as usize].hedge_delay()
     }
 
     /// Records the time until the response headers arrived.
     pub(super) fn record_latency(&self, operation: HedgedOperation, time: Duration) {
-        self.budget.latencies()[operation as usize].record(time);
+        self.budget.latencies.lock()[operation as usize].record(time);
     }
 
     /// Records how a request for `key` has ended, from which its prefix's limit is estimated.

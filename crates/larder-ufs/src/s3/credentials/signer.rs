@@ -18,7 +18,7 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, StatusCode, request::Parts};
 use larder_core::{Clock, Credentials, Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::{Context, SignRequest, SigningCredential, time::Timestamp};
 use tokio::{sync::OwnedMutexGuard, task::JoinHandle};
@@ -143,11 +143,11 @@ impl Authenticator for AwsAuthenticator<'_> {
     async fn reload_if_rotated(&self) {
         let Some(loader) = self.loader() else { return };
         let files = loader.chain.file_stamps().await;
-        if loader.cache().files == files {
+        if loader.cache.lock().files == files {
             return;
         }
         let loading = Arc::clone(&loader.loading).lock_owned().await;
-        if loader.cache().files != files {
+        if loader.cache.lock().files != files {
             let _ = loader.spawn_load(loading, false).await;
         }
     }
@@ -164,10 +164,6 @@ impl Authenticator for AwsAuthenticator<'_> {
 }
 
 impl CredentialLoader {
-    fn cache(&self) -> MutexGuard<'_, CredentialCache> {
-        self.cache.lock()
-    }
-
     /// Returns whether a credential other than `rejected` is available, either from a concurrent
     /// load or by reloading now. The current credential is kept if the chain returns none.
     async fn try_refresh(self: &Arc<Self>, rejected: &Credential) -> bool {
@@ -185,7 +181,7 @@ impl CredentialLoader {
     /// Returns whether a rejected credential has been replaced, or `None` if a reload is needed to
     /// find out.
     fn is_replaced(&self, rejected: &Credential) -> Option<bool> {
-        let cache = self.cache();
+        let cache = self.cache.lock();
         if cache.credential.as_ref().is_some_and(|current| !is_same(current, rejected)) {
             return Some(true);
         }
@@ -195,7 +191,7 @@ impl CredentialLoader {
 
     fn state(&self) -> CredentialState {
         let now = Timestamp::now();
-        match &self.cache().credential {
+        match &self.cache.lock().credential {
             Some(credential) if credential.is_valid_at(now + RENEW_BEFORE) => {
                 CredentialState::Valid(Arc::clone(credential))
             }
@@ -217,7 +213,7 @@ impl CredentialLoader {
         }
         let loading = Arc::clone(&self.loading).lock_owned().await;
         // A provider may return the same credential until the moment at which it expires.
-        let is_due = !self.was_loaded_recently() || self.cache().has_succeeded;
+        let is_due = !self.was_loaded_recently() || self.cache.lock().has_succeeded;
         if matches!(self.state(), CredentialState::Missing) && is_due {
             let _ = self.spawn_load(loading, false).await;
         }
@@ -251,7 +247,7 @@ impl CredentialLoader {
             let files = loader.chain.file_stamps().await;
             let loaded = loader.load().await;
             let now = Some(loader.clock.elapsed());
-            let mut cache = loader.cache();
+            let mut cache = loader.cache.lock();
             (cache.loaded_at, cache.files) = (now, files);
             if after_rejection {
                 cache.revalidated_at = now;
@@ -286,14 +282,14 @@ impl CredentialLoader {
     }
 
     fn was_loaded_recently(&self) -> bool {
-        let loaded_at = self.cache().loaded_at;
+        let loaded_at = self.cache.lock().loaded_at;
         loaded_at.is_some_and(|at| self.is_within(LOAD_INTERVAL, at))
     }
 
     /// Builds the error for a mount that has no usable credentials.
     async fn no_credentials(&self) -> Error {
         let (had, failure) = {
-            let cache = self.cache();
+            let cache = self.cache.lock();
             (cache.credential.is_some(), cache.failure.as_ref().map(Error::duplicate))
         };
         if had {
