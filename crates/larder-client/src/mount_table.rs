@@ -3,7 +3,6 @@
 //! on demand, when their name is first used.
 
 use std::{
-    fmt,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
@@ -33,6 +32,8 @@ pub trait MountListener: Send + Sync {
 }
 
 /// The mounts that front ends can use.
+#[derive(derive_more::Debug)]
+#[debug("MountTable({mounts:?})")]
 pub(crate) struct MountTable {
     /// Ordered by name.
     mounts: RwLock<Arc<[MountRecord]>>,
@@ -40,12 +41,6 @@ pub(crate) struct MountTable {
     /// Counts the changes to existing mounts.
     revision: AtomicU64,
     listeners: Listeners<dyn MountListener>,
-}
-
-impl fmt::Debug for MountTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MountTable").field("mounts", &self.mounts).finish_non_exhaustive()
-    }
 }
 
 impl MountTable {

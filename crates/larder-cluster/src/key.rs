@@ -6,7 +6,7 @@
 //! trusted. An eavesdropper can still replay a request. A replay returns data already seen on the
 //! wire, or repeats a cache load or eviction. Enable TLS where that matters.
 
-use std::{fmt, fs, path::Path};
+use std::{fs, path::Path};
 
 use larder_core::{Error, Result};
 use ring::hmac::{self, HMAC_SHA256};
@@ -16,7 +16,8 @@ const KEY_LENGTH_MIN: usize = 16;
 const KEY_LENGTH_MAX: u64 = 4096;
 
 /// The secret shared by all nodes of a cluster.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClusterKey")]
 pub struct ClusterKey(Vec<u8>);
 
 impl ClusterKey {
@@ -82,12 +83,6 @@ impl ClusterKey {
         mac.update(b"\0");
         mac.update(text);
         mac
-    }
-}
-
-impl fmt::Debug for ClusterKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterKey")
     }
 }
 

@@ -7,7 +7,6 @@
 //! Locking: one lock guards the membership state, and is held only for lookups and updates.
 
 use std::{
-    fmt,
     path::PathBuf,
     sync::{
         Arc, Weak,
@@ -77,6 +76,8 @@ pub struct ClusterSettings {
 }
 
 /// A handle to the cluster: its membership, and clients for requests to peers.
+#[derive(derive_more::Debug)]
+#[debug("Cluster({settings:?})")]
 pub struct Cluster {
     pub(crate) this: Weak<Self>,
     pub(crate) settings: ClusterSettings,
@@ -394,11 +395,5 @@ impl Peers for Cluster {
 
     fn report(&self) -> Vec<NodeReport> {
         report(&self.members(), self.settings.clock.elapsed(), self.settings.clock.now())
-    }
-}
-
-impl fmt::Debug for Cluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster").field("settings", &self.settings).finish_non_exhaustive()
     }
 }

@@ -3,7 +3,6 @@
 
 use std::{
     any::Any,
-    fmt,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -18,7 +17,8 @@ use crate::{ByteRange, OpenFile, PAGE_SIZE};
 /// The reader reads `range.length()` bytes at `offset` in `file`, verifies each page against its
 /// checksum, and only then uses the requested part. The pages stay valid as long as the extent is
 /// alive, even if they are evicted in the meantime.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Extent({offset:?}, {range:?})")]
 pub struct Extent {
     /// The local file that contains the pages.
     pub file: Arc<OpenFile>,
@@ -98,15 +98,6 @@ impl Extent {
     pub fn is_consistent(&self) -> bool {
         self.range.start.is_multiple_of(PAGE_SIZE)
             && self.range.length().div_ceil(PAGE_SIZE) == self.checksums.len() as u64
-    }
-}
-
-impl fmt::Debug for Extent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Extent")
-            .field("offset", &self.offset)
-            .field("range", &self.range)
-            .finish_non_exhaustive()
     }
 }
 

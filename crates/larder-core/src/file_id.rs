@@ -9,7 +9,10 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 use crate::Version;
 
 /// Identifies an object or file in a backing store by the hash of its canonical URI.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{:032x}", self.0)]
 pub struct FileId(pub u128);
 
 impl FileId {
@@ -22,7 +25,10 @@ impl FileId {
 
 /// Identifies one version of one file. Pages are keyed by this id. A new version gets a new id, so
 /// cached pages never need to be invalidated in place.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{:032x}", self.0)]
 pub struct ContentId(pub u128);
 
 impl ContentId {
@@ -46,21 +52,9 @@ pub struct FileContent {
     pub length: u64,
 }
 
-impl fmt::Display for FileId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
 impl fmt::Debug for FileId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "FileId({self})")
-    }
-}
-
-impl fmt::Display for ContentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
     }
 }
 

@@ -1,23 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A registry of event listeners, held by weak references.
 
-use std::{
-    fmt,
-    sync::{Arc, PoisonError, RwLock, Weak},
-};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 /// The listeners for one kind of event. Dropping a listener unregisters it.
+#[derive(derive_more::Debug)]
+#[debug("Listeners")]
 pub struct Listeners<T: ?Sized>(RwLock<Vec<Weak<T>>>);
 
 impl<T: ?Sized> Default for Listeners<T> {
     fn default() -> Self {
         Self(RwLock::default())
-    }
-}
-
-impl<T: ?Sized> fmt::Debug for Listeners<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Listeners")
     }
 }
 

@@ -23,6 +23,8 @@ const USER_SEPARATOR: char = '@';
 /// mount appears as a bucket over S3 and as a top-level directory over FUSE.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[derive(derive_more::Debug)]
+#[debug("{:?}", self.0)]
 pub struct MountName(Arc<str>);
 
 /// The name of a snapshot: the mount that it was taken of (its *origin*), and a non-empty *label*
@@ -154,12 +156,6 @@ fn split(text: &str) -> Option<(&str, &str)> {
 impl fmt::Display for MountName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for MountName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", &self.0)
     }
 }
 

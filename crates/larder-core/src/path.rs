@@ -38,6 +38,8 @@ pub fn snapshot_folder(key: &str) -> Option<&str> {
 /// such a key can't collide with a user-supplied key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[derive(derive_more::Debug)]
+#[debug("{:?}", self.0)]
 pub struct Key(Arc<str>);
 
 impl Key {
@@ -106,7 +108,10 @@ impl Key {
 }
 
 /// A file or directory in Larder's namespace: `/mount/key`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("/{}/{}", self.mount, self.key)]
 pub struct Path {
     /// The mount.
     pub mount: MountName,
@@ -142,24 +147,12 @@ impl FromStr for Path {
     }
 }
 
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "/{}/{}", self.mount, self.key)
-    }
-}
-
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.split_once('\0') {
             Some((name, id)) => write!(f, "{name}?versionId={id}"),
             None => f.write_str(&self.0),
         }
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", &self.0)
     }
 }
 

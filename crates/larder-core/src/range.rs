@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Byte ranges: concrete ranges, and range requests made before the file length is known.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// Bytes `start..end` of a file; `start <= end`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(from = "RawRange")]
+#[display("{}..{}", self.start, self.end)]
 pub struct ByteRange {
     /// The start offset, inclusive.
     pub start: u64,
@@ -58,12 +57,6 @@ struct RawRange {
 impl From<RawRange> for ByteRange {
     fn from(RawRange { start, end }: RawRange) -> Self {
         Self::new(start, end)
-    }
-}
-
-impl fmt::Display for ByteRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}..{}", self.start, self.end)
     }
 }
 

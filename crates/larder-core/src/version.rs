@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 /// guessed, and are compared byte by byte. A weak tag keeps its `W/` prefix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
+#[derive(derive_more::Debug)]
+#[debug("Version({})", self.0)]
 pub struct Version(Arc<str>);
 
 impl Version {
@@ -55,11 +57,5 @@ impl Version {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Version({})", self.0)
     }
 }

@@ -13,7 +13,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -67,6 +66,8 @@ pub trait UnfinishedWork: Send + Sync {
 }
 
 /// The definitions of this node's mounts, from all sources.
+#[derive(derive_more::Debug)]
+#[debug("MountRegistry")]
 pub struct MountRegistry {
     pub(crate) table: Arc<MountTable>,
     pub(crate) opener: Arc<StoreOpener>,
@@ -386,12 +387,6 @@ impl MountRegistry {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, RegistryState> {
         self.state.lock()
-    }
-}
-
-impl fmt::Debug for MountRegistry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("MountRegistry")
     }
 }
 

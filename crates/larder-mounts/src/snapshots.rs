@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Adapts the worker and the mount table to the interface that snapshots need.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use larder_client::MountRecord;
 use larder_core::{FileStatus, MountName, Path, Result, SnapshotName};
@@ -11,6 +11,8 @@ use larder_ufs::mount::{MountedStore, StoreView};
 use crate::{MountRegistry, table::MountTable};
 
 /// The node's mount table and its ID.
+#[derive(derive_more::Debug)]
+#[debug("WorkerSnapshotHost({node:?})")]
 pub struct WorkerSnapshotHost {
     table: Arc<MountTable>,
     node: u64,
@@ -38,11 +40,5 @@ impl SnapshotHost for WorkerSnapshotHost {
 
     fn set(&self, name: &SnapshotName, origin: &MountRecord, view: Option<StoreView>) {
         self.table.set_snapshot(name, origin, view);
-    }
-}
-
-impl fmt::Debug for WorkerSnapshotHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WorkerSnapshotHost").field("node", &self.node).finish_non_exhaustive()
     }
 }

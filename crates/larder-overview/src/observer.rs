@@ -67,13 +67,9 @@ pub struct NodeView {
 }
 
 /// Callback that returns this node's status.
+#[derive(derive_more::Debug)]
+#[debug("StatusSource")]
 struct StatusSource(Box<dyn Fn() -> BoxFuture<'static, Result<StatusDocument>> + Send + Sync>);
-
-impl Debug for StatusSource {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StatusSource")
-    }
-}
 
 /// The history, and the cumulative totals at the last sample.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Inputs and outputs of the page store: pages to cache, put outcomes and lookup results.
 
-use std::{any::Any, fmt};
+use std::any::Any;
 
 use larder_core::{ByteRange, ContentId, Extent, PageIndex, page::FILE_LENGTH_MAX};
 
@@ -22,6 +22,8 @@ pub enum RangePart {
 }
 
 /// A page to cache.
+#[derive(derive_more::Debug)]
+#[debug("NewPage({content:?}, {length:?}, {index:?})")]
 pub struct NewPage {
     /// The content that the page belongs to.
     pub content: ContentId,
@@ -39,16 +41,6 @@ pub struct NewPage {
     pub ownership: Ownership,
     /// A guard held until the page is written or discarded, usually a memory lease.
     pub hold: Option<Box<dyn Any + Send>>,
-}
-
-impl fmt::Debug for NewPage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NewPage")
-            .field("content", &self.content)
-            .field("length", &self.length)
-            .field("index", &self.index)
-            .finish_non_exhaustive()
-    }
 }
 
 impl NewPage {

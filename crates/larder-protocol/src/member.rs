@@ -5,8 +5,20 @@ use serde::{Deserialize, Serialize};
 
 /// A worker's persistent id, independent of its address.
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
+#[display("{:016x}", self.0)]
 pub struct WorkerId(pub u64);
 
 /// A cluster node and its worker.
@@ -33,11 +45,5 @@ impl Member {
     #[must_use]
     pub fn is_cache_only(&self) -> bool {
         self.weight == 0
-    }
-}
-
-impl std::fmt::Display for WorkerId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:016x}", self.0)
     }
 }

@@ -5,7 +5,7 @@
 //! file system unchanged. s3s applies the same rules when it verifies signatures and rejects
 //! unimplemented operations.
 
-use std::{cmp::Reverse, fmt, sync::Arc};
+use std::{cmp::Reverse, sync::Arc};
 
 use larder_core::MountName;
 use percent_encoding::percent_decode_str;
@@ -69,7 +69,8 @@ impl Address {
 ///
 /// Some SDKs prepend the bucket to any host name, including `localhost` and this machine's name.
 /// For those two host names, a subdomain counts as a bucket only if a mount has that name.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Domains({configured:?}, {local:?})")]
 pub(crate) struct Domains {
     configured: Vec<String>,
     local: Vec<String>,
@@ -78,16 +79,6 @@ pub(crate) struct Domains {
 
 /// Returns whether a mount with the given name exists.
 type IsMounted = Arc<dyn Fn(&str) -> bool + Send + Sync>;
-
-impl fmt::Debug for Domains {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { configured, local, .. } = self;
-        f.debug_struct("Domains")
-            .field("configured", configured)
-            .field("local", local)
-            .finish_non_exhaustive()
-    }
-}
 
 impl Domains {
     pub(crate) fn new(domains: &[String]) -> Self {

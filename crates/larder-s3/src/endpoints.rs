@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The addresses at which clients reach this node and its peers.
 
-use std::{fmt, net::SocketAddr, sync::OnceLock};
+use std::{net::SocketAddr, sync::OnceLock};
 
 use http::uri::Authority;
 
 /// The addresses of this node and its peers. Each is set once it is known.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Endpoints({s3:?}, {http:?})")]
 pub struct Endpoints {
     /// The URL scheme and the listen address of the S3 front end.
     pub s3: OnceLock<(&'static str, SocketAddr)>,
@@ -40,13 +41,6 @@ fn url((scheme, address): (&str, SocketAddr), authority: &str) -> Option<String>
     let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     let is_local = ip.map_or(host.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback());
     (is_local || !address.ip().is_loopback()).then(|| format!("{scheme}://{address}"))
-}
-
-impl fmt::Debug for Endpoints {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { s3, http, .. } = self;
-        f.debug_struct("Endpoints").field("s3", s3).field("http", http).finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

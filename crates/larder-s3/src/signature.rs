@@ -10,7 +10,7 @@
 //! s3s, which verifies it again and produces the error. A bug here therefore cannot lock anyone
 //! out; the only risk is accepting an invalid signature. [`sigv4`] implements the algorithm.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use larder_client::{
     Principal,
@@ -36,6 +36,8 @@ const AMZ_PREFIX: &str = "x-amz-";
 pub(crate) const EXPIRES_MAX: u64 = sigv4::EXPIRES_MAX;
 
 /// Verifies the signatures of simple reads without s3s.
+#[derive(derive_more::Debug)]
+#[debug("FastVerifier({keys:?})")]
 pub(crate) struct FastVerifier {
     keys: AccessKeys,
     /// Whether unsigned requests are accepted.
@@ -147,12 +149,6 @@ impl FastVerifier {
         };
         self.signers.insert(signature.credential().to_owned(), Arc::new(signer));
         Some(principal)
-    }
-}
-
-impl fmt::Debug for FastVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FastVerifier").field("keys", &self.keys).finish_non_exhaustive()
     }
 }
 

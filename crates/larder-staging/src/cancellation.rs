@@ -2,7 +2,7 @@
 //! Cancels changes whose program was killed. A change that was never acknowledged must not be
 //! applied later, when other programs may have modified the file.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use larder_core::{Error, Result};
 use parking_lot::Mutex;
@@ -21,14 +21,9 @@ enum CancellationState {
 }
 
 /// The error source of a cancelled change.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("the calling program is no longer waiting")]
 pub struct ChangeCancelled;
-
-impl fmt::Display for ChangeCancelled {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the calling program is no longer waiting")
-    }
-}
 
 impl std::error::Error for ChangeCancelled {}
 

@@ -4,7 +4,7 @@
 //! cancelled. If a foreground reader joins work that a background job started, the work gets the
 //! reader's priority.
 
-use std::{collections::HashMap, fmt, hash::Hash, sync::Arc};
+use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use larder_core::{Error, Result, request::SharedWork};
 use larder_protocol::wire::batch::BatchScope;
@@ -22,6 +22,8 @@ struct Flight<T> {
 }
 
 /// In-flight work by key.
+#[derive(derive_more::Debug)]
+#[debug("SingleFlight")]
 pub(crate) struct SingleFlight<K, T> {
     in_flight: Arc<Mutex<Table<K, T>>>,
 }
@@ -103,12 +105,6 @@ struct FlightGuard<K: Eq + Hash, T> {
 impl<K: Eq + Hash, T> Drop for FlightGuard<K, T> {
     fn drop(&mut self) {
         self.in_flight.lock().remove(&self.key);
-    }
-}
-
-impl<K, T> fmt::Debug for SingleFlight<K, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SingleFlight")
     }
 }
 

@@ -26,7 +26,8 @@ const EXPANSIONS_MAX: usize = 10_000;
 const INVALID_CHARACTER: u8 = 0xff;
 
 /// The reason why a document can't be parsed.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("invalid XML: {}", self.0)]
 pub struct ParseError(String);
 
 /// Returns the text of an external entity by its URI, or `None` if it is unreadable.
@@ -239,12 +240,6 @@ fn resolve_character(reference: &BytesRef<'_>) -> Option<char> {
 impl ParseError {
     fn new(cause: impl fmt::Display) -> Self {
         Self(cause.to_string())
-    }
-}
-
-impl fmt::Display for ParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid XML: {}", self.0)
     }
 }
 

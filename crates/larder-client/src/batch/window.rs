@@ -11,7 +11,6 @@
 
 use std::{
     collections::VecDeque,
-    fmt,
     sync::Arc,
     task::{Context, Poll, Waker},
 };
@@ -44,6 +43,8 @@ pub trait BatchEntry: Send + 'static {
 }
 
 /// The entries of a batch that are in progress. Dropping it cancels them.
+#[derive(derive_more::Debug)]
+#[debug("BatchWindow({} started)", self.started.len())]
 pub struct BatchWindow<I, T> {
     memory: Arc<BatchMemory>,
     /// The entries that have not been started.
@@ -143,12 +144,6 @@ where
         }));
         self.waiting += usize::from(has_waited);
         Started::Task { task: AbortOnDropHandle::new(task), turn, has_waited }
-    }
-}
-
-impl<I, T> fmt::Debug for BatchWindow<I, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BatchWindow({} started)", self.started.len())
     }
 }
 

@@ -90,15 +90,11 @@ pub enum ReadMedium {
 }
 
 /// Keeps the bytes of a [`LocalFile`] in place until it is dropped.
+#[derive(derive_more::Debug)]
+#[debug("LocalHold")]
 pub struct LocalHold(#[expect(dead_code, reason = "held for its drop")] Option<Hold>);
 
 type Hold = Arc<dyn Any + Send + Sync>;
-
-impl std::fmt::Debug for LocalHold {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LocalHold")
-    }
-}
 
 /// Cached verification results, and limits on concurrent checks.
 #[derive(Debug)]

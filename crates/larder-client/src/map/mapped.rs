@@ -12,7 +12,7 @@
 
 use std::{
     any::Any,
-    fmt, io,
+    io,
     ops::Range,
     os::fd::{AsRawFd, BorrowedFd},
     ptr::with_exposed_provenance_mut,
@@ -31,6 +31,8 @@ use super::{FileMmap, bus_error::page_size};
 const MINCORE_PAGES: usize = 1024;
 
 /// Bytes in the page cache that have just been verified.
+#[derive(derive_more::Debug)]
+#[debug("MappedBytes({length:?})")]
 pub struct MappedBytes {
     map: Arc<FileMmap>,
     /// The offset of the bytes in the mapping.
@@ -116,12 +118,6 @@ impl MappedBytes {
         }
         self.map.is_broken.store(true, Ordering::Relaxed);
         Ok(0)
-    }
-}
-
-impl fmt::Debug for MappedBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mapped").field("length", &self.length).finish_non_exhaustive()
     }
 }
 

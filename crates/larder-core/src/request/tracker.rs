@@ -37,7 +37,8 @@ pub trait Tracer: Send + Sync {
 type SlowLog = Box<dyn Fn(&RequestReport, Outcome) + Send + Sync>;
 
 /// Collects the timing of all requests.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("RequestTracker")]
 pub struct RequestTracker {
     pub(super) histograms: Histograms,
     /// The requests that have waited and not ended. The front ends' limits bound their number.
@@ -145,11 +146,5 @@ impl Collector for RequestTracker {
         let counter =
             encoder.encode_descriptor("slow_requests", help, None, MetricType::Counter)?;
         self.slow_requests.encode(counter)
-    }
-}
-
-impl fmt::Debug for RequestTracker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RequestTracker").finish_non_exhaustive()
     }
 }

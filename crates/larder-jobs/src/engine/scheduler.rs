@@ -28,6 +28,8 @@ use crate::{
     task::{context::JobContext, handle::JobHandle},
 };
 
+#[derive(derive_more::Debug)]
+#[debug("Scheduler({id:?})")]
 pub(crate) struct Scheduler {
     pub(crate) id: WorkerId,
     /// When this process started, on [`Clock::since_boot`].
@@ -52,12 +54,6 @@ pub(crate) struct Scheduler {
     /// Whether the node is shutting down, so that no job will make progress.
     pub(crate) is_closed: watch::Sender<bool>,
     pub(crate) seams: StoreContext,
-}
-
-impl std::fmt::Debug for Scheduler {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Scheduler").field(&self.id).finish()
-    }
 }
 
 impl Scheduler {

@@ -15,7 +15,6 @@
 //! Locking: the queue's mutex is last in the lock order. No other lock is taken while it is held.
 
 use std::{
-    fmt,
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -139,6 +138,8 @@ pub(crate) struct QueueLimits {
 }
 
 /// The work queue of the fill threads.
+#[derive(derive_more::Debug)]
+#[debug("FillQueue({limits:?})")]
 pub(crate) struct FillQueue {
     limits: QueueLimits,
     state: Mutex<QueueState>,
@@ -357,12 +358,6 @@ impl FillQueue {
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl fmt::Debug for FillQueue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Queue").field("limits", &self.limits).finish_non_exhaustive()
     }
 }
 

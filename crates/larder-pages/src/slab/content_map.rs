@@ -5,7 +5,7 @@
 //! the keys are stored in the slabs' arrays. The map is sharded so that a resize never holds the
 //! lock for long.
 
-use std::{fmt, ops::Range};
+use std::ops::Range;
 
 use hashbrown::HashTable;
 use larder_core::ContentId;
@@ -25,14 +25,10 @@ pub(super) type PageKey = [u64; 2];
 const SECOND: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Maps the pages of small files to their slot ids.
+#[derive(derive_more::Debug)]
+#[debug("ContentMap")]
 pub(super) struct ContentMap {
     shards: Box<[HashTable<u32>]>,
-}
-
-impl fmt::Debug for ContentMap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ContentMap").finish_non_exhaustive()
-    }
 }
 
 impl Default for ContentMap {

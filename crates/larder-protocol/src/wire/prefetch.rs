@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Prefetches of files that a client has announced it will read.
 
-use std::fmt;
-
 use larder_core::{ByteRange, ContentId, Path, RangeSpec};
 
 /// A request to bring a range of a file's current version into the cache, at a lower priority than
 /// reads.
+#[derive(derive_more::Debug)]
+#[debug("PrefetchRequest({} {:?})", self.path, self.span)]
 pub struct PrefetchRequest {
     /// The file.
     pub path: Path,
@@ -24,10 +24,4 @@ pub struct Prefetched {
     pub content: ContentId,
     /// The range within it.
     pub range: ByteRange,
-}
-
-impl fmt::Debug for PrefetchRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PrefetchRequest({} {:?})", self.path, self.span)
-    }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests that modify a store or bypass the cache.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
@@ -16,6 +16,8 @@ use larder_core::{
 pub type ByteStream = BoxStream<'static, Result<Bytes>>;
 
 /// A request to write an entire file to its store.
+#[derive(derive_more::Debug)]
+#[debug("WriteRequest({path:?}, {length:?})")]
 pub struct WriteRequest {
     /// The destination path.
     pub path: Path,
@@ -183,6 +185,8 @@ pub struct FetchReply {
 /// An S3 request to forward to an S3-compatible store. Status codes and headers pass through
 /// uninterpreted, so the client gets the store's own response and the store evaluates all
 /// preconditions.
+#[derive(derive_more::Debug)]
+#[debug("ForwardRequest({mount:?}, {name:?}, {method:?}, {effect:?})")]
 pub struct ForwardRequest {
     /// The mount whose store receives the request.
     pub mount: MountName,
@@ -283,23 +287,4 @@ pub struct ForwardReply {
     pub headers: HeaderMap,
     /// The response body.
     pub body: ByteStream,
-}
-
-impl fmt::Debug for WriteRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { path, length, .. } = self;
-        f.debug_struct("WriteRequest").field("path", path).field("length", length).finish()
-    }
-}
-
-impl fmt::Debug for ForwardRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { mount, name, method, effect, .. } = self;
-        f.debug_struct("ForwardRequest")
-            .field("mount", mount)
-            .field("name", name)
-            .field("method", method)
-            .field("effect", effect)
-            .finish_non_exhaustive()
-    }
 }

@@ -10,7 +10,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     fs::File,
     io,
     os::fd::AsRawFd,
@@ -44,6 +43,8 @@ const LENGTH_MASK: u64 = (1 << LENGTH_BITS) - 1;
 pub(super) const KINDS: usize = 16;
 
 /// The mapped memfd. Positions are counted in words from its start.
+#[derive(derive_more::Debug)]
+#[debug("Arena({file:?})")]
 pub(super) struct Arena {
     pub(super) file: File,
     chunks: Box<[OnceLock<Chunk>]>,
@@ -215,12 +216,6 @@ impl Arena {
 
     fn lock(&self) -> MutexGuard<'_, Allocator> {
         self.allocator.lock()
-    }
-}
-
-impl fmt::Debug for Arena {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Arena").field("file", &self.file).finish_non_exhaustive()
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct PartSender {
 }
 
 /// The request to send the remaining parts and create the object.
+#[derive(derive_more::Debug)]
+#[debug("Completion({length:?})")]
 pub(crate) struct Completion {
     pub(crate) writer: Grant,
     pub(crate) length: u64,
@@ -159,10 +161,4 @@ async fn send(
     let (number, range) = (index + 1, ByteRange::new(range.start, range.end));
     let part = FilePart { number, range, read_for_checksum: Arc::clone(&read), read };
     (index, upload.send(&spec.writer, part).await)
-}
-
-impl std::fmt::Debug for Completion {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Completion").field("length", &self.length).finish_non_exhaustive()
-    }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Maps between mount-relative keys and full names in the store.
 
-use std::{collections::HashSet, fmt};
+use std::collections::HashSet;
 
 use futures::{StreamExt, stream};
 use larder_async_trait::async_trait;
@@ -88,6 +88,8 @@ fn listing_stuck() -> Error {
 }
 
 /// The part of a store under `prefix`, exposed as an [`UnderStorage`].
+#[derive(derive_more::Debug)]
+#[debug("{uri}")]
 pub(crate) struct PrefixedStore {
     pub(crate) adapter: Box<dyn Adapter>,
     pub(crate) prefix: String,
@@ -294,11 +296,5 @@ impl UnderStorage for PrefixedStore {
 
     fn uri(&self, key: &Key) -> String {
         format!("{}/{}", self.uri, key.name())
-    }
-}
-
-impl fmt::Debug for PrefixedStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.uri)
     }
 }

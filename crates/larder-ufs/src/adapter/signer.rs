@@ -4,7 +4,6 @@
 
 use std::{
     error::Error as StdError,
-    fmt,
     path::PathBuf,
     sync::{
         Arc, OnceLock,
@@ -44,14 +43,9 @@ const STARTUP_GRACE: Duration = Duration::from_secs(20);
 
 /// The `source` of an `Unavailable` error when the instance metadata service may still be starting.
 /// If the service remains unresponsive, later errors are `Denied` instead.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("it may still be starting")]
 pub struct CredentialsPending;
-
-impl fmt::Display for CredentialsPending {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it may still be starting")
-    }
-}
 
 impl StdError for CredentialsPending {}
 

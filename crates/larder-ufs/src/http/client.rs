@@ -5,7 +5,7 @@
 //! progress) and, in [`super::receive`], for body data. Requests are not retried and redirects are
 //! not followed.
 
-use std::{error::Error as StdError, fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error as StdError, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::TryFutureExt;
@@ -58,7 +58,8 @@ pub(crate) struct HttpClientSettings {
 }
 
 /// The HTTP client of one mount. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("StoreHttpClient({read_timeout:?})")]
 pub(crate) struct StoreHttpClient {
     pool: Pool,
     /// The connections for the changes of each job that is running.
@@ -289,14 +290,6 @@ impl StoreHttpClient {
             format!(" via the proxy {host} (set by HTTP_PROXY or HTTPS_PROXY)")
         });
         Error::unavailable(format!("{server} {what}{by}")).with_source(error)
-    }
-}
-
-impl fmt::Debug for StoreHttpClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoreHttpClient")
-            .field("read_timeout", &self.read_timeout)
-            .finish_non_exhaustive()
     }
 }
 

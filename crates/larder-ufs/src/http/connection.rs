@@ -10,7 +10,7 @@
 //! the error is held back while hyper reads. If there is no response, the read fails at once.
 
 use std::{
-    fmt, io,
+    io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -27,6 +27,8 @@ use tokio::net::TcpStream;
 use super::expect::CLOSE_DELAY;
 
 /// An open connection to a store or a proxy.
+#[derive(derive_more::Debug)]
+#[debug("StoreConnection({stream:?})")]
 pub(crate) struct StoreConnection {
     stream: TokioIo<TcpStream>,
     /// Whether the peer is a proxy, which requires absolute request URIs.
@@ -120,11 +122,5 @@ impl Write for StoreConnection {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.poll_send(context, |stream, context| stream.poll_write_vectored(context, bytes))
-    }
-}
-
-impl fmt::Debug for StoreConnection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("StoreConnection").field(&self.stream).finish()
     }
 }

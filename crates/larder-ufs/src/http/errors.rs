@@ -2,7 +2,7 @@
 //! Converts HTTP error responses to Larder errors, using only what all stores have in common: the
 //! status code and `Retry-After`.
 
-use std::{error::Error as StdError, fmt, time::Duration};
+use std::{error::Error as StdError, time::Duration};
 
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER};
 use larder_core::Error;
@@ -30,14 +30,9 @@ const RETENTION_CODES: [&str; 4] = [
 
 /// The `source` of an `Exhausted` error that is caused by a per-object rate limit, not by an
 /// overloaded store.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("the store allows about one write per second to the same object")]
 struct ObjectRateLimit;
-
-impl fmt::Display for ObjectRateLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the store allows about one write per second to the same object")
-    }
-}
 
 impl StdError for ObjectRateLimit {}
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Fetches small documents from services other than stores.
 
-use std::{fmt, net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, Uri, header::AUTHORIZATION};
@@ -14,6 +14,8 @@ const LENGTH_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Fetches documents over HTTPS or loopback only, so that they cannot be modified in transit.
+#[derive(derive_more::Debug)]
+#[debug("DocumentClient")]
 pub struct DocumentClient(StoreHttpClient);
 
 impl DocumentClient {
@@ -65,11 +67,5 @@ impl DocumentClient {
             .is_success()
             .then_some(body)
             .ok_or_else(|| Error::unavailable(format!("{url} returned {}", head.status)))
-    }
-}
-
-impl fmt::Debug for DocumentClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DocumentClient")
     }
 }

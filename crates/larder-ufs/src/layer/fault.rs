@@ -5,7 +5,7 @@
 //! added. If several rules match one call, they apply in the order they were added. Injection is
 //! fully deterministic.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -137,6 +137,8 @@ impl Faults {
 }
 
 /// A store that injects the faults configured in its [`Faults`].
+#[derive(derive_more::Debug)]
+#[debug("Faulty({inner:?})")]
 pub struct Faulty<S> {
     inner: S,
     faults: Faults,
@@ -261,12 +263,6 @@ fn flip(body: ByteStream, at: u64) -> ByteStream {
         Ok(Bytes::from(bytes))
     })
     .boxed()
-}
-
-impl<S: fmt::Debug> fmt::Debug for Faulty<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Faulty").field(&self.inner).finish()
-    }
 }
 
 impl<S: UnderStorage> Layer for Faulty<S> {

@@ -5,7 +5,7 @@
 //! after a PUT, the parts of a multipart upload) counts them through its [`Meter`], so that the
 //! total matches the store's access log.
 
-use std::{fmt, future::Future, sync::Arc};
+use std::{future::Future, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_core::{
@@ -18,7 +18,8 @@ use super::{Layer, Operation};
 use crate::{ByteStream, Condition, ReadOutcome, UnderStorage};
 
 /// Counts requests of one mount. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Meter({})", self.mount)]
 pub struct Meter {
     mount: Arc<str>,
     metrics: Arc<Metrics>,
@@ -88,12 +89,6 @@ impl Drop for OutcomeGuard<'_> {
     }
 }
 
-impl fmt::Debug for Meter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Meter({})", self.mount)
-    }
-}
-
 /// Returns the `outcome` label for an error kind.
 fn outcome(kind: ErrorKind) -> &'static str {
     match kind {
@@ -114,6 +109,8 @@ fn outcome(kind: ErrorKind) -> &'static str {
 }
 
 /// A store whose requests and bytes are counted.
+#[derive(derive_more::Debug)]
+#[debug("Metered({inner:?})")]
 pub struct Metered<S> {
     inner: S,
     meter: Meter,
@@ -123,12 +120,6 @@ impl<S: UnderStorage> Metered<S> {
     /// Wraps `inner`.
     pub fn new(inner: S, meter: Meter) -> Self {
         Self { inner, meter }
-    }
-}
-
-impl<S: fmt::Debug> fmt::Debug for Metered<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Metered").field(&self.inner).finish()
     }
 }
 

@@ -16,7 +16,6 @@
 //! failure, so that time spent waiting for admission is not counted.
 
 use std::{
-    fmt,
     future::Future,
     sync::{
         Arc,
@@ -89,6 +88,8 @@ impl RetryLimits {
 }
 
 /// A store that retries idempotent calls.
+#[derive(derive_more::Debug)]
+#[debug("Retried({inner:?})")]
 pub struct Retried<S> {
     inner: S,
     retrier: Retrier,
@@ -196,12 +197,6 @@ impl Retrier {
         let spent = self.clock.elapsed().saturating_sub(since);
         let policy = self.limits_source.limits().policy(error.kind());
         policy.delay(error, attempts - 1, spent, &self.random)
-    }
-}
-
-impl<S: fmt::Debug> fmt::Debug for Retried<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Retried").field(&self.inner).finish()
     }
 }
 

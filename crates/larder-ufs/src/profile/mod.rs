@@ -12,7 +12,7 @@ mod ini;
 
 use std::{
     collections::HashMap,
-    fmt, fs,
+    fs,
     io::Read,
     path::{Path, PathBuf},
 };
@@ -36,7 +36,8 @@ pub(crate) struct Profile {
 }
 
 /// Static credentials from a profile file.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("ProfileKeys({id:?})")]
 pub(crate) struct ProfileKeys {
     pub(crate) id: String,
     pub(crate) secret: String,
@@ -154,12 +155,6 @@ impl ProfileKeys {
         };
         let token = get("aws_security_token").or_else(|| get("aws_session_token"));
         Ok(Some(Self { id, secret, token }))
-    }
-}
-
-impl fmt::Debug for ProfileKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProfileKeys").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

@@ -2,7 +2,6 @@
 //! Builds, signs and sends requests to one bucket.
 
 use std::{
-    fmt,
     sync::atomic::{AtomicI64, AtomicU8, Ordering},
     time::Duration,
 };
@@ -114,6 +113,8 @@ impl ServerKind {
 }
 
 /// The S3 client for one bucket.
+#[derive(derive_more::Debug)]
+#[debug("BucketClient({endpoint:?})")]
 pub(super) struct BucketClient {
     pub(super) endpoint: BucketEndpoint,
     pub(super) http: HttpClient,
@@ -275,11 +276,5 @@ impl BucketClient {
     /// Returns whether a recent successful response has shown that the bucket exists.
     pub(super) fn is_bucket_seen(&self) -> bool {
         self.presence.is_confirmed(self.http.clock())
-    }
-}
-
-impl fmt::Debug for BucketClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BucketClient").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
 }

@@ -4,7 +4,7 @@
 //! The caller chooses the parts, and may send one again. No part is buffered, and an idle upload
 //! holds no request permit. The upload is journaled, and aborted unless it is completed.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use larder_core::{Attributes, ByteRange, Error, FileStatus, Key, Result};
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ use super::{
 };
 
 /// A multipart upload that accepts parts. Dropping it aborts the upload.
+#[derive(derive_more::Debug)]
+#[debug("OpenS3Upload({uri:?})")]
 pub struct OpenS3Upload {
     store: Arc<S3Store>,
     share: BudgetShare,
@@ -149,10 +151,4 @@ impl OpenS3Upload {
 
 fn target<'a>(name: &'a str, what: &'a str) -> UploadTarget<'a> {
     UploadTarget { name, what, query: &[], precondition: WritePrecondition::None }
-}
-
-impl fmt::Debug for OpenS3Upload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("OpenS3Upload").field(&self.uri).finish()
-    }
 }

@@ -2,7 +2,7 @@
 //! Receives messages from an Amazon SQS queue, by its JSON protocol. Credentials are found as for
 //! an S3 store.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header::CONTENT_TYPE};
@@ -30,6 +30,8 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(10);
 const REPLY_MAX: usize = 32 << 20;
 
 /// A client of one queue.
+#[derive(derive_more::Debug)]
+#[debug("SqsQueue({url:?})")]
 pub struct SqsQueue {
     url: String,
     endpoint: String,
@@ -172,12 +174,6 @@ fn response_error(action: &str, status: StatusCode, body: &Value) -> Error {
     };
     let cause = format!("{code:.100} {message:.300}");
     Error::new(kind, format!("{action} failed: {}{remedy}", cause.trim_end_matches([' ', '.'])))
-}
-
-impl fmt::Debug for SqsQueue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SqsQueue").field(&self.url).finish()
-    }
 }
 
 #[cfg(test)]

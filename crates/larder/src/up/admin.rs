@@ -2,7 +2,7 @@
 //! Answers `larder reload`, `config show` and `doctor` from inside the server, which alone has its
 //! flags, environment, credentials and resource limits.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
 use larder_control::{Check, Diagnosis, ReloadReport, RunningConfig, RunningSetting, Verdict};
@@ -26,6 +26,8 @@ use crate::{
     state::StateDirectory,
 };
 
+#[derive(derive_more::Debug)]
+#[debug("Admin")]
 struct Admin {
     reloader: Arc<Reloader>,
     inspector: Arc<Inspector>,
@@ -132,11 +134,5 @@ impl Admin {
             .into_iter()
             .map(|it| Check::new(Verdict::Warn, "locks", it));
         problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).chain(locks).collect()
-    }
-}
-
-impl fmt::Debug for Admin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Admin").finish_non_exhaustive()
     }
 }

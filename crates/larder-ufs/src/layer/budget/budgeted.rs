@@ -2,7 +2,7 @@
 //! The budget layer. Each call waits for admission, slow requests are hedged, and a response body
 //! is rate-limited and holds its permit until it ends or is dropped.
 
-use std::{fmt, pin::pin, task::Poll, time::Duration};
+use std::{pin::pin, task::Poll, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -19,6 +19,8 @@ use crate::{
 };
 
 /// A store whose requests are admitted by a budget.
+#[derive(derive_more::Debug)]
+#[debug("Budgeted({inner:?})")]
 pub struct Budgeted<S> {
     inner: S,
     share: BudgetShare,
@@ -138,12 +140,6 @@ impl<S: UnderStorage> Budgeted<S> {
 struct BodyPermits {
     permit: Permit,
     bytes: Option<BytesPermit>,
-}
-
-impl<S: fmt::Debug> fmt::Debug for Budgeted<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Budgeted").field(&self.inner).finish()
-    }
 }
 
 impl<S: UnderStorage> Layer for Budgeted<S> {

@@ -3,7 +3,6 @@
 
 use std::{
     collections::HashMap,
-    fmt,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
@@ -113,7 +112,8 @@ pub(super) enum HedgedOperation {
 }
 
 /// One mount's share of its store's budget. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("BudgetShare({})", self.labels.mount)]
 pub struct BudgetShare {
     budget: Arc<StoreBudget>,
     queue: MountQueueHandle,
@@ -321,11 +321,5 @@ impl BudgetShare {
         if !throttle.is_some_and(is_object_rate_limit) {
             self.throttled.record(key, throttle);
         }
-    }
-}
-
-impl fmt::Debug for BudgetShare {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BudgetShare({})", self.labels.mount)
     }
 }

@@ -6,7 +6,7 @@
 //! The command's stdout contains secrets, and its stderr may too. Stderr is therefore truncated in
 //! the log, and never included in errors.
 
-use std::{fmt, process::Stdio};
+use std::process::Stdio;
 
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, Error, ProvideCredential, Result, time::Timestamp};
@@ -27,6 +27,8 @@ const OUTPUT_MAX: u64 = 64 << 10;
 const STDERR_LOG_MAX: usize = 200;
 
 /// Provides credentials by running a profile's `credential_process`.
+#[derive(derive_more::Debug)]
+#[debug("ProcessProvider")]
 pub(super) struct ProcessProvider {
     /// The shell command line.
     pub(super) line: String,
@@ -55,12 +57,6 @@ impl ProvideCredential for ProcessProvider {
             (Err(error), Some(literal)) => load(&literal).await.map_err(|_| error),
             (loaded, _) => loaded,
         }
-    }
-}
-
-impl fmt::Debug for ProcessProvider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProcessProvider").finish_non_exhaustive()
     }
 }
 

@@ -25,7 +25,6 @@ mod source;
 mod state;
 
 use std::{
-    fmt,
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -66,6 +65,8 @@ const SHORT_FETCH_MAX: u64 = 20 << 20;
 /// truncating it wastes the few MiB that are already in the socket buffers.
 const SPLIT_REMAINDER_MIN: u64 = 256 << 20;
 
+#[derive(derive_more::Debug)]
+#[debug("Fetch({} {})", self.content.id, ByteRange::new(self.start, self.stop()))]
 pub(crate) struct Fetch {
     pub(crate) content: FileContent,
     /// Start offset; page-aligned.
@@ -388,6 +389,8 @@ impl Fetch {
 }
 
 /// A reader's handle to a fetch. Dropping it detaches the reader.
+#[derive(derive_more::Debug)]
+#[debug("FetchReader({:?})", self.fetch)]
 pub(crate) struct FetchReader {
     fetch: Arc<Fetch>,
     reader: u64,
@@ -455,12 +458,6 @@ impl FetchReader {
     }
 }
 
-impl fmt::Debug for FetchReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "FetchReader({:?})", self.fetch)
-    }
-}
-
 impl Drop for FetchReader {
     fn drop(&mut self) {
         let mut state = self.fetch.state();
@@ -473,12 +470,6 @@ impl Drop for FetchReader {
         drop(state);
         driver.into_iter().for_each(Waker::wake);
         self.fetch.settled.notify_waiters();
-    }
-}
-
-impl fmt::Debug for Fetch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fetch({} {})", self.content.id, ByteRange::new(self.start, self.stop()))
     }
 }
 
