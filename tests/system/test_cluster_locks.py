@@ -226,6 +226,17 @@ def test_a_lock_follows_a_rename_and_leaves_the_name_of_a_removed_file(lakes, sp
         assert is_free(lakes[0] / "new")
 
 
+@pytest.mark.parametrize("name", ["d/lock", "d"])
+def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name):
+    (lakes[0] / "d").mkdir()
+    holder = hold(spawn, lakes[0] / "d", "flock -u 9")
+    with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+        (lakes[1] / name).rename(lakes[1] / "new")
+    assert os.listdir(lakes[2]) == ["d"]
+    holder.communicate("\n")
+    (lakes[1] / name).rename(lakes[1] / "new")
+
+
 def test_a_database_with_a_write_ahead_log_is_used_by_one_node_at_a_time(lakes):
     def query(lake):
         return subprocess.run(["sqlite3", lake / "db", "insert into t values (1); select count(*) from t"], capture_output=True, text=True)

@@ -58,6 +58,23 @@ pub(crate) struct Environment {
     pub(crate) random: Random,
 }
 
+impl Environment {
+    /// Returns the arbiter of `domain` without joining, or `None` if there is none or it is suspected.
+    pub(crate) async fn arbiter(&self, domain: &Domain) -> Option<Member> {
+        let (content, _) =
+            self.clock.within(STORE_TIMEOUT, self.host.read(domain)).await.ok()??;
+        let register: Register = decode("a register", &content).ok()?;
+        register.sessions.first().filter(|it| it.suspicion.is_none()).map(|it| it.member)
+    }
+
+    pub(crate) async fn call(&self, to: Member, message: Message) -> Result<Reply> {
+        let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
+        let call = self.host.call(to.node, encode(&(to.session, message)));
+        decode::<Option<Reply>>("a reply", &self.clock.within(limit, call).await?)?
+            .ok_or_else(|| Error::unavailable("it has no such session"))
+    }
+}
+
 /// Whether a session is in the register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
@@ -154,7 +171,7 @@ impl Membership {
         if !self.members().contains(&to) {
             return Ok(None);
         }
-        let cause = match self.call(to, message).await {
+        let cause = match self.environment.call(to, message).await {
             Ok(reply) => return reply.map(Some).map_err(Error::unavailable),
             Err(cause) => cause,
         };
@@ -183,17 +200,9 @@ impl Membership {
         let pings = self
             .members()
             .into_iter()
-            .map(async |it| self.call(it, Message::Ping).await.is_err().then_some(it));
+            .map(async |it| self.environment.call(it, Message::Ping).await.is_err().then_some(it));
         let silent: Vec<_> = join_all(pings).await.into_iter().flatten().collect();
         self.sync(&silent).await
-    }
-
-    async fn call(&self, to: Member, message: Message) -> Result<Reply> {
-        let Environment { host, clock, .. } = &*self.environment;
-        let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
-        let reply = clock.within(limit, host.call(to.node, encode(&(to.session, message)))).await?;
-        decode::<Option<Reply>>("a reply", &reply)?
-            .ok_or_else(|| Error::unavailable("it has no such session"))
     }
 
     /// Reads the register, which renews the lease, and makes the changes that are due: joins or

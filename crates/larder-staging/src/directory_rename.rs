@@ -67,16 +67,17 @@ impl DirectoryRename {
 
 impl Staging {
     /// Copies all files, and repeats the copy for files modified in the meantime. Returns the
-    /// receipts, indexed by the old keys.
+    /// receipts, indexed by the old keys. `check` can refuse files before they are copied.
     ///
     /// # Errors
     /// If the store fails, or another writer has created one of the new names. Some files may have
     /// been copied already.
-    pub async fn copy_all(
+    pub async fn copy_all<F: Future<Output = Result<()>>>(
         &self,
         caller: &Grant,
         journal: &RenameJournal,
         rename: &DirectoryRename,
+        check: impl Fn(Vec<Path>) -> F,
     ) -> Result<HashMap<Key, Receipt>> {
         let mut copied: HashMap<Key, Receipt> = HashMap::new();
         for _ in 0..ROUNDS_MAX {
@@ -92,6 +93,7 @@ impl Staging {
             if new.is_empty() {
                 break;
             }
+            check(new.iter().map(|it| it.0.clone()).collect()).await?;
             // After a failure, wait for the copies in flight: a rollback must find them.
             let mut failure = None;
             let (mut new, mut copies) = (new.into_iter(), stream::FuturesUnordered::new());

@@ -110,7 +110,8 @@ impl Vfs {
     async fn copy_and_remove(self: &Arc<Self>, rename: &mut DirectoryRename) -> Result<()> {
         let (staging, grant) = (&self.drafts_of(&rename.from)?.staging, &current_grant());
         let journal = &staging.journal_rename(rename)?;
-        let copied = match staging.copy_all(grant, journal, rename).await {
+        let check = |files: Vec<Path>| async move { self.check_not_locked(&files).await };
+        let copied = match staging.copy_all(grant, journal, rename, check).await {
             Ok(copied) => copied,
             Err(error) => {
                 staging.finish_rename(grant, journal, rename).await?;

@@ -74,6 +74,7 @@ impl Vfs {
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
         let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
+        self.check_not_locked(inode.file_path().as_slice()).await?;
         match &inode {
             Inode::Directory(path) => {
                 // Fail if the destination is a file, because the renamed directory would hide it.

@@ -2,11 +2,11 @@
 //! Which locks belong to which file.
 //!
 //! Nodes agree on names and not on inodes, so a shared lock is that of the file's URI. It follows a
-//! rename on its own mount.
+//! rename on its own mount, and an exclusive one prevents a rename on another.
 
 use std::{future::ready, sync::Arc};
 
-use larder_core::{FileId, Path, Result};
+use larder_core::{Error, FileId, Path, Result};
 use larder_locks::{Blocking, Domain, Lock, Session};
 
 use crate::{inodes::Inode, vfs::Vfs};
@@ -54,6 +54,17 @@ impl Vfs {
                     all.iter_mut().for_each(|it| it.is_unlinked |= *it == lock)
                 });
             }
+        }
+    }
+
+    /// Fails if another mount has locked one of `files`, because its new name would be free.
+    pub(crate) async fn check_not_locked(&self, files: &[Path]) -> Result<()> {
+        let first = files.first().filter(|it| self.is_shared && self.namespace.is_object_store(it));
+        let Some(domain) = first.and_then(|it| self.domain_of(it)) else { return Ok(()) };
+        let names = files.iter().map(|it| self.name_of(it)).collect();
+        match Box::pin(self.locks.is_locked_elsewhere(domain, names)).await {
+            true => Err(Error::exhausted("cannot rename a file that is locked on another node")),
+            false => Ok(()),
         }
     }
 
