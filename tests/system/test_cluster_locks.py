@@ -196,16 +196,44 @@ def test_locks_and_waiters_survive_restarts(nodes, lakes, spawn):
     assert (holder.returncode, waiter.wait(WAIT_S)) == (0, 0)
 
 
-def test_a_program_whose_lock_has_lapsed_replaces_nothing(nodes, lakes, spawn, stored):
-    holder = hold(spawn, lakes[0], "cp /etc/passwd result; echo $?; rm result; echo $?; flock -u 9; echo $?")
+def take_over(nodes, lakes):
+    """Freezes the first node until the second has its lock."""
     nodes[0].process.send_signal(signal.SIGSTOP)
     try:
         subprocess.run(["flock", "lock", "-c", "echo new > result"], cwd=lakes[1], check=True, timeout=2 * WAIT_S)
     finally:
         nodes[0].process.send_signal(signal.SIGCONT)
+
+
+def test_a_program_whose_lock_has_lapsed_replaces_nothing(nodes, lakes, spawn, stored):
+    holder = hold(spawn, lakes[0], "cp /etc/passwd result; echo $?; rm result; echo $?; flock -u 9; echo $?")
+    take_over(nodes, lakes)
     assert [int(it) > 0 for it in holder.communicate("\n")[0].split()] == [True] * 3
     assert stored("result") == {"result": b"new\n"}
     assert is_free(lakes[0] / "lock") and (lakes[0] / "result").read_text() == "new\n"
+
+
+MAPPER = """
+import ctypes, fcntl, os
+libc, lock = ctypes.CDLL(None), open("lock", "w")
+libc.mmap.restype = ctypes.c_void_p
+fcntl.flock(lock, fcntl.LOCK_EX)
+file = os.open("result", os.O_RDWR | os.O_TRUNC)
+os.ftruncate(file, 4)
+pages = ctypes.c_void_p(libc.mmap(None, 4, 3, 1, file, 0))
+os.close(file), input("held\\n")
+ctypes.memmove(pages, b"late", 4), libc.munmap(pages, 4), input()
+"""
+
+
+def test_a_mapping_that_outlives_its_lock_replaces_nothing(nodes, lakes, spawn, stored):
+    (lakes[0] / "result").write_text("old")
+    holder = spawn(sys.executable, "-uc", MAPPER, cwd=lakes[0])
+    assert holder.stdout.readline() == "held\n"
+    take_over(nodes, lakes)
+    print(file=holder.stdin, flush=True)
+    until(lambda: list(nodes[0].state.glob("staging/kept/*")) or stored("result") != {"result": b"new\n"})
+    assert stored("result") == {"result": b"new\n"}
 
 
 def test_a_signal_ends_a_wait_and_a_kill_frees_a_lock(lakes, spawn):

@@ -45,7 +45,7 @@ impl Vfs {
                 let path = handle.draft.path();
                 tracing::warn!(%path, %error, "cannot check a mapped file for changes");
             }
-            vfs.close_handle(number);
+            vfs.close_under_fence(handle);
         });
     }
 

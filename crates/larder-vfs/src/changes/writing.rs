@@ -339,11 +339,12 @@ impl Vfs {
     pub(crate) fn release_draft(self: &Arc<Self>, number: u64) {
         match self.draft_handles.get(number) {
             Ok(handle) if handle.may_map_backing => self.release_when_unmapped(handle),
-            _ => self.close_handle(number),
+            Ok(handle) => self.close_under_fence(handle),
+            Err(_) => {}
         }
     }
 
-    pub(super) fn close_handle(self: &Arc<Self>, number: u64) {
+    pub(crate) fn close_handle(self: &Arc<Self>, number: u64) {
         let Some(handle) = self.draft_handles.remove(number) else { return };
         if handle.was_killed_while_mapped() {
             handle.draft.interrupt();

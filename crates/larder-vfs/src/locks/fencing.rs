@@ -17,7 +17,7 @@ use larder_locks::{Lock, Session};
 use larder_staging::{Draft, OpenMode};
 use parking_lot::Mutex;
 
-use crate::{process::ProcessTask, request::Request, vfs::Vfs};
+use crate::{handles::DraftHandle, process::ProcessTask, request::Request, vfs::Vfs};
 
 const ANCESTORS_MAX: usize = 32;
 /// How often the calls of killed programs are checked, and how many checks wait for their next
@@ -77,6 +77,28 @@ impl Vfs {
             .ok()
             .filter(|it| ![0, lock.process].contains(it))
             .map_or(lock.process, |it| ProcessTask(it).process().0)
+    }
+
+    /// Closes a released handle. No flush has seen what a holder wrote to a mapping after its
+    /// close, and the background upload has no fence, so that is saved first.
+    pub(crate) fn close_under_fence(self: &Arc<Self>, handle: Arc<DraftHandle>) {
+        let writer = Request { thread: handle.opener.0, ..Request::as_user(self.defaults.uid) };
+        let is_mapped = handle.has_writeback() || handle.may_map_backing;
+        if !is_mapped
+            || !handle.draft.has_own_data()
+            || handle.draft.is_interrupted()
+            || handle.was_killed_while_mapped()
+            || self.sessions_of(writer, None).is_empty()
+        {
+            return self.close_handle(handle.number);
+        }
+        let vfs = Arc::clone(self);
+        self.runtime.spawn(async move {
+            if vfs.sync(writer, handle.number).await.is_err() {
+                vfs.forfeit(&handle.draft);
+            }
+            vfs.close_handle(handle.number);
+        });
     }
 
     /// Keeps aside what a program has written under a lock and could not save.
