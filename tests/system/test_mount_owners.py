@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Owners, modes and special files, compared with a local disk."""
 
+import json
 import os
 import pathlib
 import socket
 import subprocess
 import tempfile
+import time
 
 import pytest
+from conftest import until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 SCRIPT = [
@@ -44,6 +47,19 @@ def test_users_on_two_nodes_get_what_a_local_disk_gives(top, make_cluster):
         cluster.add()
     cluster.agree(), (top / "local").mkdir()
     assert list(trace([top / "a/lake", top / "b/lake"])) == list(trace([top / "local"] * 2))
+
+
+def test_the_time_of_a_directory_does_not_undo_a_chmod_on_another_node(make_cluster, proxy):
+    def copies():
+        return [it for it in map(json.loads, proxy.log.read_text().splitlines()) if it["method"] == "PUT" and it["path"].endswith("/d/")]
+
+    one, other = (it.fuse / "lake/d" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.mkdir(), (one / "f").touch()
+    proxy.faults({"match": {"method": "PUT", "path_contains": "/d/", "times": 1}, "action": {"delay": {"ms": 3_000}}})
+    time.sleep(2)  # The time is saved a second after the change.
+    other.chmod(0o700)
+    until(lambda: len(copies()) >= 3)
+    assert [it.stat().st_mode & 0o777 for it in (one, other)] == [0o700] * 2
 
 
 def test_pipes_and_sockets_connect_programs(lake, monkeypatch):

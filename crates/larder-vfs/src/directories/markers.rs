@@ -14,6 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
     Grant,
     message::{ListRequest, ListStart, StatRequest},
+    move_lock::{MoveGuard, MoveKind},
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
@@ -84,6 +85,7 @@ impl Directories {
             return Ok(());
         };
         let _lock = self.lock_marker(directory).await;
+        let _turn = self.exclude_other_nodes(&marker).await?;
         let (local, time) = (self.local.get(directory), self.time(directory).0);
         let write = async {
             match self.update_marker(&marker, local, change).await {
@@ -152,6 +154,14 @@ impl Directories {
             Arc::clone(locks.entry(directory.clone()).or_default())
         };
         lock.lock_owned().await
+    }
+
+    /// Keeps other nodes from rewriting `marker`, since no precondition covers its metadata.
+    async fn exclude_other_nodes(&self, marker: &Path) -> Result<Option<MoveGuard>> {
+        if MoveGuard::is_in_scope() || self.filesystem.kind(&marker.mount) != StoreKind::Objects {
+            return Ok(None);
+        }
+        self.filesystem.lock_move(MoveKind::File, marker, marker).await.map(Some)
     }
 
     /// Forgets a directory that is gone.
@@ -247,6 +257,7 @@ impl Directories {
         if let Err(error) = self.set_native_time(directory, local.time).await {
             tracing::debug!(%directory, %error, "cannot set the time of a directory");
         }
+        let _turn = self.exclude_other_nodes(directory).await?;
         let has_markers = self.filesystem.kind(&directory.mount) == StoreKind::Objects;
         if has_markers {
             match self.update_marker(directory, Some(local), Ownership::default()).await {
