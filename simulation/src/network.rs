@@ -293,5 +293,5 @@ pub(crate) async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Re
         chunks = reading.into_stream().try_collect().await?;
     }
     let parts = stream::iter(chunks).map(|bytes| Ok(PiecePart::Bytes(bytes))).boxed();
-    Ok(PieceReply { length: range.length(), missing, parts })
+    Ok(PieceReply { length: range.length(), cached, missing, parts })
 }

@@ -338,7 +338,7 @@ impl Peers for Cluster {
         let parts = stream::try_unfold(piece_stream, |mut piece_stream| async move {
             Ok(piece_stream.next().await?.map(|part| (part, piece_stream)))
         });
-        Ok(PieceReply { length, missing, parts: parts.boxed() })
+        Ok(PieceReply { length, cached, missing, parts: parts.boxed() })
     }
 
     async fn send_request(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {

@@ -156,5 +156,5 @@ async fn serve_piece(endpoint: Endpoint, request: PieceRequest) -> Result<PieceR
         chunks = reading.into_stream().try_collect().await?;
     }
     let parts = stream::iter(chunks).map(|bytes| Ok(PiecePart::Bytes(bytes))).boxed();
-    Ok(PieceReply { length: range.length(), missing, parts })
+    Ok(PieceReply { length: range.length(), cached, missing, parts })
 }

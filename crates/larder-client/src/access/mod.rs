@@ -27,7 +27,7 @@ use std::{
 };
 
 use larder_core::{ErrorKind, FileStatus, MountName, Path, Result, Version};
-use larder_protocol::wire::message::CacheOutcome;
+use larder_protocol::wire::message::{CacheOutcome, LiveOutcome, ReadHead};
 use larder_rights::{Identity, PolicyDecision, action};
 
 pub use caller::{Caller, FrontEndKind, Principal};
@@ -143,6 +143,7 @@ struct FoundVersion {
     length: u64,
     version: Version,
     outcome: CacheOutcome,
+    live: Option<LiveOutcome>,
 }
 
 impl AccessLog {
@@ -230,7 +231,14 @@ impl AccessRecord {
     pub(crate) fn record_version(&mut self, status: &FileStatus, outcome: CacheOutcome) {
         if let Some(details) = &mut self.0 {
             let (length, version) = (status.length, status.version.clone());
-            details.found = Some(FoundVersion { length, version, outcome });
+            details.found = Some(FoundVersion { length, version, outcome, live: None });
+        }
+    }
+
+    /// Has the log show the outcome that a streaming read has at its end.
+    pub(crate) fn follow_outcome(&mut self, head: &ReadHead) {
+        if let Some(found) = self.0.as_mut().and_then(|it| it.found.as_mut()) {
+            found.live.clone_from(&head.live);
         }
     }
 
@@ -251,6 +259,9 @@ impl AccessRecord {
 
 impl Drop for CallDetails {
     fn drop(&mut self) {
+        if let Some(FoundVersion { outcome, live: Some(live), .. }) = &mut self.found {
+            *outcome = *live.lock();
+        }
         let (missed, sent) = (*self.bytes_missed.get_mut(), *self.bytes_sent.get_mut());
         if let Some(found) = self.found.as_mut().filter(|_| missed > 0) {
             let outcome = if missed < sent { CacheOutcome::Part } else { CacheOutcome::Miss };

@@ -183,11 +183,12 @@ impl HandleReader {
             let ReadReply { head, body } =
                 self.worker.with_timeout(self.worker.read(request)).await?;
             if rest == range {
-                handle.access.record_read(range.length(), head.outcome);
                 self.prefetch_after_read(handle, range, head.outcome);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
-            match self.copy_body(handle, body, &mut rest, &mut into[done..]).await? {
+            let corrupt = self.copy_body(handle, body, &mut rest, &mut into[done..]).await?;
+            handle.access.record_read(range.length() - done as u64, head.outcome_so_far());
+            match corrupt {
                 None => return Ok(()),
                 Some(extent) => suspects = retries.suspects(extent, rest.start, &handle.path)?,
             }
@@ -222,6 +223,7 @@ impl HandleReader {
         // starts no fetch and updates no metrics.
         if reply.head.outcome == CacheOutcome::Hit {
             self.copy_body(handle, reply.body, &mut range, into).await.ok()?;
+            handle.access.record_read(requested.length(), reply.head.outcome_so_far());
         }
         // Record the read only if it completed. Otherwise the caller retries on the regular path,
         // which records it.

@@ -104,6 +104,7 @@ impl StreamReader {
             access.record_result(self.read_version(path, options, &account).await)?
         };
         access.record_version(&stream.head.status, stream.head.outcome);
+        access.follow_outcome(&stream.head);
         if let Some(BodyBytes::Bytes(first)) = &stream.first {
             access.add_bytes_sent(first.len() as u64);
         }
@@ -162,7 +163,7 @@ impl StreamReader {
             observer: Some(Arc::clone(account) as _),
             for_peer: options.for_peer,
         };
-        let reply = self.worker.with_timeout(self.worker.read(request)).await?;
+        let mut reply = self.worker.with_timeout(self.worker.read(request)).await?;
         if let Some(active) = active.as_ref().filter(|active| active.is_regular) {
             self.prefetcher.prefetch_next_ranges(active, path, &reply.head);
         }
@@ -187,6 +188,7 @@ impl StreamReader {
             true => None,
             false => reader.next_with_timeout().await?,
         };
+        reply.head.outcome = reply.head.outcome_so_far();
         Ok(ReadStream { head: reply.head, first, reader })
     }
 }

@@ -167,7 +167,13 @@ impl ReadService for MockWorker {
         let max = self.chunks_max.lock().unwrap().unwrap_or(usize::MAX);
         let chunks: Vec<Result<Chunk>> = chunks.take(max).collect();
         let outcome = CacheOutcome::Hit;
-        let head = ReadHead { status: entry.status.clone(), age: Duration::ZERO, range, outcome };
+        let head = ReadHead {
+            live: None,
+            status: entry.status.clone(),
+            age: Duration::ZERO,
+            range,
+            outcome,
+        };
         Ok(ReadReply { head, body: stream::iter(chunks).boxed() })
     }
 

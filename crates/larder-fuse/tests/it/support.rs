@@ -225,7 +225,8 @@ impl ReadService for MockStore {
             Ok(Chunk::Bytes(StreamedBytes { bytes: bytes.slice(part), lease: None }))
         };
         let body = stream::iter(range.map(cut)).boxed();
-        let head = ReadHead { status, age: Duration::ZERO, range, outcome: CacheOutcome::Hit };
+        let head =
+            ReadHead { live: None, status, age: Duration::ZERO, range, outcome: CacheOutcome::Hit };
         Ok(ReadReply { head, body })
     }
 

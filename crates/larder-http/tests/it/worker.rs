@@ -56,7 +56,8 @@ impl ReadService for MockWorker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         let status = lookup(&request.path)?;
         let range = request.span.resolve(status.length);
-        let head = ReadHead { status, age: Duration::ZERO, range, outcome: CacheOutcome::Hit };
+        let head =
+            ReadHead { live: None, status, age: Duration::ZERO, range, outcome: CacheOutcome::Hit };
         let part = range.map_or(0..0, |range| range.start as usize..range.end as usize);
         let bytes = Bytes::from_static(CONTENT).slice(part);
         let streamed = |bytes| Ok(Chunk::Bytes(StreamedBytes { bytes, lease: None }));

@@ -13,7 +13,7 @@ use crate::mounts::MountRecord;
 
 pub use super::listing::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
 pub use super::peer::NodeReport;
-pub use super::stat::{CacheOutcome, LeafRequest, OnExpired, StatReply, StatRequest};
+pub use super::stat::{CacheOutcome, LeafRequest, LiveOutcome, OnExpired, StatReply, StatRequest};
 
 /// A request to read from one file.
 #[derive(Debug, Clone)]
@@ -97,8 +97,17 @@ pub struct ReadHead {
     pub age: Duration,
     /// The resolved range; `None` if it is entirely past the end, in which case there is no body.
     pub range: Option<ByteRange>,
-    /// The cache outcome as known at the start of the reply.
+    /// The outcome that the cache of this node suggests.
     pub outcome: CacheOutcome,
+    /// Corrects `outcome` once bytes arrive, unless that is final.
+    pub live: Option<LiveOutcome>,
+}
+
+impl ReadHead {
+    /// Returns the outcome, as far as the body has been read.
+    pub fn outcome_so_far(&self) -> CacheOutcome {
+        self.live.as_ref().map_or(self.outcome, |it| *it.lock())
+    }
 }
 
 /// The reply to a read: a head and a streamed body.

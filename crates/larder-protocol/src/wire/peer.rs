@@ -118,7 +118,9 @@ pub enum PiecePart {
 pub struct PieceReply {
     /// The number of bytes that follow: the entire range, or only its cached prefix.
     pub length: u64,
-    /// For a cached-only request, the number of uncached bytes that follow the returned bytes.
+    /// The number of cached bytes at the start of the range.
+    pub cached: u64,
+    /// The number of uncached bytes that follow those.
     pub missing: u64,
     /// Yields exactly `length` bytes, or ends early with an error.
     pub parts: BoxStream<'static, Result<PiecePart>>,

@@ -107,3 +107,6 @@ impl CacheOutcome {
         }
     }
 }
+
+/// Where the bytes of a read have come from so far. The metrics count its last value.
+pub type LiveOutcome = std::sync::Arc<parking_lot::Mutex<CacheOutcome>>;

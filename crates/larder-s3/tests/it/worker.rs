@@ -169,8 +169,13 @@ impl ReadService for MockWorker {
         }
         let range = request.span.resolve(status.length);
         let part = range.unwrap_or(ByteRange::new(0, 0));
-        let head =
-            ReadHead { status, age: Duration::from_secs(7), range, outcome: CacheOutcome::Miss };
+        let head = ReadHead {
+            live: None,
+            status,
+            age: Duration::from_secs(7),
+            range,
+            outcome: CacheOutcome::Miss,
+        };
         if let Some(extents) = self.extents(&request.path.key, &object.bytes, part) {
             return Ok(ReadReply { head, body: futures::stream::iter(extents).boxed() });
         }

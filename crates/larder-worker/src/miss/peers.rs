@@ -70,7 +70,12 @@ impl Fetcher {
         while let FetchSource::Peer(owner) = fetch.selector.source() {
             let read = self.router.batcher.read((peers, owner), request.clone());
             match self.router.with_owner_timeout(&file.mount, owner, read).await {
-                Ok(reply) => return (Some(reply), range.end),
+                Ok(reply) => {
+                    if reply.missing > 0 {
+                        fetch.selector.missing_at_owner.get_or_init(|| range.start + reply.cached);
+                    }
+                    return (Some(reply), range.end);
+                }
                 Err(error) => self.fail_over(task, range.start, &error),
             }
         }

@@ -198,7 +198,7 @@ fn reply_from(data: InlineData, request: &PieceRequest) -> Option<PieceReply> {
     let unread = data.unread.into_iter().filter_map(move |it| it.overlap(range));
     let parts = unread.map(PiecePart::Unread).chain([PiecePart::Bytes(bytes)]);
     let parts = stream::iter(parts.map(Ok)).boxed();
-    Some(PieceReply { length: range.length(), missing: 0, parts })
+    Some(PieceReply { length: range.length(), cached: range.length(), missing: 0, parts })
 }
 
 fn incomplete_answer() -> Error {

@@ -85,6 +85,7 @@ impl ContentReader {
             ahead: 0,
             next: NextSource::Pages { stretches: VecDeque::new(), fetch: None },
             sampled_to: 0,
+            expected_miss: None,
             fetched: FetchedRanges::default(),
             from_store: 0,
             parallel: ParallelParts::default(),
@@ -157,6 +158,8 @@ pub(crate) struct ReadCursor {
     /// Offset up to which the read has been reported to the cache size advisor.
     sampled_to: u64,
     pub(super) next: NextSource,
+    /// An offset at which this node expects to need the store, after cached bytes.
+    expected_miss: Option<u64>,
     /// Ranges requested from the store for this cursor.
     pub(super) fetched: FetchedRanges,
     /// Number of bytes returned so far that came from the store.
@@ -208,7 +211,13 @@ impl ReadCursor {
         self.next = self.next.pages(stretches);
         match (all_cached, starts_cached) {
             (true, _) => opened,
-            (false, true) => CacheOutcome::Part,
+            (false, true) => {
+                let last = self.rest.end - 1;
+                let (source, _) =
+                    self.source.fetcher.select_source(&self.file, last, self.content.length);
+                self.expected_miss = (!source.is_owner()).then_some(last);
+                CacheOutcome::Part
+            }
             (false, false) => CacheOutcome::Miss,
         }
     }
@@ -306,7 +315,13 @@ impl ReadCursor {
             // The rest came from the cache of a peer.
             fetched = fetched.min(claimed);
         } else if let Some(meter) = &mut self.meter {
-            meter.deliver(part.length(), claim());
+            let missing =
+                [self.expected_miss, self.next.fetch().and_then(|it| it.missing_at_owner())];
+            meter.deliver(
+                part.length(),
+                claim(),
+                missing.into_iter().flatten().any(|it| (part.end..self.rest.end).contains(&it)),
+            );
         }
         self.from_store += fetched;
         if self.rest.is_empty() {

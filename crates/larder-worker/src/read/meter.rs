@@ -2,13 +2,12 @@
 //! Counts each client read once, on the node that the client is connected to.
 //!
 //! A read is classified as a hit or a miss when it ends, by the origin of its bytes
-//! ([`crate::miss::UnreadBytes`]). The outcome in the reply header is not used, because it is sent
-//! before the data. At that point it is unknown whether a peer has the data cached, or whether
-//! read-ahead has only just fetched it.
+//! ([`crate::miss::UnreadBytes`]). Headers and logs follow the same classification as it
+//! develops, through a [`LiveOutcome`].
 
 use std::sync::Arc;
 
-use larder_protocol::wire::message::{CacheOutcome, ReadObserver};
+use larder_protocol::wire::message::{CacheOutcome, LiveOutcome, ReadObserver};
 
 use crate::mount::Mount;
 
@@ -20,6 +19,7 @@ pub(super) struct ReadMeter {
     status: Option<CacheOutcome>,
     bytes: u64,
     store_bytes: u64,
+    pub(super) live: Option<LiveOutcome>,
 }
 
 impl ReadMeter {
@@ -28,15 +28,19 @@ impl ReadMeter {
         status: Option<CacheOutcome>,
         observer: Option<Arc<dyn ReadObserver>>,
     ) -> Self {
-        Self { mount, observer, status, bytes: 0, store_bytes: 0 }
+        Self { mount, observer, status, bytes: 0, store_bytes: 0, live: None }
     }
 
     /// Counts `bytes` delivered to the reader. Of these, `store_bytes` were fetched from the store
-    /// and had not been read before.
-    pub(super) fn deliver(&mut self, bytes: u64, store_bytes: u64) {
+    /// and had not been read before. `misses_later` says that some of the rest will be.
+    pub(super) fn deliver(&mut self, bytes: u64, store_bytes: u64, misses_later: bool) {
         self.bytes += bytes;
         self.store_bytes += store_bytes;
         self.mount.counters.record_bytes(bytes, store_bytes);
+        if let Some((live, status)) = self.live.as_ref().zip(self.status) {
+            let later = u64::from(misses_later);
+            *live.lock() = classify(status, self.bytes + later, self.store_bytes + later);
+        }
     }
 
     /// Counts a zero-length read, using the outcome of its metadata lookup as the read's outcome.

@@ -106,16 +106,21 @@ impl Reader {
         cursor.set_initial_fetch(opened.fetch);
         let outcome = cursor.outcome(opened.outcome);
         listener.on_read((&mount, &request.path), cursor.content, rest, outcome);
+        let is_final = !matches!(outcome, CacheOutcome::Miss | CacheOutcome::Part)
+            && !self.fetcher.unread().overlaps(cursor.content.id, rest);
+        let live =
+            (!is_final && outcome != CacheOutcome::StaleIfError).then(|| Arc::new(outcome.into()));
         // A peer counts its own clients' reads.
         if !request.for_peer {
             let status = request.suspects.is_empty().then_some(opened.outcome);
-            let meter = ReadMeter::new(mount, status, request.observer);
+            let mut meter = ReadMeter::new(mount, status, request.observer);
+            meter.live.clone_from(&live);
             match rest.is_empty() {
                 true => meter.finish_empty(),
                 false => cursor.meter = Some(meter),
             }
         }
-        let head = ReadHead { status: opened.status, age, range, outcome };
+        let head = ReadHead { status: opened.status, age, range, outcome, live };
         Ok(ReadReply { head, body: cursor.into_body() })
     }
 

@@ -410,6 +410,11 @@ impl FetchReader {
         ByteRange::new(self.fetch.start, self.fetch.stop())
     }
 
+    /// Returns the first offset that the owner has to fetch from the store.
+    pub(crate) fn missing_at_owner(&self) -> Option<u64> {
+        self.fetch.selector.missing_at_owner.get().copied()
+    }
+
     /// Returns whether the fetch is waiting for its readers or for memory.
     pub(crate) fn is_paused(&self) -> bool {
         self.fetch.state().driver.is_some()

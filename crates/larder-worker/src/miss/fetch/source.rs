@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Source selection for a fetch: peers first, falling back to the store.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_pages::Ownership;
@@ -40,11 +41,17 @@ pub(crate) struct SourceSelector {
     source: Mutex<(FetchSource, u32)>,
     /// A peer has returned corrupt data.
     saw_corruption: AtomicBool,
+    /// The first offset that the owner has reported as not cached.
+    pub(crate) missing_at_owner: OnceLock<u64>,
 }
 
 impl SourceSelector {
     pub(crate) fn new(source: FetchSource) -> Self {
-        Self { source: Mutex::new((source, 0)), saw_corruption: AtomicBool::new(false) }
+        Self {
+            source: Mutex::new((source, 0)),
+            saw_corruption: AtomicBool::new(false),
+            missing_at_owner: OnceLock::new(),
+        }
     }
 
     pub(crate) fn source(&self) -> FetchSource {
