@@ -48,7 +48,7 @@ use crate::{
     report::report,
     roster_file::RosterFile,
     tls::ClusterTls,
-    wire::{ASK, CACHED, MISSING, NodeInfo, PIECE, PROOF, REPLICATE},
+    wire::{ASK, CACHED, MISSING, NodeInfo, PIECE, PROOF, REPLICATE, WAITS},
 };
 
 /// A peer heard from within this time still counts as present.
@@ -233,6 +233,12 @@ impl Cluster {
             return Err(Error::denied("it has a different cluster key or is not a Larder node"));
         }
         if reply.status() == StatusCode::OK {
+            reply
+                .headers()
+                .get(WAITS)
+                .and_then(|it| it.to_str().ok())
+                .into_iter()
+                .for_each(request::adopt_waits);
             return Ok(reply);
         }
         Err(Error::unavailable(format!("it returned HTTP {}", reply.status())))

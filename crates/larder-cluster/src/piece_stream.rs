@@ -80,9 +80,10 @@ impl PieceStream {
                 return Ok(Some(part));
             }
             let clock = &self.nodes.settings.clock;
+            let cause = if self.cached > 0 { Wait::Peer } else { Wait::Store };
             let frame = tokio::select! {
                 biased;
-                frame = waiting(Wait::Peer, self.body.frame()) => frame,
+                frame = waiting(cause, self.body.frame()) => frame,
                 () = self.nodes.wait_for_failure(&self.peer) => {
                     return Err(Error::unavailable("peer stopped responding"));
                 }

@@ -15,7 +15,7 @@ use larder_protocol::wire::peer::{PeerOperation, PeerRequest};
 
 use crate::{
     response::Body,
-    wire::{ASK, BATCH, PIECE, UPLOADS},
+    wire::{ASK, BATCH, PIECE, UPLOADS, WAITS},
 };
 
 /// Starts the timer of an authenticated request, unless its route is not timed.
@@ -37,8 +37,9 @@ pub(crate) async fn run(
     reply: Pin<&mut impl Future<Output = Response<Body>>>,
 ) -> Response<Body> {
     let Some(mut timer) = timer else { return reply.await };
-    let (head, body) = timer.run(reply).await.into_parts();
+    let (mut head, body) = timer.run(reply).await.into_parts();
     let Either::Right(frames) = body else {
+        head.headers.insert(WAITS, timer.enter(request::describe_waits).parse().expect("ASCII"));
         timer.finish(ending_of(head.status));
         return Response::from_parts(head, body);
     };

@@ -46,6 +46,8 @@ pub(crate) const MISSING: &str = "larder-missing";
 /// Header indicating that the reply body contains marks, which identify the bytes that were not
 /// cache hits (see `frame`).
 pub(crate) const MARKS: &str = "larder-marks";
+/// Header with what the node has waited for before it replied.
+pub(crate) const WAITS: &str = "larder-waits";
 /// Maximum request size in bytes: enough for gossip about a thousand nodes, or for a request with a
 /// 1,024-byte object key.
 pub(crate) const REQUEST_MAX: usize = 1 << 20;

@@ -86,6 +86,10 @@ impl Activity {
         self.0.state.lock().timeline.summary.peer = Some(address.into());
     }
 
+    pub(super) fn adopt_waits(&self, of_peer: impl Iterator<Item = (Wait, Duration)>) {
+        self.advanced().timeline.adopt_waits(of_peer);
+    }
+
     pub(super) fn summary(&self) -> WaitSummary {
         self.advanced().timeline.summary.clone()
     }

@@ -8,6 +8,7 @@ use std::{
     mem,
     pin::{Pin, pin},
     task::Poll,
+    time::Duration,
 };
 
 use super::{Activity, RequestTrace, TraceContext, Wait, WaitGuard, activity::run_in};
@@ -144,6 +145,25 @@ pub fn note_path(mount: &str, key: &[&str]) {
 /// Records that the current request asks the node at `address`.
 pub fn note_peer(address: &str) {
     activity().into_iter().for_each(|activity| activity.set_peer(address));
+}
+
+/// Describes what the current request has waited for, in microseconds: `store=7000,memory=12`.
+pub fn describe_waits() -> String {
+    let waits =
+        Wait::ALL.into_iter().zip(activity().map(|it| it.summary().times).unwrap_or_default());
+    let waits = waits.filter(|it| !it.1.is_zero());
+    Vec::from_iter(waits.map(|(wait, time)| format!("{}={}", wait.as_str(), time.as_micros())))
+        .join(",")
+}
+
+/// Charges the current wait to the causes that a peer has named with [`describe_waits`].
+pub fn adopt_waits(description: &str) {
+    let waits = description.split(',').filter_map(|it| {
+        let (name, micros) = it.split_once('=')?;
+        let wait = Wait::ALL.into_iter().find(|it| it.as_str() == name)?;
+        Some((wait, Duration::from_micros(micros.parse().ok()?)))
+    });
+    activity().inspect(|it| it.adopt_waits(waits));
 }
 
 /// Counts bytes of the current request's body or reply.

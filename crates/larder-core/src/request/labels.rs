@@ -63,9 +63,9 @@ labels! {
     Outcome {
         /// This node answered alone.
         Hit = "hit",
-        /// The request needed another node, but no request of this node to a store.
+        /// The request needed another node, but no store.
         Peer = "peer",
-        /// The request needed a backing store.
+        /// The request needed a backing store, itself or through a peer.
         Store = "store",
         /// Larder or the store failed.
         Error = "error",

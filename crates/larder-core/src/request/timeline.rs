@@ -88,6 +88,20 @@ impl Timeline {
         }
     }
 
+    /// Splits the time of the current wait, which was for a peer, by what the peer has waited for.
+    pub(super) fn adopt_waits(&mut self, of_peer: impl Iterator<Item = (Wait, Duration)>) {
+        let WaitSummary { times, current: Some(own), has_used_store, .. } = &mut self.summary
+        else {
+            return;
+        };
+        for (wait, time) in of_peer.filter(|it| !matches!(it.0, Wait::Client | Wait::Disk)) {
+            let time = time.min(times[*own as usize]);
+            times[*own as usize] -= time;
+            times[wait as usize] += time;
+            *has_used_store |= wait == Wait::Store;
+        }
+    }
+
     /// Records that the request depends on the store or the peer that shared work has used.
     pub(super) fn adopt_sources(&mut self, work: &WaitSummary) {
         self.summary.has_used_store |= work.has_used_store;

@@ -6,7 +6,10 @@ use std::{sync::Arc, time::Duration};
 
 use larder_core::{
     ByteRange, Error, ErrorKind, FileStatus, Key, MissingAttributes, PAGE_SIZE, Path, RangeSpec,
-    Result, link::TARGET_MAX, table_layout::CommitFile,
+    Result,
+    link::TARGET_MAX,
+    request::{self, Wait},
+    table_layout::CommitFile,
 };
 use larder_meta::PathState;
 use larder_protocol::{
@@ -68,6 +71,8 @@ impl Opener {
         };
         let response =
             self.router.batcher.open((peers, owner), peer_request(mount, request), describe);
+        // The owner always asks the store.
+        let _waiting = request::wait(Wait::Store);
         match self.router.with_owner_timeout(mount, owner, response).await {
             Ok(PeerResponse::Status(status, age)) => OpenStrategy::FromPeer(status, age),
             Ok(_) | Err(_) => OpenStrategy::Status,
