@@ -18,6 +18,8 @@ const DISAGREES_MAX: Duration = Duration::from_secs(10);
 /// If a peer still sends hellos this long after it last answered a request, the link is reported as
 /// working in one direction only.
 const ONE_WAY_THRESHOLD: Duration = Duration::from_secs(3);
+/// How long a node may take to meet a member that is new to it.
+const MEETING_MAX: Duration = Duration::from_secs(5);
 /// Maximum clock skew in seconds that is not reported.
 const CLOCK_MAX_S: u64 = 30;
 
@@ -34,6 +36,9 @@ impl Cluster {
 /// Returns a report for every node that has not left, starting with this one.
 pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> Vec<NodeReport> {
     let time_of = |then: Duration| UnixMillis(time.0 - now.saturating_sub(then).as_millis() as i64);
+    let new = members.roster.records().filter(|it| time.since(it.version) < MEETING_MAX);
+    let new: Vec<_> = new.map(|it| it.id).collect();
+    let is_meeting = |id| new.contains(&id) || new.contains(&members.me.id);
     let of = |member: &Member, about: &NodeInfo| NodeReport {
         id: member.id.to_string(),
         address: member.address.clone(),
@@ -53,6 +58,7 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
     };
     let others = members.current().map(|peer| {
         let state = match (peer.is_away, peer.member.leaves) {
+            (true, _) if peer.answered_at.is_none() && is_meeting(peer.member.id) => "joining",
             (true, _) => "away",
             (false, true) => "leaving",
             (false, false) => "ok",
@@ -61,14 +67,15 @@ pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> V
             state: state.to_owned(),
             away_since: peer.answered_at.filter(|_| peer.is_away).map(time_of),
             read_bytes: peer.read_bytes.load(Ordering::Relaxed),
-            differs: differences(members, peer, now),
+            differs: if state == "joining" { Vec::new() } else { differences(members, peer, now) },
             ..of(&peer.member, &peer.about)
         }
     });
     let absent = members.absent().map(|record| NodeReport {
         id: record.id.to_string(),
         address: record.address.clone(),
-        state: "away".to_owned(),
+        state: if record.last_seen.is_none() && is_meeting(record.id) { "joining" } else { "away" }
+            .to_owned(),
         away_since: record.last_seen,
         differs: key_mismatch_warning(members, &record.address).into_iter().collect(),
         ..NodeReport::default()

@@ -42,7 +42,7 @@ pub(crate) struct RosterRecord {
     pub(crate) address: String,
     pub(crate) standing: MemberState,
     /// The write timestamp. It always exceeds the replaced record's version, even with clock skew.
-    version: UnixMillis,
+    pub(crate) version: UnixMillis,
     /// The instance ID of the node's process at the time the record was written.
     instance: u64,
     /// Whether the node has ever changed its address.

@@ -365,9 +365,10 @@ fn listing(name: &str, values: &toml::Table, origin: MountOrigin) -> MountListin
 
 fn overridden(name: &str, origin: MountOrigin) -> Error {
     let (source, remedy) = match origin {
-        MountOrigin::Flag | MountOrigin::Environment => {
-            ("the arguments of `larder up`", "change them and start it again")
-        }
+        MountOrigin::Flag | MountOrigin::Environment => (
+            "the arguments of `larder up`",
+            "start it without that --mount, and use `larder mount add`",
+        ),
         MountOrigin::Cluster => ("another node's configuration", "change it there"),
         MountOrigin::File | MountOrigin::Command | MountOrigin::Bucket => {
             ("the configuration file", "edit the file and run `larder reload`")

@@ -188,6 +188,12 @@ fn writes(report: &mut Report<'_>, status: &StatusDocument) {
 }
 
 fn mounts(report: &mut Report<'_>, status: &StatusDocument) {
+    if status.workers.iter().any(|it| it.mounts.is_empty()) {
+        let detail = "this node has no mounts; run `larder mount add NAME URI`, or start the \
+                      other nodes with --shared NAME";
+        report.add_as(Warn, format!("There are no mounts on {}", report.node), detail).command =
+            "larder status".to_owned();
+    }
     let mounts = status.workers.iter().flat_map(|worker| &worker.mounts);
     for MountReport { record, last_error, omitted, .. } in mounts {
         let name = &record.name;

@@ -382,7 +382,7 @@ pub struct NodeReport {
     pub id: String,
     /// The node's address for peer traffic.
     pub address: String,
-    /// `here`, `ok`, `leaving` or `away`.
+    /// `here`, `ok`, `joining`, `leaving` or `away`.
     pub state: String,
     /// When the node last responded, if it is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -133,7 +133,8 @@ impl Handover {
                 files.buffer_unordered(CONCURRENT_FILES).collect::<Vec<()>>().await;
             }
         }
-        self.progress.update(|report| report.done = true);
+        // The first count has included entries that are no files of shared mounts.
+        self.progress.update(|report| (report.done, report.files) = (true, report.files_seen));
     }
 
     async fn hand_over_file(&self, mount: &Mount, file: FileToLoad<'_>) {

@@ -63,7 +63,7 @@ pub(super) async fn run(
         format!("length     {length}"),
         format!("age        {age}"),
         format!("freshness  {}", explanation.freshness),
-        format!("resident   {cached} of {total} pages, {resident}"),
+        format!("cached     {resident} on this node, {cached} of {total} pages"),
         format!("fetches    {} in flight", explanation.fetches),
         format!(
             "rule       {}",
@@ -99,8 +99,8 @@ pub(super) async fn permissions(
         let outcome = match (verdict.allowed, verdict.statement.as_deref()) {
             (_, None) => "denied: no statement allows it".to_owned(),
             (_, Some("store")) => "decided by the store".to_owned(),
-            (true, Some(by)) => format!("allowed by {by}"),
-            (false, Some(by)) => format!("denied by {by}"),
+            (true, Some(by)) => format!("allowed by statement {by}"),
+            (false, Some(by)) => format!("denied by statement {by}"),
         };
         output::line(&format!("{action:16} {outcome}"))
     })

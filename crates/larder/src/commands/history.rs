@@ -31,7 +31,7 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
         }
         let mut steps = table([
             "FROM",
-            "READS",
+            "READS, ALL NODES",
             "HITS",
             "STORE REQUESTS",
             "FROM STORE",
@@ -64,7 +64,7 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
             output::message(&format!("larder: nothing was read in the last {since}"));
         } else {
             output::message(&format!(
-                "Showing the last {since}; use --since for another period, up to 31d."
+                "Showing the last {since} on all nodes; use --since for another period, up to 31d."
             ));
         }
         let all = [

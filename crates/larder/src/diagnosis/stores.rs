@@ -99,7 +99,7 @@ fn describe(store: &str, missing: &BTreeSet<MissingCapability>) -> Vec<Check> {
         missing.iter().map(|capability| line(Verdict::Ok, capability.as_str())).collect();
     if missing.iter().any(|capability| capability.is_precondition()) {
         checks.push(line(
-            Verdict::Ok,
+            Verdict::Warn,
             "relies on Larder to check these preconditions just before each change: this \
              protects writers on one node, but a concurrent write from elsewhere can be lost",
         ));

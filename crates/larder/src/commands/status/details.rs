@@ -49,9 +49,8 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
 fn worker(report: &WorkerReport) -> Result<(), CliError> {
     let up = display::duration(Duration::from_secs(report.uptime_s));
     output::line(&format!(
-        "\nnode {}: up {up}, {} segments, {} metadata entries, memory {} of {}",
+        "\nthis node, {}: up {up}, {} metadata entries, memory {} of {}",
         report.id,
-        report.segments,
         report.statuses,
         ByteSize(report.memory_used_bytes),
         ByteSize(report.memory_budget_bytes),
@@ -84,7 +83,7 @@ fn mounts(report: &WorkerReport) -> Table {
         table(["MOUNT", "STORE", "FRESHNESS", "REQUESTS", "FROM STORE", "FROM CACHE", "STATE"]);
     for mount in &report.mounts {
         mounts.add_row([
-            mount.record.name.to_string(),
+            mount.record.display_name(),
             mount.record.uri.clone(),
             display::freshness(mount.record.freshness),
             mount.store_requests.to_string(),
@@ -97,7 +96,7 @@ fn mounts(report: &WorkerReport) -> Table {
 }
 
 fn nodes(reports: &[NodeReport]) -> Table {
-    let headers = ["NODE", "ADDRESS", "STATE", "CAPACITY", "OWNS", "HITS", "BYTES READ"];
+    let headers = ["NODE", "ADDRESS", "STATE", "CAPACITY", "OWNS", "HITS", "SENT HERE"];
     let mut nodes = table(headers);
     for node in reports {
         nodes.add_row([
@@ -117,12 +116,12 @@ fn nodes(reports: &[NodeReport]) -> Table {
 /// is set.
 fn savings(report: &WorkerReport) -> Table {
     let headers =
-        ["MOUNT", "READS", "HITS", "BYTES HIT", "FETCHED / MISSED", "COST", "COST AVOIDED"];
+        ["MOUNT", "READS", "HITS", "BYTES HIT", "FETCHED PER MISSED BYTE", "COST", "COST AVOIDED"];
     let mut savings = table(headers);
     for mount in &report.mounts {
         let amplification = mount.read_amplification();
         savings.add_row([
-            mount.record.name.to_string(),
+            mount.record.display_name(),
             mount.reads.to_string(),
             display::percent(mount.hit_ratio_by_requests()),
             display::percent(mount.hit_ratio_by_bytes()),

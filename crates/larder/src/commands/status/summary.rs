@@ -31,7 +31,7 @@ const NODE_ROWS_MIN: usize = 3;
 const WAITING_LINES_MAX: usize = 3;
 /// The maximum number of lines about feeds of change notifications.
 const FEED_LINES_MAX: usize = 2;
-const FOOTER: &str = "Run `larder status --verbose` for details.";
+const FOOTER: &str = "Figures: this node. See `larder status --verbose`, or `--since 1h` for all.";
 
 pub(super) fn render(
     status: &StatusDocument,
@@ -102,7 +102,7 @@ fn mount_table(mounts: &[MountReport], rows_max: usize, width: usize) -> Vec<Str
     let rows = mounts.into_iter().map(|it| {
         let is_troubled = it.last_error.is_some();
         let cells = [
-            it.record.name.to_string(),
+            it.record.display_name(),
             it.record.uri.clone(),
             display::percent(it.hit_ratio_by_requests()),
             ByteSize(it.cache_read_bytes).to_string(),
@@ -111,7 +111,7 @@ fn mount_table(mounts: &[MountReport], rows_max: usize, width: usize) -> Vec<Str
         ];
         Row { cells, is_troubled }
     });
-    let header = ["MOUNT", "STORE", "HITS", "FROM CACHE", "FROM STORE", "STATE"];
+    let header = ["MOUNT", "STORE", "HITS HERE", "FROM CACHE", "FROM STORE", "STATE"];
     table(header, rows.collect(), rows_max, width)
 }
 
