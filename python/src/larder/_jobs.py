@@ -91,7 +91,7 @@ class Job:
 
     def _update(self, report: dict[str, Any]) -> "Job":
         """Takes a full report, or the summary that an overview has."""
-        self.state = report["outcome"]
+        self.state, self._is_complete = report["outcome"], report["state"] == "done"
         self.files_found, self.bytes_found = report["files_found"], report["bytes_found"]
         tally = report.get("tally", report)
         self.failed_files, self.files, self.bytes = (
@@ -111,14 +111,17 @@ class Job:
         subject, remedy = self._loaded_path or self.id, f"see `larder jobs {self.id}`"
         if self.state == "stopped":
             return OSError(errno.ECANCELED, f"job {self.id} was stopped", subject)
+        if self._is_complete and not self.failed_files:
+            # A load that does not fit only warns.
+            is_missing = self._loaded_path and not self.files_found
+            message = "no files found at or under this path"
+            return FileNotFoundError(errno.ENOENT, message, subject) if is_missing else None
         if self.state == "failed" and self._errors:
             first = self._errors[0]
             message = f"job {self.id} failed: {first['why']}; {remedy}"
             return api_error(first["kind"], message, first["path"] or subject)
         if self.state == "failed":
             return OSError(errno.EIO, f"job {self.id} failed; {remedy}", subject)
-        if self.state == "done" and self._loaded_path and not self.files_found:
-            return FileNotFoundError(errno.ENOENT, "no files found at or under this path", subject)
         return None
 
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use larder_core::UnixMillis;
 use larder_protocol::wire::{
-    job::{JobOptions, JobReport},
+    job::{JobOptions, JobReport, JobState},
     job_health::{JobFailure, JobOutcome},
 };
 
@@ -68,6 +68,8 @@ fn cause(report: &JobReport) -> Option<String> {
     match (&report.why, report.counters.failed_files) {
         _ if report.job.options.is_dry_run => None,
         _ if kinds::of(&report.job.work).is_reported_mistake(report) => None,
+        // A mistyped path or a full cache is no fault of a node.
+        (Some(_), 0) if report.state == JobState::Done && report.job.schedule.is_none() => None,
         (Some(fault), _) => Some(fault.why.clone()),
         (None, 0) => found_nothing.then(|| "the source is empty or missing".to_owned()),
         (None, 1) => Some("1 file failed".to_owned()),

@@ -11,11 +11,12 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt};
 use larder_core::{Error, Fence, Result, fence};
-use larder_protocol::wire::job::{JobCounters, JobError, KeyRange};
+use larder_protocol::wire::job::{JobCounters, JobError, JobKind, KeyRange};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
 use crate::{
     engine::{permits::Permits, run::JobRunner, steps::RunningSteps},
+    location::metadata::written_at,
     location::{directory::Entry, merge::MergedEntry},
     select::{file_list::FileList, filter::Selection},
     state::{
@@ -57,7 +58,7 @@ impl JobRunner {
         mut turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<()> {
         let evicted = self.scheduler.evicted_pages();
-        (range.by, range.counters) = (Some(self.scheduler.id), JobCounters::default());
+        let is_retaken = self.claim(&mut range);
         if !self.publish_progress(&mut range) {
             return Ok(());
         }
@@ -71,52 +72,74 @@ impl JobRunner {
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
         while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
             tokio::select! {
-                biased;
-                () = &mut progress_timer => {
-                    range.counters.moving_bytes = steps.moving_bytes();
-                    self.persist(take(&mut pending)).await;
-                    if !self.publish_progress(&mut range) {
-                        return Ok(());
-                    }
-                    progress_timer.set(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
-                }
-                Some(done) = steps.join_next() => {
-                    let done = done?;
-                    self.work.check_fatal()?;
-                    permits.record(&done.counters);
-                    self.count(done, &mut range, &mut pending);
-                }
-                item = items.next(), if !is_listed => {
-                    let Some((mut item, permit)) = item.transpose()? else {
-                        is_listed = true;
-                        drop(turn.take());
-                        continue;
-                    };
-                    if self.is_taken(&range) {
-                        return Ok(());
-                    }
-                    present.extend(item.from.as_ref().map(|it| it.key.clone()));
-                    item.ledger_digest = self.ledger_digest(&item, &range, &mut batch).await;
-                    item.has_failed = self.has_failed(&item, &failed);
-                    let rejection = self.count_removal(&item, &mut removals);
-                    let (run, round, uploads) = (Arc::clone(self), range.round, uploads.clone());
-                    steps.spawn(self.progress_length(&item, round), async move {
-                        let _permit = permit;
-                        let step = Step { item: &item, round, uploads: &uploads };
-                        match rejection {
-                            Some(fault) => StepOutcome::failed(fault),
-                            None => run.step(step).await,
+                            biased;
+                            () = &mut progress_timer => {
+                                range.counters.moving_bytes = steps.moving_bytes();
+                                self.persist(take(&mut pending)).await;
+                                if !self.publish_progress(&mut range) {
+                                    return Ok(());
+                                }
+                                progress_timer.set(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
+                            }
+                            Some(done) = steps.join_next() => {
+                                let done = done?;
+                                self.work.check_fatal()?;
+                                permits.record(&done.counters);
+                                self.count(done, &mut range, &mut pending);
+                            }
+                            item = items.next(), if !is_listed => {
+                                let Some((mut item, permit)) = item.transpose()? else {
+                                    is_listed = true;
+                                    drop(turn.take());
+                                    continue;
+                                };
+                                if self.is_taken(&range) {
+                                    return Ok(());
+                                }
+                                present.extend(item.from.as_ref().map(|it| it.key.clone()));
+                                item.ledger_digest = self.ledger_digest(&item, &range, &mut batch).await;
+                                item.has_failed = self.has_failed(&item, &failed);
+                                let rejection = self.count_removal(&item, &mut removals);
+                                let (run, round, uploads) = (Arc::clone(self), range.round, uploads.clone());
+                                steps.spawn(self.progress_length(&item, round), async move {
+                                    let _permit = permit;
+                                    let step = Step { item: &item, round, uploads: &uploads };
+                                    match rejection {
+                                        Some(fault) => StepOutcome::failed(fault),
+                                        None if is_retaken => run.repeat_step(step).await,
+            None => run.step(step).await,
+                                    }
+                                });
+                            }
                         }
-                    });
-                }
-            }
         }
         if fence::check().is_err() {
             return self.wind_down(range, steps, pending).await;
         }
         self.persist(pending).await;
-        self.finish(range, present, &uploads, evicted).await;
+        self.finish((range, is_retaken), present, &uploads, evicted).await;
         Ok(())
+    }
+
+    /// Starts a range over on this node, and returns whether an earlier attempt has worked on it.
+    fn claim(&self, range: &mut KeyRange) -> bool {
+        let fetched_bytes =
+            if self.job.options.is_dry_run { 0 } else { range.counters.fetched_bytes };
+        range.counters = JobCounters { fetched_bytes, ..JobCounters::default() };
+        range.by.replace(self.scheduler.id).is_some() || range.turn > 0
+    }
+
+    /// Like [`Self::step`], but counts a copy that an earlier attempt has made as this job's.
+    async fn repeat_step(&self, step: Step<'_>) -> StepOutcome {
+        let mut done = self.step(step).await;
+        // Listings have whole seconds.
+        let is_recent = |it: &Entry| written_at(&it.status).0 / 1_000 >= self.job.began.0 / 1_000;
+        if matches!(self.job.work, JobKind::Copy(_)) && step.item.to.as_ref().is_some_and(is_recent)
+        {
+            done.counters.files += take(&mut done.counters.same_files);
+            done.counters.bytes += take(&mut done.counters.same_bytes);
+        }
+        done
     }
 
     /// Counts a step's outcome. A failure after the end of the lease says nothing about the file.
@@ -153,11 +176,18 @@ impl JobRunner {
     /// eviction count when the range was started.
     async fn finish(
         &self,
-        mut range: KeyRange,
+        (mut range, is_retaken): (KeyRange, bool),
         present: HashSet<String>,
         uploads: &UploadTracker,
         evicted: u64,
     ) {
+        // What an earlier attempt has removed is no longer listed.
+        if is_retaken && range.round == FIRST && matches!(self.job.work, JobKind::Remove { .. }) {
+            range.counters.files += range.files.saturating_sub(range.counters.files_done());
+            if range.counters.failed_files == 0 {
+                range.counters.bytes = range.bytes;
+            }
+        }
         self.prune_ledger(&range, present).await;
         range.counters.pattern_hits = self.work.task().filter.hits();
         range.counters.evicted_pages = self.scheduler.evicted_pages().saturating_sub(evicted);
@@ -340,6 +370,11 @@ impl JobRunner {
             // The size of a file is known only as far as it has been processed.
             range.bytes = range.counters.bytes + range.counters.moving_bytes;
         }
-        self.scheduler.registry.update(&self.job.id, |known| known.advance(range)) == Some(true)
+        let error = self.job.places.keys().find_map(|it| self.scheduler.filesystem.store_error(it));
+        let publish = |known: &mut TrackedJob| {
+            known.retrying = error;
+            known.advance(range)
+        };
+        self.scheduler.registry.update(&self.job.id, publish) == Some(true)
     }
 }

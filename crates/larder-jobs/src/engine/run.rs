@@ -248,6 +248,7 @@ impl JobRunner {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         if JOB_RETRIES.allows(&error, errors) && self.has_begun() {
             tracing::warn!(id, %error, "store unavailable; retrying the job with backoff");
+            scheduler.registry.update(id, |it| it.retrying = Some(error.to_string()));
             scheduler
                 .clock()
                 .timeout(

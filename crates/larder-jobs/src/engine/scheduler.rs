@@ -8,10 +8,11 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::{Clock, Result};
+use larder_core::{ByteSize, Clock, Error, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Job, JobError, JobPeers, JobReport, JobState, Voter},
+    wire::job::{Job, JobError, JobKind, JobPeers, JobReport, JobState, Voter},
+    wire::job_health::JobOutcome,
 };
 use larder_replication::{Replica, Replicator};
 use larder_snapshots::Snapshots;
@@ -180,5 +181,29 @@ fn is_frequent(job: &Job) -> bool {
 
 /// Returns a job's report, with the counters of its rounds combined as its kind requires.
 pub(crate) fn report_of(tracked: &TrackedJob) -> JobReport {
-    tracked.report(kinds::of(&tracked.job.work).counters(&tracked.table))
+    let mut report = tracked.report(kinds::of(&tracked.job.work).counters(&tracked.table));
+    if let Some(error) = shortfall(&report).filter(|_| report.outcome == JobOutcome::Done) {
+        (report.why, report.outcome) = (Some(JobError::new("", &error)), JobOutcome::Failed);
+    }
+    report
+}
+
+/// Returns why a job has missed its purpose, although no file has failed.
+fn shortfall(JobReport { job, counters, .. }: &JobReport) -> Option<Error> {
+    let lost = counters.not_kept_bytes.saturating_sub(counters.uncacheable_bytes);
+    let is_empty =
+        counters.files + counters.same_files + counters.excluded_files + counters.vanished_files
+            == 0;
+    match &job.work {
+        JobKind::Leave | JobKind::Free { .. } | JobKind::Snapshot { .. } => None,
+        JobKind::Load { path } if lost > 0 => Some(Error::internal(format!(
+            "{} not cached: the files do not fit in the cache; see `larder explain {path}`",
+            ByteSize(lost)
+        ))),
+        work if is_empty && job.schedule.is_none() => Some(Error::not_found(format!(
+            "no files found at or under {}",
+            work.command_line().1.first()?
+        ))),
+        _ => None,
+    }
 }

@@ -34,6 +34,8 @@ pub(crate) struct TrackedJob {
     pub(crate) leases: Leases,
     /// See [`JobReport::waiting`].
     pub(crate) waiting: Option<String>,
+    /// The error of a store whose requests this node is retrying.
+    pub(crate) retrying: Option<String>,
     /// Ranges that this node has changed, and not yet sent to peers.
     unsent: BTreeSet<RangeId>,
     /// Whether the last state change has yet to be sent to peers.
@@ -60,6 +62,7 @@ impl TrackedJob {
             table,
             leases: Leases::default(),
             waiting: None,
+            retrying: None,
             unsent: BTreeSet::new(),
             is_state_unsent: false,
             is_dirty: true,
@@ -204,9 +207,10 @@ impl TrackedJob {
         let StateChange { state, ending, why, .. } = &self.last_change;
         let state = ending.map_or(*state, |_| JobState::Running);
         counters.limit_moving_bytes(state, bytes_found);
+        let retrying = self.retrying.as_ref().filter(|_| state == JobState::Running);
         let mut report = JobReport {
             rate: None,
-            waiting: self.waiting.clone(),
+            waiting: self.waiting.clone().or(retrying.map(|it| format!("retrying after: {it}"))),
             job: Job { voters: Vec::new(), ..self.job.clone() },
             state,
             outcome: JobOutcome::default(),

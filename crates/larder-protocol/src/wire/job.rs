@@ -384,7 +384,7 @@ pub struct JobReport {
     /// The recent throughput, while the job is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<JobRate>,
-    /// Why this node gets no lease for the job, or why the job can't report its end yet.
+    /// Why this node retries or gets no lease, or why the job can't report its end yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
 }

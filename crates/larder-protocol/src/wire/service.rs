@@ -251,6 +251,11 @@ pub trait AdminService: Send + Sync + Debug {
     /// Changes one of the worker's cache directories, and returns the resulting state of all of
     /// them.
     async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>>;
+    /// Returns the error of the last attempt at the store of a mount, if that is worth a retry.
+    fn store_error(&self, _mount: &MountName) -> Option<String> {
+        None
+    }
+
     /// Returns the cache directories. Much cheaper than a full report.
     fn cache_directories(&self) -> Vec<PathBuf>;
     /// Starts handing cached data over to other nodes before this node leaves, and returns the

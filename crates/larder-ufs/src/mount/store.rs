@@ -284,6 +284,12 @@ impl MountedStore {
         }
     }
 
+    /// Returns the error of the last attempt at a request, if that was transient.
+    pub fn last_failure(&self) -> Option<String> {
+        let Layers::Budgeted { share, .. } = &self.layers else { return None };
+        share.last_failure.lock().clone()
+    }
+
     /// Starts journaling the adapter's own multipart uploads in `directory`. The returned future
     /// aborts the uploads left behind by an earlier process.
     pub fn enable_journal(&self, directory: &Path) -> impl Future<Output = ()> + use<> {

@@ -274,6 +274,10 @@ impl AdminService for Worker {
         self.directories.handle_cache(request).await
     }
 
+    fn store_error(&self, mount: &MountName) -> Option<String> {
+        self.mounts.get(mount).ok()?.storage.last_failure()
+    }
+
     fn cache_directories(&self) -> Vec<PathBuf> {
         self.pages.usage().into_iter().map(|disk| disk.path).collect()
     }

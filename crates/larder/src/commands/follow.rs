@@ -295,12 +295,12 @@ pub(super) fn report_outcome(
         path => format!("{path}: {}", fault.why),
     };
     match (files, counters.errors.as_slice()) {
-        _ if last.why.is_some() => {}
         // It is not an error if nothing was cached.
         (0, []) if matches!(last.job.work, JobKind::Free { .. }) => {}
         (0, []) if last.state == JobState::Done => {
             return Err(CliError::new(Exit::NotFound, missing));
         }
+        _ if last.why.is_some() => {}
         // If the only result is one failure, report just that, without a summary.
         (0, [fault]) if matches!(last.job.work, JobKind::Load { .. }) => {
             return Err(CliError::new(fault.kind.into(), named(fault)));
@@ -320,15 +320,10 @@ pub(super) fn report_outcome(
     match (counters.failed_files, last.state) {
         (0, JobState::Stopped) => Err(CliError::new(Exit::Failed, "the job was stopped")),
         (0, _) if counters.not_kept_bytes > 0 && matches!(last.job.work, JobKind::Load { .. }) => {
-            let message = format!(
-                "{} not cached: either a rule excludes the files (see `larder explain`) or they do \
-                 not fit in the cache (see `larder status`)",
-                HumanBytes(counters.not_kept_bytes)
-            );
-            if counters.not_kept_bytes > counters.uncacheable_bytes {
-                return Err(CliError::new(Exit::Failed, message));
-            }
-            output::warning(message);
+            let bytes = HumanBytes(counters.not_kept_bytes);
+            output::warning(format!(
+                "{bytes} not cached: a rule excludes the files; see `larder rules`"
+            ));
             Ok(())
         }
         (0, _) => Ok(()),

@@ -118,6 +118,8 @@ pub struct BudgetShare {
     budget: Arc<StoreBudget>,
     queue: MountQueueHandle,
     throttled: Arc<ThrottledPrefixes>,
+    /// The transient error of the last attempt.
+    pub(crate) last_failure: Arc<Mutex<Option<String>>>,
     bytes: Option<Arc<AdmissionController<ByteLimit>>>,
     labels: MountLabels,
     pub(super) clock: Clock,
@@ -161,7 +163,16 @@ impl BudgetShare {
         let store = StoreAddressLabels { store: budget.address.clone() };
         let gauge = metrics.store_request_limit.get_or_create(&store).clone();
         let throttled = Arc::new(ThrottledPrefixes::new(clock.clone(), gauge));
-        Self { budget, queue, throttled, bytes, labels, clock, metrics }
+        Self {
+            last_failure: Arc::default(),
+            budget,
+            queue,
+            throttled,
+            bytes,
+            labels,
+            clock,
+            metrics,
+        }
     }
 
     /// Returns the endpoint address of this budget.
@@ -314,6 +325,7 @@ impl BudgetShare {
 
     /// Records how a request for `key` has ended, from which its prefix's limit is estimated.
     pub(crate) fn record(&self, key: &str, error: Option<&Error>) {
+        *self.last_failure.lock() = error.filter(|it| it.is_transient()).map(Error::to_string);
         let throttle = error.filter(|error| error.kind() == ErrorKind::Exhausted);
         if throttle.is_some() {
             self.metrics.store_throttled.get_or_create(&self.labels).inc();
