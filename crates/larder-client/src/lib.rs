@@ -70,7 +70,7 @@ pub use writer::Writer;
 pub use larder_protocol::{
     mounts::MountRecord,
     wire::{
-        advice, message, move_lock, peer::PIECE_SIZE, service::ChangeListener, table, waiting,
-        write,
+        advice, dataset, message, move_lock, peer::PIECE_SIZE, service::ChangeListener, table,
+        waiting, write,
     },
 };

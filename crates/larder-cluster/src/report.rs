@@ -128,6 +128,13 @@ fn differences(members: &Membership, peer: &PeerState, now: Duration) -> Vec<Str
             its.version, mine.version
         ));
     }
+    let is_comparable =
+        mine.version == its.version && members.me.weight.min(peer.member.weight) > 0;
+    if is_comparable && mine.rules_digest.zip(its.rules_digest).is_some_and(|it| it.0 != it.1) {
+        differs.push(
+            "its configured rules differ; set them with `larder rules set` instead".to_owned(),
+        );
+    }
     let ahead = peer.clock_ahead_ms.unsigned_abs() / 1000;
     if ahead > CLOCK_MAX_S {
         let which = if peer.clock_ahead_ms > 0 { "ahead of" } else { "behind" };

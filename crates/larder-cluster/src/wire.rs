@@ -116,6 +116,9 @@ pub struct NodeInfo {
     /// Whether the node's release shares file locks.
     #[serde(default)]
     pub shares_locks: bool,
+    /// A hash of the rules in the node's configuration.
+    #[serde(default)]
+    pub rules_digest: Option<u64>,
     /// The URL of the node's S3 front end, if other machines can reach it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3_url: Option<String>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The `/api/v1` routes that the dashboard uses, as specified in `page/openapi.json`.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::HashSet, net::IpAddr, time::Duration};
 
 use axum::{
     Extension, Json, Router,
@@ -17,6 +17,7 @@ use http::{
 };
 use larder_client::{
     Caller, FrontEndKind,
+    dataset::DatasetReport,
     message::{ListRequest, ListStart},
 };
 use larder_control::{
@@ -52,6 +53,8 @@ pub(crate) fn router<S>(facts: HttpContext) -> Router<S> {
         .route_layer(from_fn(require_owner))
         .route("/api/v1/overview", get(overview))
         .route("/api/v1/explain", get(explain))
+        .route("/api/v1/dataset", get(dataset))
+        .route("/api/v1/datasets", get(datasets))
         .route("/api/v1/snapshots", get(snapshots))
         .route_layer(from_fn_with_state(facts.clone(), authenticate))
         .route("/api/v1/openapi.json", get(openapi))
@@ -120,6 +123,27 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
     }
     let waiting_requests = waiting_for(&call.context.filesystem, &path, &Viewer::of(&call.caller));
     Ok(Json(ExplainResponse { explanation, waiting_requests }))
+}
+
+async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetReport> {
+    check_visible(&call.caller, &path)?;
+    let mut report = call.context.jobs.dataset(&call.caller, &path).await?;
+    report.pins.retain(|it| {
+        Viewer::of(&call.caller).sees(&it.path) || it.path.len() <= path.to_string().len()
+    });
+    Ok(Json(report))
+}
+
+/// Lists the pinned paths, and then those of the latest loads.
+async fn datasets(call: Call) -> Json<Vec<String>> {
+    let (jobs, viewer, mut seen) = (&call.context.jobs, Viewer::of(&call.caller), HashSet::new());
+    let loads = jobs.reports().into_iter().rev().filter_map(|it| match it.job.work {
+        JobKind::Load { path } if it.counters.files > 0 && !it.job.options.is_dry_run => Some(path),
+        _ => None,
+    });
+    let paths = jobs.pins().into_iter().map(|it| it.path).chain(loads);
+    let paths = paths.map(|it| format!("{}/", it.trim_end_matches('/')));
+    Json(paths.filter(|it| viewer.sees(it) && seen.insert(it.clone())).collect())
 }
 
 async fn snapshots(call: Call, PathParam(path): PathParam) -> JsonReply<Vec<SnapshotInfo>> {

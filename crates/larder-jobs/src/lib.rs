@@ -33,6 +33,7 @@ mod retry;
 mod safety;
 mod select;
 mod state;
+mod survey;
 mod task;
 mod transfer;
 

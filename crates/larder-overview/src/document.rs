@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 
 use larder_client::{
     Filesystem,
+    dataset::RuleReport,
     message::{DiskReport, NodeReport},
 };
 use larder_core::UnixMillis;
@@ -59,6 +60,9 @@ pub struct Overview {
     pub readers: Vec<TopRow>,
     /// The combinations of access key and prefix with the most denied requests.
     pub refusals: Vec<TopRow>,
+    /// The rules and shares, with what all nodes have cached under them.
+    #[serde(default)]
+    pub rules: Vec<RuleReport>,
     jobs: Vec<JobSummary>,
 }
 
@@ -178,6 +182,7 @@ impl Overview {
             clients: rows(GroupBy::Client, &|_| is_owner),
             readers: rows(GroupBy::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
+            rules: sum_rules(&selected, viewer),
             jobs: JobSummary::all(jobs, viewer, &failed),
             nodes: nodes
                 .into_iter()
@@ -243,4 +248,18 @@ impl JobSummary {
 
 fn is_finished(state: JobState) -> bool {
     matches!(state, JobState::Done | JobState::Stopped)
+}
+
+fn sum_rules(views: &[&NodeView], viewer: &Viewer) -> Vec<RuleReport> {
+    let mut rules: Vec<_> = views.iter().flat_map(|it| it.rules.clone()).collect();
+    rules.retain(|it| {
+        it.path.strip_prefix("key ").map_or(viewer.is_owner(), |key| viewer.sees_key(key))
+    });
+    rules.sort_by(|one, other| one.path.cmp(&other.path));
+    let sum = |same: &[RuleReport]| RuleReport {
+        resident_bytes: same.iter().map(|it| it.resident_bytes).sum(),
+        resident_files: same.iter().map(|it| it.resident_files).sum(),
+        ..same[0].clone()
+    };
+    rules.chunk_by(|one, other| one.path == other.path).map(sum).collect()
 }

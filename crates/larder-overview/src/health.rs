@@ -218,6 +218,12 @@ fn store_summary(mount: &str) -> String {
 fn disks(report: &mut Report<'_>, status: &StatusDocument) {
     let disks = status.workers.iter().flat_map(|worker| &worker.disks);
     (1..).zip(disks).for_each(|(number, it)| disk(report, number, it));
+    let mut rules = status.workers.iter().flat_map(|it| &it.rules);
+    if rules.any(|it| it.path.starts_with("pinned") && Some(it.resident_bytes) > it.pin_bytes) {
+        let summary = format!("Pinned files exceed three quarters of the cache of {}", report.node);
+        let detail = "not all pinned files are protected; release a pin, or enlarge the cache";
+        report.add_as(Warn, summary, detail).command = "larder pins".to_owned();
+    }
 }
 
 fn disk(report: &mut Report<'_>, number: usize, disk: &DiskReport) {
@@ -266,8 +272,9 @@ fn nodes(report: &mut Report<'_>, status: &StatusDocument) {
             (problem.since, problem.command) = (*away_since, "systemctl status larder".to_owned());
         }
         for what in differs {
-            // Versions differ during every rolling upgrade.
-            let verdict = if what.starts_with("it runs larder") { Warn } else { Fail };
+            // These differ during every rolling upgrade or reload.
+            let is_mild = what.starts_with("it runs larder") || what.starts_with("its configured");
+            let verdict = if is_mild { Warn } else { Fail };
             let detail = format!("node {id} at {address}: {what}");
             report.add_as(verdict, format!("Node {address}: {what}"), detail);
         }

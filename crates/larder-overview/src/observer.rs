@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, join_all};
 use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem,
+    dataset::RuleReport,
     message::{DiskReport, NodeReport, WorkerReport},
     waiting::WaitingState,
 };
@@ -55,6 +56,7 @@ pub struct NodeView {
     /// `None` from a release that does not record it.
     pub(crate) activity: Option<ActivitySteps>,
     pub(crate) disks: Vec<DiskReport>,
+    pub(crate) rules: Vec<RuleReport>,
     /// Per mount: the error of the last store request, and the number of reads delayed by a limit.
     pub(crate) stores: BTreeMap<String, (Option<String>, i64)>,
     /// The number of written files whose upload to the store is stuck; `None` if the disk does not
@@ -246,7 +248,15 @@ impl StatsRecorder {
             (labels.mount, (mount.last_error, held))
         });
         let (stores, disks, stuck_files) = (stores.collect(), report.disks, Some(0));
-        let view = NodeView { past, activity, disks, stores, stuck_files, ..NodeView::default() };
+        let view = NodeView {
+            rules: report.rules,
+            past,
+            activity,
+            disks,
+            stores,
+            stuck_files,
+            ..NodeView::default()
+        };
         // A node that is starting has no status yet.
         let Some(status) = self.status.get() else { return Ok(view) };
         let StatusDocument { waiting, broken_files, job_failures, mut problems, .. } =

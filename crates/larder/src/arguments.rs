@@ -134,8 +134,15 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Show how much of a file is cached, and why.
+    /// Show how much of a file or directory is cached, and why.
     Explain(Explain),
+    /// List or release the pins that `larder load --pin` has made.
+    Pins(crate::cache_arguments::PinsArgs),
+    /// List or change quotas, priorities and other rules for directories.
+    Rules {
+        #[command(subcommand)]
+        change: Option<crate::cache_arguments::RulesCommand>,
+    },
     /// Manage snapshots: named, read-only versions of a mount.
     #[command(subcommand)]
     Snapshot(crate::snapshot_arguments::SnapshotCommand),
@@ -213,6 +220,9 @@ pub(crate) struct Explain {
     /// path, and which policy statement decides each action.
     #[arg(long = "as", value_name = "KEY")]
     pub(crate) key: Option<String>,
+    /// Exit with 1 unless the cluster has cached all of it, and no load of it is running.
+    #[arg(long, conflicts_with = "key")]
+    pub(crate) warm: bool,
     /// Source IP address to evaluate the key's policy with.
     #[arg(long, value_name = "IP", requires = "key")]
     pub(crate) from: Option<String>,

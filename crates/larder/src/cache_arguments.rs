@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use larder_core::ByteSize;
+use larder_settings::HumanDuration;
 
 /// Manage the cache directories of the running server.
 #[derive(Debug, Subcommand)]
@@ -28,4 +30,43 @@ pub(crate) enum CacheCommand {
         /// Cache directory to resume.
         directory: PathBuf,
     },
+}
+
+/// Arguments of `pins`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PinsArgs {
+    /// Release the pins at and below this path. The files stay cached until they are evicted.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) release: Option<String>,
+}
+
+/// Manage the rules of the cluster.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RulesCommand {
+    /// Set the rule for a directory on all nodes, in place of its earlier one.
+    Set(RuleArgs),
+    /// Remove a rule that a command has set.
+    Remove(crate::arguments::PathArg),
+}
+
+/// A rule. Its sizes are for the whole cluster.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RuleArgs {
+    /// The directory. The rule with the longest matching path applies to a file.
+    pub(crate) path: String,
+    /// The most that the cluster caches of its files.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) quota: Option<ByteSize>,
+    /// How much of its files the cluster protects from eviction.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) pin: Option<ByteSize>,
+    /// Files of a lower priority are evicted first.
+    #[arg(long, value_parser = ["low", "normal", "high"], default_value = "normal")]
+    pub(crate) priority: String,
+    /// Drop a file this long after it was cached.
+    #[arg(long, value_name = "TIME")]
+    pub(crate) ttl: Option<HumanDuration>,
+    /// Never cache its files.
+    #[arg(long)]
+    pub(crate) no_cache: bool,
 }

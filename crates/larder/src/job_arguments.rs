@@ -50,9 +50,13 @@ pub(crate) struct JobArgs {
     /// The `--max-delete` limit, if it was given as a file count.
     #[arg(skip)]
     pub(crate) max_delete_files: Option<u64>,
-    /// Set by `load --table`.
+    /// These three are set by `load`.
     #[arg(skip)]
     pub(crate) table: Option<Box<TableOptions>>,
+    #[arg(skip)]
+    pub(crate) pin_seconds: Option<u64>,
+    #[arg(skip)]
+    pub(crate) share: Option<String>,
     /// Process only this percentage of the files, with a different sample on each run.
     #[arg(long, value_name = "PERCENT%", value_parser = parse_percentage, help_heading = FILTERS)]
     sample: Option<u32>,
@@ -183,6 +187,8 @@ impl JobArgs {
             backup_dir: self.backup_dir.clone(),
             max_delete_files: self.max_delete_files,
             table: self.table.clone(),
+            pin_seconds: self.pin_seconds,
+            share: self.share.clone(),
             is_metadata_only: self.metadata.contains(&Metadata::Only),
             revision: None,
         }

@@ -21,7 +21,7 @@ pub(crate) enum KeysCommand {
     },
     /// Change a key's policy or limits.
     Set(KeyArgs),
-    /// List all keys, without their secrets.
+    /// List all keys, with their use of the cache, hits, cost and waits in the last day.
     List,
     /// Show a key and its policy.
     Show {
@@ -78,6 +78,10 @@ pub(crate) struct KeyArgs {
     /// Maximum bytes read and written per second, per node (0 for no limit).
     #[arg(long, value_name = "SIZE")]
     pub(crate) bytes_per_second: Option<ByteSize>,
+    /// The key's share of the whole cluster's cache. What it reads is limited to that, and is
+    /// evicted only after the files of callers without a share (0 for none).
+    #[arg(long, value_name = "SIZE", conflicts_with = "cache")]
+    pub(crate) share: Option<ByteSize>,
     /// Maximum cache space the key may use on each node, not counting files under a rule.
     #[arg(long, value_name = "SIZE")]
     pub(crate) cache: Option<ByteSize>,

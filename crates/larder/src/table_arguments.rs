@@ -3,6 +3,7 @@
 
 use clap::{Arg, Args};
 use larder_control::job::TableOptions;
+use larder_settings::HumanDuration;
 
 const TABLES: &str = "Tables";
 
@@ -20,10 +21,17 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     #[arg(requires = "table", help_heading = TABLES)]
     columns: Vec<String>,
-    /// Protect the snapshot's files from eviction, in place of those of an earlier snapshot. All
-    /// tables together may pin three quarters of the cache.
-    #[arg(long, requires = "table", help_heading = TABLES)]
+    /// Protect the files from eviction, also those that are added and read later, and load them
+    /// again after a node is lost. With --table, this snapshot replaces an earlier one. Pins may
+    /// take three quarters of the cache; see `larder pins`.
+    #[arg(long, help_heading = None::<&str>)]
     pin: bool,
+    /// End the pin after this time, such as 7d.
+    #[arg(long = "for", value_name = "TIME", requires = "pin", help_heading = None::<&str>)]
+    pin_time: Option<HumanDuration>,
+    /// Count the files against the share of this access key.
+    #[arg(long = "as", value_name = "KEY", conflicts_with = "pin", help_heading = None::<&str>)]
+    pub(crate) key: Option<String>,
     /// Load the table and end its pin. Its files stay cached until they are evicted.
     #[arg(long, requires = "table", conflicts_with = "pin", help_heading = TABLES)]
     unpin: bool,
@@ -34,6 +42,10 @@ pub(crate) struct LoadArgs {
 }
 
 impl LoadArgs {
+    pub(crate) fn pin_seconds(&self) -> Option<u64> {
+        self.pin_time.map(|it| it.0.as_secs().max(1)).or((self.pin && !self.table).then_some(0))
+    }
+
     pub(crate) fn table(&self) -> Option<Box<TableOptions>> {
         let columns = self.columns.iter().map(|name| name.trim().to_owned()).collect();
         let pin = (self.pin || self.unpin).then_some(self.pin);

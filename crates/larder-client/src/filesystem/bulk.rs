@@ -94,11 +94,6 @@ impl Filesystem {
         self.worker.stores.omitted_names(mount)
     }
 
-    /// Returns the error of the last attempt at the store of a mount, if that is worth a retry.
-    pub fn store_error(&self, mount: &MountName) -> Option<String> {
-        self.worker.admin.store_error(mount)
-    }
-
     /// Returns the cache directories, which jobs must not touch.
     #[must_use]
     pub fn cache_directories(&self) -> Vec<std::path::PathBuf> {

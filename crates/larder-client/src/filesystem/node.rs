@@ -6,7 +6,7 @@ use larder_protocol::wire::message::{
     CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, StatRequest,
     WorkerReport,
 };
-use larder_protocol::wire::table::PinnedTables;
+use larder_protocol::wire::service::AdminService;
 
 use super::Filesystem;
 use crate::{
@@ -34,13 +34,14 @@ impl Filesystem {
         with_timeout(&self.clock, self.worker.admin.explain(request)).await
     }
 
-    /// Like [`Self::explain`], for many files: it leaves out the replicas on other nodes.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount.
-    pub async fn explain_at_owners(&self, caller: &Caller, path: &Path) -> Result<Explanation> {
-        self.authorizer.admit(caller, Action::Stat, path)?;
-        with_timeout(&self.clock, self.worker.admin.explain_at_owners(path)).await
+    /// Returns the worker's administration, which checks no permissions.
+    pub fn admin(&self) -> &dyn AdminService {
+        &*self.worker.admin
+    }
+
+    /// Counts what is now cached of `path` against the share of the access key `key`.
+    pub fn charge(&self, path: Path, key: &str) {
+        self.worker.loads.charge(path, key);
     }
 
     /// Returns the peer address of the owner of each piece of a file of `length` bytes. Returns
@@ -60,14 +61,6 @@ impl Filesystem {
     #[must_use]
     pub fn last_expired_by_peer(&self) -> Option<UnixMillis> {
         self.worker.freshness.last_expired_by_peer()
-    }
-
-    /// Replaces the pinned tables of this node. Blocks for a time that grows with their files.
-    ///
-    /// # Errors
-    /// If the page store has no free class.
-    pub fn set_pinned_tables(&self, pinned: PinnedTables) -> Result<()> {
-        self.worker.admin.set_pinned_tables(pinned)
     }
 
     /// Hands resident data over to other nodes and reports progress. See

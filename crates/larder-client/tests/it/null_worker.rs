@@ -23,7 +23,7 @@ use larder_protocol::wire::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
         Services, StoreService, WriteService,
     },
-    table::PinnedTables,
+    table::CachePolicy,
     write::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
         OpenUpload, Removal, UploadRequest, WriteRequest,
@@ -122,7 +122,7 @@ implement!(AdminService [
     report() -> WorkerReport;
 ] {
     fn locate(&self, _: &Path, _: u64) -> Vec<String> { Vec::new() }
-    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> { unsupported() }
+    fn set_cache_policy(&self, _: CachePolicy) -> Result<()> { unsupported() }
     fn give_up_file(&self, _: &std::fs::File) -> Result<bool> { Ok(false) }
 
 fn cache_directories(&self) -> Vec<PathBuf> { Vec::new() }

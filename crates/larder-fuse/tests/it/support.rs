@@ -34,7 +34,7 @@ use larder_fuse::{FuseFrontEnd, Settings};
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
     service::{AdminService, MetadataService, ReadService, Services},
-    table::PinnedTables,
+    table::CachePolicy,
 };
 
 use crate::null_worker::{NullWorker, services, unsupported};
@@ -312,7 +312,7 @@ impl AdminService for MockStore {
         Vec::new()
     }
 
-    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> {
+    fn set_cache_policy(&self, _: CachePolicy) -> Result<()> {
         unsupported()
     }
 

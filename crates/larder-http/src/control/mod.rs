@@ -4,6 +4,7 @@
 
 mod admin;
 mod change;
+mod datasets;
 mod jobs;
 mod mounts;
 mod restart;

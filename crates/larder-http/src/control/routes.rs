@@ -75,6 +75,7 @@ pub(super) fn router(context: HttpContext) -> Router {
         .route("/v1/snapshots", post(snapshots::handle_request))
         .merge(admin::router(context.admin.clone()))
         .merge(change::router())
+        .merge(super::datasets::router())
         .merge(jobs::router())
         .merge(rights::router())
         .fallback(async || ApiError::from(Error::not_found("unknown control API route")))

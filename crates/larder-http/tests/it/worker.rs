@@ -21,7 +21,7 @@ use larder_core::{Error, Extent, FileStatus, Key, Path, Priority, Result, UnixMi
 use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
     service::{AdminService, MetadataService, ReadService},
-    table::PinnedTables,
+    table::CachePolicy,
 };
 
 use crate::null_worker::unsupported;
@@ -151,7 +151,7 @@ impl AdminService for MockWorker {
         Vec::new()
     }
 
-    fn set_pinned_tables(&self, _: PinnedTables) -> Result<()> {
+    fn set_cache_policy(&self, _: CachePolicy) -> Result<()> {
         unsupported()
     }
 
@@ -204,6 +204,7 @@ impl AdminService for MockWorker {
             advice: CapacityAdvice::default(),
             nodes: Vec::new(),
             rules: vec![RuleReport {
+                is_cluster_wide: false,
                 path: "/lake/secret-file".into(),
                 cache: true,
                 pin_bytes: Some(1),

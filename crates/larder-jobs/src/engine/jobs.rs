@@ -25,8 +25,7 @@ use tokio::sync::watch;
 use crate::{
     engine::scheduler::{Scheduler, report_of},
     state::{
-        ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore,
-        tombstones::Tombstones,
+        ledger::Ledger, pins::Pins, registry::JobRegistry, store::JobStore, tombstones::Tombstones,
     },
 };
 
@@ -73,7 +72,7 @@ impl Jobs {
             registry.merge(update);
         }
         Ok(Self(Arc::new(Scheduler {
-            pins: TablePins::open(id, &state, &filesystem)?,
+            pins: Pins::open(id, &state, &filesystem)?,
             id,
             started: clock.since_boot(),
             instance: seams.random.next(),

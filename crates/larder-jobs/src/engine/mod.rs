@@ -4,6 +4,7 @@
 
 mod audit;
 mod control;
+mod datasets;
 mod file_lists;
 mod health;
 pub(crate) mod jobs;

@@ -62,6 +62,10 @@ impl JobRunner {
         if !self.publish_progress(&mut range) {
             return Ok(());
         }
+        if self.lease.is_some() && range.round == FIRST {
+            // After a crash, the counts depend on knowing of this attempt. A failure is logged.
+            _ = self.scheduler.store.write_changed(&self.scheduler.registry).await;
+        }
         let uploads = UploadTracker::new(self.handle.clone(), range_id(&range));
         let (mut batch, mut present) = (None, HashSet::new());
         let failed = self.failed_before(range.round);
@@ -370,7 +374,8 @@ impl JobRunner {
             // The size of a file is known only as far as it has been processed.
             range.bytes = range.counters.bytes + range.counters.moving_bytes;
         }
-        let error = self.job.places.keys().find_map(|it| self.scheduler.filesystem.store_error(it));
+        let error =
+            self.job.places.keys().find_map(|it| self.scheduler.filesystem.admin().store_error(it));
         let publish = |known: &mut TrackedJob| {
             known.retrying = error;
             known.advance(range)

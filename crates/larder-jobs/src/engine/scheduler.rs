@@ -23,7 +23,7 @@ use crate::{
     kinds,
     safety::cycles::Move,
     state::{
-        lease::Process, ledger::Ledger, pins::TablePins, registry::JobRegistry, store::JobStore,
+        lease::Process, ledger::Ledger, pins::Pins, registry::JobRegistry, store::JobStore,
         tracked::TrackedJob,
     },
     task::{context::JobContext, handle::JobHandle},
@@ -47,7 +47,7 @@ pub(crate) struct Scheduler {
     /// shuts down before the scheduler.
     pub(crate) snapshots: OnceLock<Weak<Snapshots>>,
     pub(crate) ledger: Ledger,
-    pub(crate) pins: Arc<TablePins>,
+    pub(crate) pins: Arc<Pins>,
     /// The peers, if this node is part of a cluster.
     pub(crate) peers: OnceLock<Arc<dyn JobPeers>>,
     pub(crate) replicator: OnceLock<Arc<Replicator>>,

@@ -59,6 +59,11 @@ impl JobSpec {
         {
             return Err(Error::invalid("only a load without --table can be limited to metadata"));
         }
+        if (options.pin_seconds.is_some() || options.share.is_some())
+            && !matches!(work, JobKind::Load { .. })
+        {
+            return Err(Error::invalid("--pin and --as only apply to load"));
+        }
         kinds::of(work).check_options(options, files.as_deref())
     }
 }
@@ -131,6 +136,7 @@ impl Jobs {
         let context = scheduler.context(&job);
         kind.open(&context)?;
         kind.validate(&context).await?;
+        self.prepare_load(&job).await?;
         let id = job.id.clone();
         if let Some(file_list) = file_list {
             let id = id.clone();

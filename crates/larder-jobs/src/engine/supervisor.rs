@@ -36,6 +36,7 @@ impl Jobs {
         tasks.spawn(self.clone().push_changes());
         let scheduler = Arc::clone(&self.0);
         tasks.spawn(async move { scheduler.pins.run(|| scheduler.live_peers()).await });
+        tasks.spawn(self.clone().reload_pins());
         tasks
     }
 

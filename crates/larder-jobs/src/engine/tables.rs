@@ -28,7 +28,7 @@ impl Scheduler {
         let reader = TableReader::new(Arc::clone(&self.filesystem), user(uid));
         let pins = (!spec.options.is_dry_run).then_some(&*self.pins);
         let ResolvedTable { directory, options, keys } =
-            load_table::resolve(&reader, pins, path, table).await?;
+            load_table::resolve(&reader, pins, path, table, &spec.options).await?;
         Ok(JobSpec {
             work: JobKind::Load { path: directory },
             options: JobOptions { table: Some(options.into()), ..spec.options },

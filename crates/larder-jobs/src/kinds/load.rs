@@ -11,10 +11,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_client::{
     Filesystem, Grant,
-    message::{Explanation, LoadPart, LoadReply, StatRequest},
+    dataset::RoomRequest,
+    message::{LoadPart, LoadReply, StatRequest},
 };
-use larder_core::{ByteRange, FileStatus, Path, Result};
-use larder_protocol::wire::job::{JobCounters, JobOptions};
+use larder_core::{ByteRange, ByteSize, Error, FileStatus, Path, Result};
+use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};
 
 use crate::{
     kinds::{
@@ -40,6 +41,7 @@ const PART_MIN: u64 = 1 << 20;
 const PART_MAX: u64 = 16 << 20;
 /// Ranges of one file that are loaded at once, without a bandwidth limit.
 const CONCURRENT_RANGES: usize = 4;
+const TOO_LARGE: &str = "of files do not fit in";
 
 pub(super) struct Load {
     pub(super) path: String,
@@ -49,6 +51,8 @@ pub(super) struct Loader {
     pub(super) task: Task,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) caller: Grant,
+    /// The most that the cache can keep, and what limits that.
+    room: Option<(u64, String)>,
 }
 
 #[async_trait]
@@ -78,6 +82,19 @@ impl Kind for Load {
         let needs_metadata =
             is_dry_run || is_metadata_only || task.throttle.is_some() || task.filters_by_metadata();
         let skips_lookups = is_ordered && !needs_metadata;
+        // After a restart the node may not have met its peers yet.
+        let clock = context.filesystem.clock();
+        let is_new = clock.now().since(context.job.began) < clock.elapsed();
+        let request = RoomRequest {
+            path: &self.path.parse()?,
+            key: task.options.share.as_deref(),
+            pins: false,
+        };
+        let room = context
+            .filesystem
+            .admin()
+            .room(request)
+            .filter(|_| is_new && !is_dry_run && !is_metadata_only);
         let loader = Loader {
             task: Task {
                 from: task.from.with_cached_metadata(),
@@ -87,6 +104,7 @@ impl Kind for Load {
             },
             filesystem: Arc::clone(&context.filesystem),
             caller: caller(&context.job),
+            room,
         };
         Ok(Work::PerFile(
             match context.job.options.table.as_ref().and_then(|it| it.snapshot.as_ref()) {
@@ -94,6 +112,11 @@ impl Kind for Load {
                 None => Box::new(loader),
             },
         ))
+    }
+
+    fn is_reported_mistake(&self, report: &JobReport) -> bool {
+        report.job.schedule.is_none()
+            && report.why.as_ref().is_some_and(|it| it.why.contains(TOO_LARGE))
     }
 
     fn counters(&self, table: &RangeTable) -> JobCounters {
@@ -114,6 +137,10 @@ impl FileWork for Loader {
     async fn process(&self, file: &Entry, step: Step<'_>) -> StepOutcome {
         let result = async { self.run(self.task.from.path(&file.key)?, file, step.round).await };
         self.conclude(file, step, result.await)
+    }
+
+    fn round_blocker(&self, _round: u8, table: &RangeTable) -> Option<JobError> {
+        check_room(table.totals(FIRST).1, self.room.as_ref()).err().map(|it| JobError::new("", &it))
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
@@ -151,7 +178,8 @@ impl Loader {
     }
 
     async fn load(&self, path: Path, file: &Entry) -> Result<LoadReply> {
-        let Self { task, filesystem, caller } = self;
+        let Self { task, filesystem, caller, .. } = self;
+        task.options.share.iter().for_each(|key| filesystem.charge(path.clone(), key));
         match &task.throttle {
             None if task.skips_lookups => filesystem.load_current(caller, path).await,
             None => filesystem.load_file(caller, path).await,
@@ -178,6 +206,11 @@ impl Loader {
         ranges: Vec<ByteRange>,
     ) -> Result<LoadReply> {
         let load = |range| {
+            self.task
+                .options
+                .share
+                .iter()
+                .for_each(|key| self.filesystem.charge(path.clone(), key));
             let part = LoadPart { status: status.clone(), range };
             self.filesystem.load_part(&self.caller, path.clone(), part)
         };
@@ -212,11 +245,13 @@ impl Loader {
 
     /// Returns how many bytes of a file are cached neither here nor on their owners.
     async fn uncached_bytes(&self, path: &Path, file: &Entry) -> Result<u64> {
-        let Explanation { resident_bytes, holders, status, .. } =
-            self.filesystem.explain_at_owners(&self.caller, path).await?;
-        let held = holders.iter().fold(resident_bytes, |sum, holder| sum + holder.bytes);
-        let status = status.as_ref().filter(|_| self.task.skips_lookups).unwrap_or(&file.status);
-        Ok(status.length.saturating_sub(held))
+        let status = match self.task.skips_lookups {
+            true => {
+                &self.filesystem.stat(&self.caller, StatRequest::new(path.clone())).await?.status
+            }
+            false => &file.status,
+        };
+        Ok(status.length.saturating_sub(self.filesystem.admin().cached_bytes(path, status).await?))
     }
 }
 
@@ -229,4 +264,11 @@ pub(super) fn count_loaded(
 
 fn part_length(throttle: &Throttle) -> u64 {
     throttle.bytes_per_second.clamp(PART_MIN, PART_MAX) / PART_MIN * PART_MIN
+}
+
+/// Fails if `bytes` exceed the room for a load.
+pub(crate) fn check_room(bytes: u64, room: Option<&(u64, String)>) -> Result<()> {
+    let Some((room, limit)) = room.filter(|it| bytes > it.0) else { return Ok(()) };
+    let (bytes, room) = (ByteSize(bytes), ByteSize(*room));
+    Err(Error::internal(format!("{bytes} {TOO_LARGE} {limit}, {room}; load fewer, or make room")))
 }

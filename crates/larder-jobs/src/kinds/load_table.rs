@@ -21,7 +21,7 @@ use crate::{
         load::{Loader, count_loaded},
     },
     location::directory::Entry,
-    state::pins::TablePins,
+    state::pins::Pins,
     task::{
         dry_run::RequestEstimate,
         file_task::Task,
@@ -59,9 +59,10 @@ pub(super) fn check_options(options: &JobOptions, files: Option<&[String]>) -> R
 /// Reads the current snapshot of the table at `path`, and pins or releases it as `options` say.
 pub(crate) async fn resolve(
     reader: &TableReader,
-    pins: Option<&TablePins>,
+    pins: Option<&Pins>,
     path: &str,
     options: &TableOptions,
+    job: &JobOptions,
 ) -> Result<ResolvedTable> {
     let path: Path = options.metadata_file.as_deref().unwrap_or(path).parse()?;
     let wanted = SnapshotRef { path, delta_version: None, external_files: options.external_files };
@@ -75,7 +76,7 @@ pub(crate) async fn resolve(
     }
     let columns = snapshot.columns(&options.columns)?;
     match pins.zip(options.pin) {
-        Some((pins, true)) => pins.pin(&snapshot).await?,
+        Some((pins, true)) => pins.pin(&snapshot.directory, Some(&snapshot), job).await?,
         Some((pins, false)) => pins.release(|it| *it == snapshot.directory).await?,
         None => {}
     }
@@ -115,7 +116,7 @@ impl TableLoader {
     }
 
     async fn load(&self, path: Path, file: &Entry, round: u8) -> Result<JobCounters> {
-        let Loader { task, filesystem, caller } = &self.loader;
+        let Loader { task, filesystem, caller, .. } = &self.loader;
         let is_whole = self.columns.is_empty() || self.whole_files.contains(&file.key);
         if is_whole && !task.options.is_dry_run && task.throttle.is_none() {
             return self.loader.run(path, file, round).await;

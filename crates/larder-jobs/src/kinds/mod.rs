@@ -6,7 +6,7 @@ mod copy;
 pub(crate) mod free;
 pub(crate) mod kind;
 mod leave;
-mod load;
+pub(crate) mod load;
 pub(crate) mod load_table;
 mod remove;
 mod scan;
@@ -26,8 +26,8 @@ pub(crate) fn of(work: &JobKind) -> Box<dyn kind::Kind> {
         JobKind::Remove { path } => Box::new(remove::Remove { path }),
         JobKind::Leave => Box::new(leave::Leave),
         JobKind::Free { path, recursive } => Box::new(free::Free { path, recursive }),
-        JobKind::Snapshot { path, name, keep } => {
-            Box::new(snapshot::CreateSnapshot { path, name, keep })
+        JobKind::Snapshot { path, name, keep, at } => {
+            Box::new(snapshot::CreateSnapshot { path, name, keep, at })
         }
     }
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The pinned tables, as a replicated map.
+//! The pinned directories and tables, and the rules that commands have set, as a replicated map.
 //!
-//! An entry only names a snapshot. Each node resolves it to files by itself, from metadata that the
-//! cluster has cached, and has its worker pin those that it owns. A released table keeps its entry,
-//! so that a restarting node knows where to look for pages that are still marked as pinned.
+//! The entry of a table only names a snapshot. Each node resolves it to files by itself, from
+//! metadata that the cluster has cached, and has its worker pin those that it owns. A released pin
+//! keeps its entry, so that a restarting node knows where to look for pages that are still marked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,14 @@ use std::{
 
 use futures::FutureExt;
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
-use larder_core::{Error, Key, Path, Result};
+use larder_core::{Error, Key, Path, Result, UnixMillis};
 use larder_protocol::{
     member::WorkerId,
-    wire::table::{PinnedTables, TableFile},
+    wire::{
+        dataset::{PinReport, RuleReport},
+        job::JobOptions,
+        table::{CachePolicy, TableFile},
+    },
 };
 use larder_replication::{Edit, Replica, ReplicatedMap, Replicator};
 use larder_tables::{Snapshot, SnapshotRef, TableReader};
@@ -33,16 +37,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The value of an entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct TablePin {
+struct Pin {
     directory: Path,
     /// The location id of the directory's mount.
     location: String,
     /// The only node that the pin applies to, if the mount is not shared.
     node: Option<WorkerId>,
-    /// `None` if the table was released.
+    /// `None` for a directory, or if the table was released.
     snapshot: Option<SnapshotRef>,
     /// A hash of the snapshot's files. A table that is created again repeats its versions.
     digest: u64,
+    /// The options that load the files again. `None` if it was released, or made by 0.3.0.
+    #[serde(default)]
+    reload: Option<JobOptions>,
+    #[serde(default)]
+    until: Option<UnixMillis>,
 }
 
 /// The pins that this node has applied.
@@ -51,19 +60,21 @@ struct AppliedPins {
     tables: BTreeMap<String, AppliedPin>,
     /// The directories that the worker has yet to reclassify.
     changed: BTreeSet<Path>,
+    /// `None` if the worker needs them again, because the members have changed.
+    rules: Option<Vec<RuleReport>>,
 }
 
 #[derive(Debug)]
 struct AppliedPin {
-    pin: TablePin,
+    pin: Pin,
     files: Arc<[TableFile]>,
     /// When to resolve the snapshot again, after a failure.
     retry_at: Option<Duration>,
 }
 
-/// This node's copy of the pinned tables.
+/// This node's copy of the map.
 #[derive(Debug)]
-pub(crate) struct TablePins {
+pub(crate) struct Pins {
     id: WorkerId,
     map: Arc<ReplicatedMap>,
     filesystem: Arc<Filesystem>,
@@ -71,7 +82,7 @@ pub(crate) struct TablePins {
     applied: tokio::sync::Mutex<AppliedPins>,
 }
 
-impl TablePins {
+impl Pins {
     pub(crate) fn open(
         id: WorkerId,
         state: &std::path::Path,
@@ -94,22 +105,32 @@ impl TablePins {
         replicator.register(&self.map);
     }
 
-    /// Pins the files of a snapshot, in place of those of an earlier one.
-    pub(crate) async fn pin(&self, snapshot: &Snapshot) -> Result<()> {
-        let mount = self.filesystem.mount(&snapshot.directory.mount)?;
-        let files = files_of(snapshot);
+    /// Pins a directory, or only a snapshot of the table there, in place of its earlier pin.
+    pub(crate) async fn pin(
+        &self,
+        directory: &Path,
+        snapshot: Option<&Snapshot>,
+        options: &JobOptions,
+    ) -> Result<()> {
+        let mount = self.filesystem.mount(&directory.mount)?;
+        let files = snapshot.map(files_of).unwrap_or_default();
+        let JobOptions { mut table, bytes_per_second, pin_seconds, .. } = options.clone();
+        table.iter_mut().for_each(|it| it.pin = None);
+        let end = |seconds: u64| {
+            self.filesystem.clock().now().0.saturating_add_unsigned(seconds.saturating_mul(1_000))
+        };
         let mut digest = Xxh3::new();
         files.iter().for_each(|file| digest.update(file.path.key.as_str().as_bytes()));
-        let pin = TablePin {
-            directory: snapshot.directory.clone(),
+        let pin = Pin {
+            directory: directory.clone(),
+            reload: Some(JobOptions { table, bytes_per_second, ..JobOptions::default() }),
+            until: pin_seconds.filter(|it| *it > 0).map(end).map(UnixMillis),
             location: mount.location_id(),
             node: (!mount.is_shared).then_some(self.id),
-            snapshot: Some(snapshot.reference.clone()),
+            snapshot: snapshot.map(|it| it.reference.clone()),
             digest: digest.digest(),
         };
-        // The key is a hash, so that a tombstone holds no name.
-        let key = json!([pin.directory, pin.location, pin.node]).to_string();
-        let key = format!("{:032x}", xxh3_128(key.as_bytes()));
+        let key = key_of(&json!([pin.directory, pin.location, pin.node]).to_string());
         {
             let mut applied = self.applied.lock().await;
             if self.pins().get(&key) == Some(&pin) {
@@ -121,12 +142,35 @@ impl TablePins {
         self.confirm(&[key]).await
     }
 
-    /// Releases the tables whose directories match. Their files stay cached until they are evicted.
+    /// Returns the pins in effect, each with the options that load its files again.
+    pub(crate) fn list(&self) -> Vec<(PinReport, Option<JobOptions>)> {
+        let describe = |Pin { directory, snapshot, until, reload, .. }| {
+            (PinReport { path: directory.to_string(), is_table: snapshot.is_some(), until }, reload)
+        };
+        self.pins().into_values().filter(Pin::is_held).map(describe).collect()
+    }
+
+    /// Sets or removes the rule for `path`.
+    pub(crate) async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
+        match rule {
+            Some(rule) => self.filesystem.admin().check_rule(rule)?,
+            None if self.rules().iter().any(|it| it.path == path) => {}
+            None => {
+                return Err(Error::not_found(format!(
+                    "no command has set a rule for {path}; see `larder rules`"
+                )));
+            }
+        }
+        self.map.edit(&key_of(path), rule.map_or(Edit::Remove, |it| Edit::Put(json!(it))))?;
+        self.confirm(&[key_of(path)]).await
+    }
+
+    /// Releases the pins whose directories match. Their files stay cached until they are evicted.
     pub(crate) async fn release(&self, is_match: impl Fn(&Path) -> bool) -> Result<()> {
         let mut keys = Vec::new();
         for (key, pin) in self.pins() {
-            if pin.snapshot.is_some() && is_match(&pin.directory) {
-                self.map.edit(&key, Edit::Put(json!(TablePin { snapshot: None, ..pin })))?;
+            if pin.is_held() && is_match(&pin.directory) {
+                self.map.edit(&key, Edit::Put(json!(pin.released())))?;
                 keys.push(key);
             }
         }
@@ -148,7 +192,7 @@ impl TablePins {
         let (mut changes, mut applied_with) = (self.map.changes(), None);
         loop {
             if let Err(error) = self.apply().await {
-                tracing::warn!(%error, "failed to apply the pins of tables");
+                tracing::warn!(%error, "failed to apply pins and rules");
             }
             // Wait after reading the members, so that the ring has followed them.
             let members = Some(peers());
@@ -156,7 +200,8 @@ impl TablePins {
                 continue;
             }
             if std::mem::replace(&mut applied_with, members) != applied_with {
-                let AppliedPins { tables, changed } = &mut *self.applied.lock().await;
+                let AppliedPins { tables, changed, rules } = &mut *self.applied.lock().await;
+                changed.extend(rules.take().iter().flatten().filter_map(|it| it.path.parse().ok()));
                 changed.extend(tables.values().flat_map(AppliedPin::directories));
             }
         }
@@ -171,21 +216,27 @@ impl TablePins {
     }
 
     /// Returns the entries that apply to this node.
-    fn pins(&self) -> BTreeMap<String, TablePin> {
-        let applies = |pin: &TablePin| {
+    fn pins(&self) -> BTreeMap<String, Pin> {
+        let applies = |pin: &Pin| {
             let mount = self.filesystem.mount(&pin.directory.mount);
             pin.node.is_none_or(|node| node == self.id)
                 && mount.is_ok_and(|mount| mount.location_id() == pin.location)
         };
         let entries = self.map.snapshot();
         let pins = entries.iter().filter_map(|(key, entry)| Some((key.clone(), entry.parse()?)));
-        pins.filter(|(_, pin)| applies(pin)).collect()
+        let has_ended = |pin: &Pin| pin.until.is_some_and(|it| it <= self.filesystem.clock().now());
+        let current = |(key, pin)| (key, if has_ended(&pin) { pin.released() } else { pin });
+        pins.filter(|(_, pin)| applies(pin)).map(current).collect()
+    }
+
+    fn rules(&self) -> Vec<RuleReport> {
+        self.map.snapshot().iter().filter_map(|(_, entry)| entry.parse()).collect()
     }
 
     async fn apply(&self) -> Result<()> {
         let mut applied = self.applied.lock().await;
         let (pins, now) = (self.pins(), self.filesystem.clock().elapsed());
-        let AppliedPins { tables, changed } = &mut *applied;
+        let AppliedPins { tables, changed, .. } = &mut *applied;
         let removed = tables.extract_if(.., |key, _| !pins.contains_key(key));
         changed.extend(removed.flat_map(|(_, it)| it.directories()));
         for (key, pin) in pins {
@@ -203,21 +254,28 @@ impl TablePins {
                 }
             }
         }
-        if applied.changed.is_empty() {
+        let rules = self.rules();
+        if applied.changed.is_empty() && applied.rules.as_ref() == Some(&rules) {
             return Ok(());
         }
         let pinned = applied.tables.values().filter(|it| it.pin.snapshot.is_some());
         let tables = pinned.map(|it| (it.pin.directory.clone(), Arc::clone(&it.files))).collect();
-        let pinned = PinnedTables { tables, changed: applied.changed.iter().cloned().collect() };
+        let held =
+            applied.tables.values().filter(|it| it.pin.is_held() && it.pin.snapshot.is_none());
+        let directories = held.map(|it| it.pin.directory.clone()).collect();
+        let changed = applied.changed.iter().cloned().collect();
+        let pinned = CachePolicy { tables, directories, rules: rules.clone(), changed };
         let filesystem = Arc::clone(&self.filesystem);
-        let set = tokio::task::spawn_blocking(move || filesystem.set_pinned_tables(pinned)).await;
+        let set =
+            tokio::task::spawn_blocking(move || filesystem.admin().set_cache_policy(pinned)).await;
         set.map_err(|error| Error::internal("pinning tables panicked").with_source(error))??;
         applied.changed.clear();
+        applied.rules = Some(rules);
         Ok(())
     }
 
     /// Returns the files of a pin's snapshot, or of the table's latest if that one has expired.
-    async fn resolve(&self, pin: &TablePin) -> Result<Arc<[TableFile]>> {
+    async fn resolve(&self, pin: &Pin) -> Result<Arc<[TableFile]>> {
         let Some(wanted) = &pin.snapshot else { return Ok(Arc::default()) };
         let caller = Caller::new(FrontEndKind::Control, Principal::User(u32::MAX));
         let reader = TableReader::new(Arc::clone(&self.filesystem), Grant::deferred(caller));
@@ -226,6 +284,16 @@ impl TablePins {
             Err(error) if !error.is_transient() => Ok(files_of(&reader.snapshot(&latest).await?)),
             found => Ok(files_of(&found?)),
         }
+    }
+}
+
+impl Pin {
+    fn is_held(&self) -> bool {
+        self.snapshot.is_some() || self.reload.is_some()
+    }
+
+    fn released(self) -> Self {
+        Self { snapshot: None, reload: None, ..self }
     }
 }
 
@@ -251,4 +319,9 @@ impl AppliedPin {
 
 fn files_of(snapshot: &Snapshot) -> Arc<[TableFile]> {
     snapshot.whole_files.iter().chain(&snapshot.parquet_files).cloned().collect()
+}
+
+/// Keys are hashes, so that a tombstone holds no name.
+fn key_of(name: &str) -> String {
+    format!("{:032x}", xxh3_128(name.as_bytes()))
 }

@@ -15,7 +15,7 @@ use larder_ufs::mount::StoreContext;
 use crate::{
     location::directory::{Location, is_local},
     select::file_list::FileList,
-    state::pins::TablePins,
+    state::pins::Pins,
 };
 
 /// Everything that is needed to validate or open one job on this node.
@@ -28,7 +28,7 @@ pub(crate) struct JobContext {
     pub(crate) seams: StoreContext,
     /// This node's state directory.
     pub(crate) state: PathBuf,
-    pub(crate) pins: Arc<TablePins>,
+    pub(crate) pins: Arc<Pins>,
     /// This node's FUSE mount point, if any.
     pub(crate) mountpoint: Option<PathBuf>,
     /// This node's snapshot service, while the node is serving.

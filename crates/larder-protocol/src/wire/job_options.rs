@@ -72,6 +72,12 @@ pub struct JobOptions {
     /// Set if the path of a load is a table, whose live files are loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<Box<TableOptions>>,
+    /// Pins what is loaded, for this many seconds, or until it is released if that is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin_seconds: Option<u64>,
+    /// The access key whose share of the cache a load counts against.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<String>,
     /// A load caches only the names, lengths and versions of files, on the node that starts it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_metadata_only: bool,

@@ -4,13 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{
-    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, Priority, RangeSpec,
+    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, RangeSpec,
 };
 use serde::{Deserialize, Serialize};
 
 use super::advice::CapacityAdvice;
 use crate::mounts::MountRecord;
 
+pub use super::dataset::RuleReport;
 pub use super::listing::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
 pub use super::peer::NodeReport;
 pub use super::stat::{CacheOutcome, LeafRequest, LiveOutcome, OnExpired, StatReply, StatRequest};
@@ -295,29 +296,6 @@ pub struct LeaveReport {
     /// Whether the node has no peers. It then hands over nothing, and keeps running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
-}
-
-/// A path rule, and the cache usage of the files it covers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RuleReport {
-    /// The path that the rule applies to.
-    pub path: String,
-    /// Whether files are cached at all.
-    pub cache: bool,
-    /// The pin limit: up to this many bytes of the matching files are exempt from eviction.
-    pub pin_bytes: Option<u64>,
-    /// The files' eviction priority.
-    pub priority: Priority,
-    /// How long a file is served from the cache after its first page was cached, in seconds.
-    pub ttl_s: Option<u64>,
-    /// The maximum number of cached bytes.
-    pub quota_bytes: Option<u64>,
-    /// The maximum number of cached files.
-    pub quota_files: Option<u64>,
-    /// Disk space allocated to the files, in bytes.
-    pub resident_bytes: u64,
-    /// The number of files with at least one cached page.
-    pub resident_files: u64,
 }
 
 /// A worker's status and statistics.

@@ -8,6 +8,7 @@
 pub mod advice;
 pub mod batch;
 pub mod body;
+pub mod dataset;
 pub mod interest;
 pub mod job;
 mod job_command;

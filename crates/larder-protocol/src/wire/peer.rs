@@ -176,11 +176,17 @@ pub enum PeerOperation {
         /// Whether a user has asked for it, and not a node that leaves.
         #[serde(default)]
         displaces: bool,
+        /// The access key whose share it counts against.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        share: Option<String>,
     },
     /// Load the first piece of the version that the store has now. Earlier releases reject this.
     LoadFirst {
         /// The file's key.
         key: Key,
+        /// The access key whose share it counts against.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        share: Option<String>,
     },
     /// Return a listing page that is no older than the given duration.
     List(ListRequest, Duration),
@@ -220,6 +226,9 @@ pub enum PeerOperation {
         version: Version,
         /// The total length of that version.
         length: u64,
+        /// Count only these bytes. Earlier releases ignore this.
+        #[serde(default)]
+        range: Option<ByteRange>,
     },
 }
 

@@ -17,6 +17,7 @@ use larder_core::{
 };
 
 use super::{
+    dataset::{RoomRequest, RuleReport},
     message::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
         ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
@@ -25,7 +26,7 @@ use super::{
     },
     move_lock::{MoveGuard, MoveKind},
     prefetch::{PrefetchRequest, Prefetched},
-    table::PinnedTables,
+    table::CachePolicy,
     write::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
         OpenUpload, Removal, UploadRequest, WriteRequest,
@@ -239,15 +240,25 @@ pub trait AdminService: Send + Sync + Debug {
 
     /// Returns everything known about one file, without querying the store.
     async fn explain(&self, request: StatRequest) -> Result<Explanation>;
-    /// The same, but asks only the file's owners what they have cached, and not every node.
-    async fn explain_at_owners(&self, path: &Path) -> Result<Explanation> {
-        self.explain(StatRequest::new(path.clone())).await
+    /// Returns how many bytes of a version are cached on this node or on their owners.
+    async fn cached_bytes(&self, _path: &Path, _status: &FileStatus) -> Result<u64> {
+        Ok(0)
+    }
+
+    /// Returns the most bytes that a load can leave in the cache, and what limits them.
+    fn room(&self, _request: RoomRequest<'_>) -> Option<(u64, String)> {
+        None
+    }
+
+    /// Checks a rule that a command is about to set.
+    fn check_rule(&self, _rule: &RuleReport) -> Result<()> {
+        Ok(())
     }
     /// Returns the peer address of the owner of each piece of a file, or nothing if the file is not
     /// placed in a cluster. Does not block.
     fn locate(&self, path: &Path, length: u64) -> Vec<String>;
-    /// Replaces the pinned tables of this node. Blocks for a time that grows with their files.
-    fn set_pinned_tables(&self, pinned: PinnedTables) -> Result<()>;
+    /// Applies pins and rules. Blocks for a time that grows with the files of pinned tables.
+    fn set_cache_policy(&self, pinned: CachePolicy) -> Result<()>;
     /// Changes one of the worker's cache directories, and returns the resulting state of all of
     /// them.
     async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>>;

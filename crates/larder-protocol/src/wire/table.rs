@@ -61,11 +61,15 @@ pub struct TableFile {
     pub length: u64,
 }
 
-/// All pinned tables.
+/// The pins and rules that commands have set for the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct PinnedTables {
+pub struct CachePolicy {
     /// The directory and the files of each table.
     pub tables: Vec<(Path, Arc<[TableFile]>)>,
+    /// The pinned directories.
+    pub directories: Vec<Path>,
+    /// The rules.
+    pub rules: Vec<super::message::RuleReport>,
     /// The directories in which cached files may have been pinned or released.
     pub changed: Vec<Path>,
 }

@@ -64,6 +64,9 @@ pub struct KeyChange {
     pub bytes_per_second: Option<u64>,
     /// See [`Limits::cache_bytes`].
     pub cache_bytes: Option<u64>,
+    /// See [`Limits::is_share`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_share: bool,
 }
 
 /// A key's details, for display.
@@ -253,6 +256,7 @@ impl KeyChange {
         set(&mut key.limits.requests_per_second, self.requests_per_second);
         set(&mut key.limits.bytes_per_second, self.bytes_per_second);
         set(&mut key.limits.cache_bytes, self.cache_bytes);
+        key.limits.is_share = self.cache_bytes.map_or(key.limits.is_share, |_| self.is_share);
         Ok(Some(key))
     }
 }

@@ -42,7 +42,8 @@ const MAP: &str = "register";
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Cache quotas in bytes, by key name.
-pub type CacheQuotas = BTreeMap<String, u64>;
+/// Each says whether it is for the whole cluster.
+pub type CacheQuotas = BTreeMap<String, (u64, bool)>;
 
 /// The data cached on this node, to which the key store applies purges and quotas.
 #[async_trait]
@@ -231,7 +232,8 @@ impl Replica for ReplicatedKeyStore {
 }
 
 fn cache_quotas(records: &KeyRecords) -> CacheQuotas {
-    let quota =
-        |name: &String, key: &KeyRecord| Some((name.clone(), key.limits.cache_bytes?.get()));
+    let quota = |name: &String, key: &KeyRecord| {
+        Some((name.clone(), (key.limits.cache_bytes?.get(), key.limits.is_share)))
+    };
     records.iter().filter_map(|(name, key)| quota(name, key)).collect()
 }

@@ -124,8 +124,13 @@ impl Handover {
                         // A zero timestamp makes the new owner revalidate the entry.
                         let checked = if needs_revalidation { UnixMillis(0) } else { checked };
                         let path = Path::new(mount.record.name.clone(), key);
-                        let file =
-                            FileToLoad { path: &path, status: &status, checked, is_handover: true };
+                        let file = FileToLoad {
+                            path: &path,
+                            status: &status,
+                            checked,
+                            is_handover: true,
+                            share: None,
+                        };
                         self.hand_over_file(mount, file).await;
                     }
                     self.progress.update(|report| report.files_seen += 1);

@@ -19,5 +19,5 @@ mod requests;
 mod router;
 
 pub(crate) use leave::Handover;
-pub(crate) use requests::{Candidates, FileToLoad, pieces};
+pub(crate) use requests::{FileToLoad, pieces};
 pub(crate) use router::{PeerRouter, TELL_WAIT_MAX, peer_request};

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests to peers: to load or free data, and to report what they have cached.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{ByteRange, Error, FileStatus, Path, Result, UnixMillis};
@@ -24,17 +24,10 @@ const PEER_VERSION_TIMEOUT: Duration = Duration::from_millis(250);
 pub(crate) struct FileToLoad<'a> {
     pub(crate) path: &'a Path,
     pub(crate) is_handover: bool,
+    pub(crate) share: Option<&'a str>,
     pub(crate) status: &'a FileStatus,
     /// When the metadata was last validated against the store.
     pub(crate) checked: UnixMillis,
-}
-
-/// Which peers are asked whether they have a file.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Candidates {
-    All,
-    /// The owners of its pieces. Their number does not grow with the cluster.
-    Owners,
 }
 
 impl PeerRouter {
@@ -58,6 +51,7 @@ impl PeerRouter {
             age,
             range,
             displaces: !file.is_handover,
+            share: file.share.map(str::to_owned),
         };
         match peers.send_request(node, peer_request(mount, request)).await? {
             PeerResponse::Loaded(reply) => Ok(reply),
@@ -71,9 +65,10 @@ impl PeerRouter {
         mount: &Mount,
         node: WorkerId,
         path: &Path,
+        share: Option<String>,
     ) -> Result<(Option<FileStatus>, LoadReply)> {
         let peers = self.peers(mount).ok_or_else(unexpected_response)?;
-        let request = PeerOperation::LoadFirst { key: path.key.clone() };
+        let request = PeerOperation::LoadFirst { key: path.key.clone(), share };
         match peers.send_request(node, peer_request(mount, request)).await? {
             PeerResponse::LoadedFirst(status, reply) => Ok((status, reply)),
             _ => Err(unexpected_response()),
@@ -112,21 +107,18 @@ impl PeerRouter {
     pub(crate) async fn holders_of(
         &self,
         (mount, path, status): (&Mount, &Path, &FileStatus),
-        among: Candidates,
+        piece: Option<(Piece, ByteRange)>,
     ) -> Vec<NodeResidency> {
         let Some(peers) = self.peers(mount) else { return Vec::new() };
         let request = PeerOperation::CachedBytes {
             key: path.key.clone(),
             version: status.version.clone(),
             length: status.length,
+            range: piece.map(|it| it.1),
         };
         let request = peer_request(mount, request);
         let file = mount.file_id(&path.key);
-        let owners = |(piece, _): (Piece, _)| peers.holders(piece.slot(file));
-        let nodes: BTreeSet<_> = match among {
-            Candidates::All => peers.others().into_iter().collect(),
-            Candidates::Owners => pieces(status.length).into_iter().flat_map(owners).collect(),
-        };
+        let nodes = piece.map_or_else(|| peers.others(), |it| peers.holders(it.0.slot(file)));
         let others = nodes.into_iter().map(|node| {
             let request = request.clone();
             async move { (node, peers.send_request(node, request).await) }

@@ -12,7 +12,7 @@ use crate::{
     foundation::Foundation,
     miss::Fetcher,
     mount::{Mount, Reason, WorkerMounts},
-    peers::{Candidates, PeerRouter},
+    peers::PeerRouter,
     resources::Resources,
     rules::RuleEngine,
 };
@@ -46,18 +46,15 @@ impl Explainer {
         })
     }
 
-    pub(crate) async fn handle_explain(
-        &self,
-        path: &Path,
-        among: Candidates,
-    ) -> Result<Explanation> {
+    pub(crate) async fn handle_explain(&self, path: &Path) -> Result<Explanation> {
         let mount = self.mounts.get(&path.mount)?;
         let known = self.meta.status(path)?;
         let freshness = self.explain_freshness(&mount, path, known.as_ref());
         let age = known.as_ref().map(|known| self.clock.steady().since(known.checked_at));
         let status = match known {
             Some(MetadataEntry { state: PathState::Present(status), .. }) => Some(status),
-            _ => None,
+            Some(_) => None,
+            None => self.router.status_cached_by_owner(&mount, path).await.map(|it| it.0),
         };
         let mut explanation = Explanation {
             path: path.clone(),
@@ -81,7 +78,7 @@ impl Explainer {
             explanation.resident_bytes = presence.bytes;
             explanation.total_pages = page::pages_of(all).len() as u64;
             explanation.fetches = self.fetcher.fetches.count(content.id);
-            explanation.holders = self.router.holders_of((&mount, path, &status), among).await;
+            explanation.holders = self.router.holders_of((&mount, path, &status), None).await;
             explanation.status = Some(status);
         }
         Ok(explanation)

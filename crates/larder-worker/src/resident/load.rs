@@ -24,7 +24,7 @@ use crate::{
     miss::Fetcher,
     mount::{FileVersion, Mount, WorkerMounts},
     open::{OpenIntent, Opener, ResolvedFile, no_such_file},
-    peers::{Candidates, FileToLoad, PeerRouter, pieces},
+    peers::{FileToLoad, PeerRouter, pieces},
     read::{ContentReader, CursorPurpose},
     resources::Resources,
     rules::RuleEngine,
@@ -213,7 +213,7 @@ impl Loader {
     }
 
     /// Returns the number of cached bytes in `range`.
-    fn resident_bytes(&self, content: FileContent, range: ByteRange) -> u64 {
+    pub(crate) fn resident_bytes(&self, content: FileContent, range: ByteRange) -> u64 {
         if range.length() == content.length {
             return self.pages.presence(content).bytes;
         }
@@ -238,9 +238,10 @@ impl Loader {
         request: LoadRequest,
     ) -> Result<LoadReply> {
         let (path, requested_at) = (request.path.clone(), self.clock.timestamp());
+        let share = self.rules.share_of(&path);
         let (status, first) = match peers.owner(Piece::at(0, 0).slot(mount.file_id(&path.key))) {
             None => self.load_first_locally(mount, path.clone()).await?,
-            Some(owner) => match self.router.load_first_on_peer(mount, owner, &path).await {
+            Some(owner) => match self.router.load_first_on_peer(mount, owner, &path, share).await {
                 Ok(loaded) => loaded,
                 Err(_) => return self.load_at_owners(mount, peers, request).await,
             },
@@ -275,7 +276,9 @@ impl Loader {
         let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version, checked };
         // The owners cache this metadata unless it predates their purge.
         let checked = if self.metadata.is_purged(&file) { UnixMillis(0) } else { checked };
-        let file = FileToLoad { path, status, checked, is_handover: false };
+        let share = self.rules.share_of(path);
+        let file =
+            FileToLoad { path, status, checked, is_handover: false, share: share.as_deref() };
         let wanted = part.map_or(ByteRange::new(0, status.length), |part| part.range);
         let pieces = pieces(status.length).into_iter();
         let pieces = pieces.filter_map(|(piece, all)| Some((piece, all.overlap(wanted)?)));
@@ -307,6 +310,24 @@ impl Loader {
         }
     }
 
+    /// Returns how many bytes of a version are cached here or at their owners. Replicas count once.
+    pub(crate) async fn cached_bytes(
+        &self,
+        mount: &Mount,
+        path: &Path,
+        status: &FileStatus,
+    ) -> u64 {
+        let counts = stream::iter(pieces(status.length)).map(|(piece, range)| async move {
+            let here = self.resident_bytes(mount.content(&path.key, status), range);
+            if here == range.length() {
+                return here;
+            }
+            let holders = self.router.holders_of((mount, path, status), Some((piece, range))).await;
+            holders.iter().fold(here, |most, it| most.max(it.bytes)).min(range.length())
+        });
+        counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum()
+    }
+
     /// Keeps the progress of a load current while other nodes work on it. They reply only when a
     /// piece is complete.
     async fn record_progress_of_peers(
@@ -317,10 +338,7 @@ impl Loader {
     ) -> Infallible {
         loop {
             self.clock.sleep(PEER_PROGRESS_INTERVAL).await;
-            let holders =
-                Box::pin(self.router.holders_of((mount, path, status), Candidates::Owners)).await;
-            let here = self.pages.presence(mount.content(&path.key, status)).bytes;
-            let cached = holders.iter().fold(here, |sum, it| sum.saturating_add(it.bytes));
+            let cached = Box::pin(self.cached_bytes(mount, path, status)).await;
             TransferProgress::current().record_at_least(cached);
         }
     }

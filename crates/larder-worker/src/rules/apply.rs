@@ -59,47 +59,65 @@ impl RuleEngine {
     /// Replaces all path rules. Cached data is reclassified in the background. A rule may name a
     /// mount that is added later.
     pub(crate) fn set_rules(self: &Arc<Self>, rules: Vec<Rule>) -> Result<()> {
-        self.replace_rules(rules, Rule::is_share)
+        crate::check_rules(&rules)?;
+        self.replace_rules(rules, |rule| !rule.is_configured(), None)
     }
 
     /// Replaces the per-access-key cache quotas.
     pub(crate) fn set_shares(self: &Arc<Self>, shares: Vec<Rule>) -> Result<()> {
-        self.replace_rules(shares, |rule| !rule.is_share())
+        self.replace_rules(shares, |rule| !rule.is_share(), None)
     }
 
-    /// Replaces the pinned files, and reclassifies the cached files in the `changed` directories.
-    pub(crate) fn set_pinned(
+    /// Replaces what commands have set, and reclassifies the files in the `changed` directories.
+    pub(crate) fn set_policy(
         self: &Arc<Self>,
         pinned: PinnedFiles,
+        rules: Vec<Rule>,
         changed: &[Path],
     ) -> Result<()> {
-        let _guard = self.active.update_lock.lock();
-        let by_length = self.active.current().by_length.clone();
-        let rules = Arc::new(RuleSet { by_length, pinned: Arc::new(pinned) });
-        self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
-        self.active.extend_pending(changed.iter().filter_map(|it| it.to_string().parse().ok()));
-        self.spawn_reclassification(&[])
+        self.replace_rules(rules, |it| it.is_configured() || it.is_share(), Some((pinned, changed)))
+    }
+
+    /// Checks that a command may set `rule`.
+    pub(crate) fn check_addition(&self, rule: Rule) -> Result<()> {
+        let mut rules = self.current().by_length.clone();
+        if rules.extract_if(.., |it| it.path == rule.path).any(|it| it.is_configured()) {
+            let remedy = "remove it there and run `larder reload`";
+            return Err(Error::invalid(format!(
+                "the configuration has a rule for {}; {remedy}",
+                rule.path
+            )));
+        }
+        crate::check_rules(&[rules, vec![rule]].concat())
     }
 
     fn replace_rules(
         self: &Arc<Self>,
         mut rules: Vec<Rule>,
         stays: fn(&Rule) -> bool,
+        pins: Option<(PinnedFiles, &[Path])>,
     ) -> Result<()> {
         let _guard = self.active.update_lock.lock();
         rules.extend(self.active.current().by_length.iter().filter(|rule| stays(rule)).cloned());
-        let pinned = Arc::clone(&self.active.current().pinned);
-        let rules = Arc::new(RuleSet { pinned, ..RuleSet::new(rules)? });
+        // A configured rule overrides that of a command.
+        rules.sort_by_key(|it| (it.path.clone(), it.is_cluster_wide));
+        rules.dedup_by(|one, other| one.path == other.path);
+        let (pinned, changed) = pins.unwrap_or_else(|| (self.current().pinned.clone(), &[]));
+        let rules = RuleSet::new(rules)?.with_pins(pinned);
         let previous = self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
-        self.spawn_reclassification(&[&previous, &rules])
+        self.active.extend_pending(changed.iter().filter_map(|it| it.to_string().parse().ok()));
+        match previous.by_length == rules.by_length {
+            true => self.spawn_reclassification(&[]),
+            false => self.spawn_reclassification(&[&previous, &rules]),
+        }
     }
 
     /// Returns the settings and usage of each rule.
     pub(crate) fn rule_reports(&self) -> Vec<RuleReport> {
         let rules = self.active.current();
-        let PinnedFiles { rule, tables, .. } = &*rules.pinned;
-        let pinned = (!tables.is_empty()).then(|| RuleReport {
-            path: format!("{}: {}", rule.path, tables.join(", ")),
+        let PinnedFiles { rule, names, .. } = &rules.pinned;
+        let pinned = (!names.is_empty()).then(|| RuleReport {
+            path: format!("{}: {}", self.rule_report(rule).path, names.join(", ")),
             ..self.rule_report(rule)
         });
         rules.by_length.iter().rev().map(|rule| self.rule_report(rule)).chain(pinned).collect()
@@ -109,8 +127,11 @@ impl RuleEngine {
         let usage = self.pages.class_usage();
         let usage = usage.into_iter().find(|usage| usage.class == rule.class());
         let usage = usage.unwrap_or_default();
+        let is_pin =
+            rule.path == RulePath::PINNED_TABLES && !self.current().pinned.directories.is_empty();
         RuleReport {
-            path: rule.path.to_string(),
+            path: if is_pin { "pinned".to_owned() } else { rule.path.to_string() },
+            is_cluster_wide: rule.is_cluster_wide,
             cache: rule.cache,
             pin_bytes: rule.pin.map(|pin| pin.0),
             priority: rule.priority,

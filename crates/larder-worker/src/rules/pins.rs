@@ -1,50 +1,51 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The files of pinned tables. A path rule would also pin a table's dead files, so these are a set.
-//! All tables share one class in the page store.
+//! The pinned files, which share one class in the page store. Those of tables are a set, because a
+//! directory would also pin their dead files.
 
 use std::{
     collections::HashSet,
     hash::{BuildHasher, RandomState},
+    sync::Arc,
 };
 
-use larder_core::{ByteSize, Path};
+use larder_core::Path;
 
 use super::rule::{Rule, RulePath};
 
-/// The set of pinned files, and the rule that applies to them.
-#[derive(Debug)]
+/// The pinned files, and what this node knows of its part of the cluster.
+#[derive(Clone, derive_more::Debug)]
+#[debug("PinnedFiles({names:?})")]
 pub(crate) struct PinnedFiles {
-    pub(super) rule: Rule,
-    /// The directories of the tables.
-    pub(super) tables: Vec<String>,
+    pub(crate) rule: Rule,
+    /// The paths of all pins.
+    pub(crate) names: Vec<String>,
+    pub(crate) directories: Vec<Path>,
+    /// Returns whether this node owns a piece of a file.
+    pub(crate) owns: Arc<dyn Fn(&Path) -> bool + Send + Sync>,
+    /// The size of this node's cache, or 0 if nothing is pinned.
+    pub(crate) capacity: u64,
+    /// This node's fraction of the cluster's cache.
+    pub(crate) fraction: f64,
     hasher: RandomState,
-    hashes: HashSet<u64>,
+    hashes: Arc<HashSet<u64>>,
 }
 
 impl PinnedFiles {
-    /// Creates a set for a cache of `capacity` bytes. Pins leave a quarter of it to other data, and
-    /// those of `rules` come first.
-    pub(crate) fn new<'a>(
-        tables: Vec<String>,
-        files: impl Iterator<Item = &'a Path>,
-        capacity: u64,
-        rules: &[Rule],
-    ) -> Self {
-        let pins = rules.iter().filter_map(|rule| rule.pin);
-        let limit = pins.fold(capacity / 4 * 3, |left, pin| left.saturating_sub(pin.0));
-        let rule = Rule { pin: Some(ByteSize(limit)), ..Rule::new(RulePath::PINNED_TABLES) };
-        let hasher = RandomState::new();
-        let hashes = files.map(|path| hasher.hash_one(path)).collect();
-        Self { rule, tables, hasher, hashes }
+    pub(crate) fn new<'a>(names: Vec<String>, files: impl Iterator<Item = &'a Path>) -> Self {
+        let (rule, hasher) = (Rule::new(RulePath::PINNED_TABLES), RandomState::new());
+        let hashes = Arc::new(files.map(|path| hasher.hash_one(path)).collect());
+        let (directories, owns) = (Vec::new(), Arc::new(|_: &Path| true));
+        Self { rule, names, directories, owns, capacity: 0, fraction: 1.0, hasher, hashes }
     }
 
     pub(super) fn contains(&self, path: &Path) -> bool {
-        !self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(path))
+        (!self.hashes.is_empty() && self.hashes.contains(&self.hasher.hash_one(path)))
+            || (self.directories.iter().any(|it| it.covers(path)) && (self.owns)(path))
     }
 }
 
 impl Default for PinnedFiles {
     fn default() -> Self {
-        Self::new(Vec::new(), std::iter::empty(), 0, &[])
+        Self::new(Vec::new(), std::iter::empty())
     }
 }

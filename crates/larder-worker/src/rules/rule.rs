@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 
 use larder_core::{ByteSize, Error, FileId, Key, MountName, Path, Priority, Result};
 use larder_pages::{ClassRule, ContentClass};
+use larder_protocol::wire::dataset::RuleReport;
 
 use super::pins::PinnedFiles;
 
@@ -136,6 +137,8 @@ pub struct Rule {
     pub quota_files: Option<u64>,
     /// The format of the tables under the path.
     pub table: TableFormat,
+    /// Whether the limits are for the whole cluster. A node then applies its fraction of them.
+    pub is_cluster_wide: bool,
 }
 
 impl Rule {
@@ -152,13 +155,38 @@ impl Rule {
             quota: None,
             quota_files: None,
             table: TableFormat::Auto,
+            is_cluster_wide: false,
         }
     }
 
-    /// Creates the rule for an access key's cache quota.
-    #[must_use]
-    pub fn share((key, bytes): (String, u64)) -> Self {
-        Self { quota: Some(ByteSize(bytes)), ..Self::new(RulePath::for_access_key(key)) }
+    /// Creates the rule for an access key's quota, or for its share of the cluster. The files of a
+    /// share are evicted only after those without one.
+    pub fn share((key, (bytes, is_cluster_wide)): (String, (u64, bool))) -> Self {
+        let priority = if is_cluster_wide { Priority::High } else { Priority::Normal };
+        let (quota, path) = (Some(ByteSize(bytes)), RulePath::for_access_key(key));
+        Self { quota, priority, is_cluster_wide, ..Self::new(path) }
+    }
+
+    /// Creates the rule that a command has set.
+    pub(crate) fn for_cluster(stated: &RuleReport) -> Result<Self> {
+        let RuleReport { cache, priority, quota_files, .. } = *stated;
+        let (pin, quota) = (stated.pin_bytes.map(ByteSize), stated.quota_bytes.map(ByteSize));
+        let (ttl, defaults) =
+            (stated.ttl_s.map(Duration::from_secs), Self::new(stated.path.parse()?));
+        Ok(Self {
+            cache,
+            pin,
+            priority,
+            ttl,
+            quota,
+            quota_files,
+            is_cluster_wide: true,
+            ..defaults
+        })
+    }
+
+    pub(crate) fn is_configured(&self) -> bool {
+        !self.is_share() && !self.is_cluster_wide
     }
 
     pub(crate) fn is_share(&self) -> bool {
@@ -167,7 +195,8 @@ impl Rule {
 
     /// Validates this rule in isolation.
     fn check(&self) -> Result<()> {
-        let has_settings = *self != Self { cache: self.cache, ..Self::new(self.path.clone()) };
+        let Self { cache, is_cluster_wide, .. } = *self;
+        let has_settings = *self != Self { cache, is_cluster_wide, ..Self::new(self.path.clone()) };
         let nothing = |what| format!("{what} of 0 caches nothing; use cache = false instead");
         let problem = if !self.cache && has_settings {
             "other settings have no effect with cache = false; remove them".to_owned()
@@ -195,14 +224,18 @@ impl Rule {
         self.path.class()
     }
 
-    fn class_rule(&self) -> ClassRule {
+    fn class_rule(&self, fraction: f64) -> ClassRule {
+        let own = |limit: u64| match self.is_cluster_wide {
+            true => ((limit as f64 * fraction) as u64).max(1),
+            false => limit,
+        };
         ClassRule {
             class: self.class(),
-            pin_bytes: self.pin.map_or(0, |pin| pin.0),
+            pin_bytes: self.pin.map_or(0, |pin| own(pin.0)),
             priority: self.priority,
             ttl: self.ttl,
-            quota_bytes: self.quota.map(|quota| quota.0),
-            quota_files: self.quota_files,
+            quota_bytes: self.quota.map(|quota| own(quota.0)),
+            quota_files: self.quota_files.map(own),
         }
     }
 }
@@ -221,7 +254,7 @@ pub(crate) enum CacheDecision {
 pub(crate) struct RuleSet {
     /// Sorted by path length, longest first.
     pub(crate) by_length: Vec<Rule>,
-    pub(crate) pinned: Arc<PinnedFiles>,
+    pub(crate) pinned: PinnedFiles,
 }
 
 impl RuleSet {
@@ -241,26 +274,48 @@ impl RuleSet {
         }
         let length = |rule: &Rule| (rule.path.mount().is_some(), rule.path.key().len());
         rules.sort_by_key(|rule| std::cmp::Reverse(length(rule)));
-        Ok(Self { by_length: rules, pinned: Arc::default() })
+        Ok(Self { by_length: rules, pinned: PinnedFiles::default() })
     }
 
-    /// Returns the rule that applies to a file. A table's pin replaces any rule that caches it.
+    pub(crate) fn with_pins(mut self, pinned: PinnedFiles) -> Arc<Self> {
+        self.pinned = pinned;
+        self.pinned.rule.pin = Some(ByteSize(self.pin_limit(self.pinned.capacity)));
+        Arc::new(self)
+    }
+
+    /// Returns the rule that applies to a file. A pin replaces any rule that caches it.
     pub(crate) fn find(&self, path: &Path) -> Option<&Rule> {
         let by_path = self.find_by_path(path);
         let is_pinned = by_path.is_none_or(|rule| rule.cache) && self.pinned.contains(path);
         if is_pinned { Some(&self.pinned.rule) } else { by_path }
     }
 
-    pub(super) fn find_by_path(&self, path: &Path) -> Option<&Rule> {
+    pub(crate) fn find_by_path(&self, path: &Path) -> Option<&Rule> {
         self.by_length.iter().find(|rule| rule.path.covers(path))
     }
 
     pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
         match self.find(path) {
             None => CacheDecision::Cache(ContentClass::NONE),
-            Some(rule) if rule.cache => CacheDecision::Cache(rule.class()),
+            Some(rule) if rule.cache => CacheDecision::Cache(self.class_of(rule, path)),
             Some(_) => CacheDecision::Bypass,
         }
+    }
+
+    /// Returns the class of a file under `rule`. Replicas don't count against a cluster's limit.
+    pub(super) fn class_of(&self, rule: &Rule, path: &Path) -> ContentClass {
+        let is_exempt = rule.is_cluster_wide && rule.ttl.is_none() && !(self.pinned.owns)(path);
+        if is_exempt { ContentClass::NONE } else { rule.class() }
+    }
+
+    pub(crate) fn share_of(&self, key: &str) -> Option<&Rule> {
+        self.by_length.iter().find(|it| matches!(&it.path.0, RuleScope::Share(name) if name == key))
+    }
+
+    /// Returns how much of a cache may be pinned: three quarters, less what rules pin.
+    pub(crate) fn pin_limit(&self, capacity: u64) -> u64 {
+        let pins = self.by_length.iter().map(|it| it.class_rule(self.pinned.fraction).pin_bytes);
+        pins.fold(capacity / 4 * 3, u64::saturating_sub)
     }
 
     pub(crate) fn has_bypass(&self) -> bool {
@@ -269,7 +324,7 @@ impl RuleSet {
 
     pub(crate) fn classes(&self) -> Vec<ClassRule> {
         let cached = self.by_length.iter().filter(|rule| rule.cache);
-        cached.chain([&self.pinned.rule]).map(Rule::class_rule).collect()
+        cached.chain([&self.pinned.rule]).map(|it| it.class_rule(self.pinned.fraction)).collect()
     }
 }
 

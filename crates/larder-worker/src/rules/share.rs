@@ -50,9 +50,11 @@ impl RuleEngine {
 
     /// Returns how new pages of `path` are cached, considering path rules and key quotas.
     pub(crate) fn cache_decision(&self, path: &Path) -> CacheDecision {
-        match self.active.current().cache_decision(path) {
+        let rules = self.current();
+        match rules.cache_decision(path) {
             CacheDecision::Cache(ContentClass::NONE) if let Some(key) = self.share_of(path) => {
-                CacheDecision::Cache(RulePath::for_access_key(key).class())
+                let class = rules.share_of(&key).map(|it| rules.class_of(it, path));
+                CacheDecision::Cache(class.unwrap_or_else(|| RulePath::for_access_key(key).class()))
             }
             by_path => by_path,
         }

@@ -4,6 +4,7 @@
 
 mod cache;
 mod peer_service;
+mod policy;
 mod service;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -113,11 +114,12 @@ impl Worker {
     /// Fails if a directory is unusable or in use by another process.
     pub fn open(parts: WorkerParts) -> Result<Arc<Self>> {
         let WorkerParts { id, metadata, mut pages, stores, rules, budget, clock, metrics } = parts;
-        // The pinned tables are set later. Until then, the pages that were pinned stay so.
+        // The pins are set later. Until then, the pages that were pinned stay so.
         let capacity =
             pages.directories.iter().fold(0, |sum, it| it.capacity.0.saturating_add(sum));
-        let pinned = Arc::new(PinnedFiles::new(Vec::new(), std::iter::empty(), capacity, &rules));
-        let rules = Arc::new(RuleSet { pinned, ..RuleSet::new(rules)? });
+        let mut pinned = PinnedFiles::default();
+        pinned.capacity = capacity;
+        let rules = RuleSet::new(rules)?.with_pins(pinned);
         pages.clock = clock.clone();
         pages.classes = rules.classes();
         let meta = larder_meta::MetaStoreOptions::new(metadata);

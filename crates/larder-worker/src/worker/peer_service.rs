@@ -39,12 +39,14 @@ impl PeerService for Worker {
                     .cached_version(&mount, &path)
                     .unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
             }
-            PeerOperation::Load { path, status, age, range, displaces } => self
-                .load_for_peer(path, LoadPart { status, range }, age, !displaces)
-                .await
-                .map(PeerResponse::Loaded),
-            PeerOperation::LoadFirst { key } => {
+            PeerOperation::Load { path, status, age, range, displaces, share } => {
+                self.rules.charge_to(&path, share.as_deref());
+                let loaded = self.load_for_peer(path, LoadPart { status, range }, age, !displaces);
+                loaded.await.map(PeerResponse::Loaded)
+            }
+            PeerOperation::LoadFirst { key, share } => {
                 let path = Path::new(envelope.mount.clone(), key);
+                self.rules.charge_to(&path, share.as_deref());
                 let (status, reply) = self.loader.load_first_locally(&mount, path).await?;
                 Ok(PeerResponse::LoadedFirst(status, reply))
             }
@@ -78,9 +80,10 @@ impl PeerService for Worker {
             | PeerOperation::UnlockMove(_) => {
                 unreachable!("it was answered above")
             }
-            PeerOperation::CachedBytes { key, version, length } => {
+            PeerOperation::CachedBytes { key, version, length, range } => {
                 let content = FileContent { id: mount.content_id(&key, &version), length };
-                Ok(PeerResponse::CachedBytes(self.pages.presence(content).bytes))
+                let range = range.unwrap_or(ByteRange::new(0, length));
+                Ok(PeerResponse::CachedBytes(self.loader.resident_bytes(content, range)))
             }
         }
     }

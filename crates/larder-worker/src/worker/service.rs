@@ -12,6 +12,7 @@ use larder_core::{
     tree::{TreePage, TreeRequest},
 };
 use larder_protocol::wire::{
+    dataset::{RoomRequest, RuleReport},
     message::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
         ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
@@ -24,7 +25,7 @@ use larder_protocol::wire::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
         StoreService, WriteService,
     },
-    table::{PinnedTables, TableFile},
+    table::CachePolicy,
     write::{
         AtomicCreate, CopyRequest, FetchReply, FetchRequest, ForwardReply, ForwardRequest,
         OpenUpload, Removal, UploadRequest, WriteRequest,
@@ -32,7 +33,7 @@ use larder_protocol::wire::{
 };
 
 use super::Worker;
-use crate::{peers::Candidates, rules::PinnedFiles};
+use crate::Rule;
 
 #[async_trait]
 impl ReadService for Worker {
@@ -245,11 +246,21 @@ impl AdminService for Worker {
     }
 
     async fn explain(&self, request: StatRequest) -> Result<Explanation> {
-        self.explainer.handle_explain(&request.path, Candidates::All).await
+        self.explainer.handle_explain(&request.path).await
     }
 
-    async fn explain_at_owners(&self, path: &Path) -> Result<Explanation> {
-        self.explainer.handle_explain(path, Candidates::Owners).await
+    async fn cached_bytes(&self, path: &Path, status: &FileStatus) -> Result<u64> {
+        Ok(self.loader.cached_bytes(&*self.mounts.get(&path.mount)?, path, status).await)
+    }
+
+    fn room(&self, request: RoomRequest<'_>) -> Option<(u64, String)> {
+        self.room_for(request)
+    }
+
+    fn check_rule(&self, rule: &RuleReport) -> Result<()> {
+        let rule = Rule::for_cluster(rule)?;
+        rule.path.mount().map(|it| self.mounts.get(it)).transpose()?;
+        self.rules.check_addition(rule)
     }
 
     fn locate(&self, path: &Path, length: u64) -> Vec<String> {
@@ -257,17 +268,8 @@ impl AdminService for Worker {
         mount.map(|mount| self.router.locate(&mount, &path.key, length)).unwrap_or_default()
     }
 
-    fn set_pinned_tables(&self, PinnedTables { tables, changed }: PinnedTables) -> Result<()> {
-        // Replicas are not pinned, so that the pins of all nodes add up.
-        let is_owned = |TableFile { path, length }: &&TableFile| {
-            self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
-        };
-        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
-        let names = tables.iter().map(|(directory, _)| directory.to_string()).collect();
-        let capacity = if tables.is_empty() { 0 } else { self.serving_capacity() };
-        let rules = self.rules.current();
-        let pinned = PinnedFiles::new(names, files.map(|it| &it.path), capacity, &rules.by_length);
-        self.rules.set_pinned(pinned, &changed)
+    fn set_cache_policy(&self, policy: CachePolicy) -> Result<()> {
+        self.apply_policy(policy)
     }
 
     async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {

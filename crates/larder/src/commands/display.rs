@@ -83,6 +83,21 @@ pub(super) fn rule(rule: &RuleReport) -> String {
     format!("{}: {}", rule.path, rule_settings(rule))
 }
 
+/// Builds a table of rules, whose last column has the heading `cached`.
+pub(super) fn rules(reports: &[RuleReport], cached: &str) -> Table {
+    let mut rules = table(["RULE", "SETTINGS", "FOR", "FILES", cached]);
+    for rule in reports {
+        rules.add_row([
+            sanitize(&rule.path),
+            rule_settings(rule),
+            if rule.is_cluster_wide { "the cluster" } else { "each node" }.to_owned(),
+            rule.resident_files.to_string(),
+            ByteSize(rule.resident_bytes).to_string(),
+        ]);
+    }
+    rules
+}
+
 /// Formats a rule's settings, such as `pin 10 GiB, priority high, ttl 7d 0h, quota 20 GiB, quota 5
 /// files`.
 pub(super) fn rule_settings(rule: &RuleReport) -> String {
@@ -131,6 +146,7 @@ mod tests {
         assert_eq!(costs, ["-", "0.00", "-12.35", "0.000420"]);
         assert_eq!([percent(None), percent(Some(0.2345))], ["-", "23.4%"]);
         let mut report = RuleReport {
+            is_cluster_wide: false,
             path: "/lake/hot".into(),
             cache: true,
             pin_bytes: Some(10 << 30),

@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder explain PATH`: shows how much of a file is cached, and why.
+//! `larder explain PATH`: shows how much of a file or directory is cached, and why.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+use larder_client::dataset::DatasetReport;
 use larder_client::rights::PolicyDecision;
 use larder_core::ByteSize;
 use serde::Serialize;
 
-use super::{display, server, single_file::is_directory, waiting_requests};
-use larder_control::{ControlClient, ExplainResponse};
+use super::{datasets, display, server, single_file::is_directory, waiting_requests};
+use larder_control::ExplainResponse;
 
 use crate::{
     arguments::Explain,
-    exit::CliError,
+    exit::{CliError, Exit},
     output::{self, Format},
 };
 
@@ -23,30 +24,45 @@ struct ExplainOutput<'a> {
     response: &'a ExplainResponse,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_directory: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dataset: Option<&'a DatasetReport>,
 }
 
 pub(super) async fn run(
-    control: ControlClient,
     state: &Path,
-    path: &str,
+    Explain { path, warm, .. }: &Explain,
     format: Format,
 ) -> Result<(), CliError> {
-    let response: ExplainResponse = control.get("/v1/explain", &[("path", path)]).await?;
+    let response: ExplainResponse = server::get(state, "/v1/explain", &[("path", path)]).await?;
     let explanation = &response.explanation;
     // Use a timeout, so that `explain` also works while the store is unreachable.
     let directory_check =
         tokio::time::timeout(Duration::from_secs(2), is_directory(state, &explanation.path));
     let is_directory = explanation.status.is_none() && directory_check.await == Ok(true);
+    let is_directory = is_directory || explanation.path.key.is_root();
+    let dataset =
+        if is_directory || *warm { Some(datasets::fetch(state, path).await?) } else { None };
+    let is_cold = dataset.as_ref().is_some_and(|it| it.cached < 1.0 || it.loading.is_some());
+    let verdict = if *warm && is_cold {
+        Err(CliError::new(Exit::Failed, format!("{path} is not warm")))
+    } else {
+        Ok(())
+    };
     if format == Format::Json {
-        return output::json(&ExplainOutput { response: &response, is_directory });
+        return output::json(&ExplainOutput {
+            response: &response,
+            is_directory,
+            dataset: dataset.as_ref(),
+        })
+        .and(verdict);
     }
     let print_waiting = || {
         let lines = waiting_requests::details(&response.waiting_requests);
         lines.iter().try_for_each(|line| output::line(&format!("waiting    {line}")))
     };
-    if is_directory {
-        output::line(&format!("{path} is a directory; list its files with `larder ls {path}`"))?;
-        return print_waiting();
+    if let Some(dataset) = &dataset {
+        output::line(&datasets::describe(path, dataset))?;
+        return print_waiting().and(verdict);
     }
     let (version, length) = match &explanation.status {
         Some(status) => (status.version.to_string(), status.length.to_string()),

@@ -108,10 +108,10 @@ impl JobSubmission<'_> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
         let body = JobBody { work, seen, names_files: self.needs_file_results(), options, files };
         let control = ControlClient::connect(self.state).await?;
-        match body.options.table {
-            // The server reads the table's metadata before it replies.
-            Some(_) => control.post_long_running("/v1/jobs", &body).await,
-            None => control.post("/v1/jobs", &body).await,
+        // The server reads a table's metadata, or measures a directory, before it replies.
+        match body.options.table.is_some() || body.options.pin_seconds.is_some() {
+            true => control.post_long_running("/v1/jobs", &body).await,
+            false => control.post("/v1/jobs", &body).await,
         }
     }
 

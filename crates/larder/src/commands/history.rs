@@ -100,8 +100,7 @@ async fn show(
     format: Format,
     as_text: impl Fn(&Overview) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
-    let overview: Overview = server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?;
+    let overview = overview(state, since).await?;
     match format {
         Format::Json => output::json(&overview)?,
         Format::Text => as_text(&overview)?,
@@ -110,4 +109,9 @@ async fn show(
         return Ok(());
     }
     Err(CliError::new(Exit::Failed, "statistics from some nodes are missing; see `larder status`"))
+}
+
+pub(super) async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
+    let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
+    Ok(server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?)
 }

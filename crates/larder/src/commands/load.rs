@@ -9,9 +9,9 @@ use super::follow::JobSubmission;
 use crate::{arguments::Load, exit::CliError, output::Format, table_arguments::LoadArgs};
 
 pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> Result<(), CliError> {
-    let table = options.table();
+    let (table, pin_seconds) = (options.table(), options.pin_seconds());
     let Load { path, detach, mut choose } = options.job;
-    choose.table = table;
+    (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
     let missing = format!("no files found at or under {path}");
     let (work, seen) = (JobKind::Load { path }, None);
     JobSubmission { state, work, seen, choose: &choose, missing: &missing, detach, format }

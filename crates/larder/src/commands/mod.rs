@@ -12,6 +12,7 @@ mod config_check;
 mod config_show;
 mod cp;
 mod csi;
+mod datasets;
 mod display;
 mod doctor;
 mod explain;
@@ -143,6 +144,8 @@ fn dispatch(
         Command::Mount(subcommand) => block_on(mount::run(&state()?, subcommand, format)),
         Command::Keys(subcommand) => block_on(keys::run(&state()?, subcommand, format)),
         Command::Purge(args) => block_on(purge::run(&state()?, &args.path, format)),
+        Command::Pins(it) => block_on(datasets::pins(&state()?, it.release, format)),
+        Command::Rules { change } => block_on(datasets::rules(&state()?, change, format)),
         Command::Explain(args) => explain(&state()?, &args, format),
     }
 }
@@ -176,8 +179,7 @@ fn explain(state: &Path, args: &Explain, format: Format) -> Result<(), CliError>
     if args.key.is_some() {
         return block_on(explain::permissions(state, args, format));
     }
-    let explain = async |control| explain::run(control, state, &args.path, format).await;
-    block_on(run_on_file(state, ("explain", "ls"), &args.path, explain))
+    block_on(explain::run(state, args, format))
 }
 
 fn copy(

@@ -9,7 +9,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Run and monitor", &["up", "reload", "restart", "status", "top", "advise", "doctor"]),
     ("Work with files", &["ls", "stat", "cat", "put", "cp", "mv", "rm"]),
     ("Manage datasets", &["sync", "verify", "check", "snapshot", "jobs"]),
-    ("Control the cache", &["load", "explain", "free", "purge", "cache"]),
+    ("Control the cache", &["load", "explain", "pins", "rules", "free", "purge", "cache"]),
     ("Manage access and nodes", &["keys", "leave", "forget"]),
     ("Set up", &["mount", "config", "keep", "csi", "completions", "man"]),
 ];

@@ -13,6 +13,7 @@ use larder_core::{MountName, SnapshotName};
 
 use crate::{
     arguments::{Command, Copy, Explain, Free, Load, PathArg, Verify},
+    cache_arguments::RulesCommand,
     exit::CliError,
     job_arguments::JobArgs,
     snapshot_arguments::SnapshotCommand,
@@ -66,6 +67,13 @@ pub(crate) fn resolve(
         Command::Verify(Verify { from: path, .. }) | Command::Check(Load { path, .. }) => {
             resolver.location(path)
         }
+        Command::Pins(it) => it.release.iter_mut().try_for_each(|it| resolver.larder_path(it)),
+        Command::Rules { change: Some(RulesCommand::Set(it)) } => {
+            resolver.larder_path(&mut it.path)
+        }
+        Command::Rules { change: Some(RulesCommand::Remove(it)) } => {
+            resolver.larder_path(&mut it.path)
+        }
         Command::Snapshot(it) => snapshot(resolver, it),
         Command::Up(_)
         | Command::Status { .. }
@@ -78,6 +86,7 @@ pub(crate) fn resolve(
         | Command::Jobs(_)
         | Command::Cache(_)
         | Command::Leave
+        | Command::Rules { change: None }
         | Command::Forget { .. }
         | Command::Mount(_)
         | Command::Keys(_)

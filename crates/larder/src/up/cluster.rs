@@ -212,6 +212,7 @@ impl PendingJoin {
             capacity_bytes: answering.serving_capacity(),
             hit_ratio: answering.hit_ratio(),
             mounts: shared(),
+            rules_digest: Some(answering.rules_digest()),
             ..about.clone()
         };
         running.spawn(Arc::clone(&nodes).run(key_store.saved_peer_addresses(), about));

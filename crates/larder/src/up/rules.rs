@@ -13,6 +13,7 @@ pub(super) fn from_config(config: &Config) -> Vec<Rule> {
     let rules = config.rules.iter().map(|rule| Rule {
         path: rule.path.0.clone(),
         cache: rule.cache,
+        is_cluster_wide: false,
         prefetch: rule.prefetch,
         pin: rule.pin,
         priority: rule.priority,

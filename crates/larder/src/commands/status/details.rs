@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use comfy_table::Table;
-use larder_client::message::{DiskReport, NodeReport, RuleReport, ScrubReport, WorkerReport};
+use larder_client::message::{DiskReport, NodeReport, ScrubReport, WorkerReport};
 use larder_control::StatusDocument;
 use larder_core::{ByteSize, Clock};
 
@@ -60,22 +60,10 @@ fn worker(report: &WorkerReport) -> Result<(), CliError> {
         Some(disks(&report.disks)),
         Some(mounts(report).to_string()),
         Some(savings(report).to_string()),
-        (!report.rules.is_empty()).then(|| rules(&report.rules).to_string()),
+        (!report.rules.is_empty())
+            .then(|| display::rules(&report.rules, "CACHED HERE").to_string()),
     ];
     tables.iter().flatten().try_for_each(|table| output::line(&format!("\n{table}")))
-}
-
-fn rules(reports: &[RuleReport]) -> Table {
-    let mut rules = table(["RULE", "SETTINGS", "FILES", "CACHED"]);
-    for rule in reports {
-        rules.add_row([
-            rule.path.clone(),
-            display::rule_settings(rule),
-            rule.resident_files.to_string(),
-            ByteSize(rule.resident_bytes).to_string(),
-        ]);
-    }
-    rules
 }
 
 fn mounts(report: &WorkerReport) -> Table {

@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Control routes for datasets, pins and rules.
+
+use axum::{
+    Json, Router,
+    routing::{get, post},
+};
+use larder_client::dataset::{DatasetReport, PinReport, RuleReport};
+use larder_control::PathBody;
+
+use crate::{
+    HttpContext,
+    extract::{Call, JsonBody},
+    problem::JsonReply,
+};
+
+pub(super) fn router() -> Router<HttpContext> {
+    Router::new()
+        .route("/v1/dataset", post(dataset))
+        .route("/v1/pins", get(async |call: Call| Json(call.context.jobs.pins())))
+        .route("/v1/pins/release", post(release))
+        .route("/v1/rules", post(set_rule))
+        .route("/v1/rules/remove", post(remove_rule))
+}
+
+async fn dataset(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<DatasetReport> {
+    Ok(Json(call.context.jobs.dataset(&call.caller, &body.path.parse()?).await?))
+}
+
+async fn release(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<Vec<PinReport>> {
+    Ok(Json(call.context.jobs.release_pins(&body.path.parse()?).await?))
+}
+
+async fn set_rule(call: Call, JsonBody(rule): JsonBody<RuleReport>) -> JsonReply<()> {
+    Ok(Json(call.context.jobs.set_rule(&rule.path, Some(&rule)).await?))
+}
+
+async fn remove_rule(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<()> {
+    Ok(Json(call.context.jobs.set_rule(&body.path, None).await?))
+}

@@ -1,0 +1,127 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Pins and rules, and the report on a dataset.
+
+use std::time::Duration;
+
+use larder_client::Caller;
+use larder_core::{Error, Path, Result};
+use larder_protocol::wire::{
+    dataset::{DatasetReport, PinReport, RoomRequest, RuleReport},
+    job::{Job, JobKind, JobOptions},
+};
+
+use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user};
+
+/// How long the members must stay the same before pinned data is loaded again.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
+impl Jobs {
+    /// Returns the pins in effect.
+    pub fn pins(&self) -> Vec<PinReport> {
+        let mut pins: Vec<_> = self.0.pins.list().into_iter().map(|it| it.0).collect();
+        pins.sort_by(|one, other| one.path.cmp(&other.path));
+        pins
+    }
+
+    /// Releases the pins at and below `path`, and returns them. Fails if there are none.
+    pub async fn release_pins(&self, path: &Path) -> Result<Vec<PinReport>> {
+        let mut pins = self.pins();
+        pins.retain(|it| it.path.parse().is_ok_and(|it| path.covers(&it)));
+        if pins.is_empty() {
+            return Err(Error::not_found(format!(
+                "there is no pin at or below {path}; see `larder pins`"
+            )));
+        }
+        self.0.pins.release(|it| path.covers(it)).await.map(|()| pins)
+    }
+
+    /// Sets or removes the cluster's rule for `path`.
+    pub async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
+        self.0.pins.set_rule(path, rule).await
+    }
+
+    /// Reports how much of a file or directory is cached, and what keeps it so.
+    pub async fn dataset(&self, caller: &Caller, path: &Path) -> Result<DatasetReport> {
+        let filesystem = &self.0.filesystem;
+        let mut report = Survey::of(filesystem, caller, path).await?.report().await?;
+        let overlaps = |it: &str| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
+        let mut jobs = self.reports().into_iter().filter(|it| !it.state.has_ended());
+        let loading =
+            jobs.find(|it| matches!(&it.job.work, JobKind::Load { path } if overlaps(path)));
+        report.loading = loading.map(|it| it.job.id);
+        report.pins = self.pins().into_iter().filter(|it| overlaps(&it.path)).collect();
+        let applies = |it: &RuleReport| {
+            it.path == "/" || it.path.parse().is_ok_and(|it: Path| it.covers(path))
+        };
+        report.rule = filesystem.report().await?.rules.into_iter().rfind(applies);
+        let prices = filesystem.mount(&path.mount)?.prices;
+        report.load_cost =
+            prices.map(|it| it.cost(report.load_requests as f64, report.load_bytes as f64));
+        Ok(report)
+    }
+
+    /// Checks the share of a load that is about to start, and pins its directory if it fits.
+    pub(super) async fn prepare_load(&self, Job { work, options, uid, .. }: &Job) -> Result<()> {
+        let (JobKind::Load { path }, filesystem) = (work, &self.0.filesystem) else {
+            return Ok(());
+        };
+        if let Some(key) = &options.share
+            && !filesystem.report().await?.rules.iter().any(|it| it.path == format!("key {key}"))
+        {
+            return Err(Error::invalid(format!(
+                "{key} has no share; run `larder keys set {key} --share SIZE`"
+            )));
+        }
+        if options.pin_seconds.is_none() || options.table.is_some() {
+            return Ok(());
+        }
+        let JobOptions { pin_seconds, bytes_per_second, is_dry_run, window, .. } = options.clone();
+        if *options
+            != (JobOptions {
+                pin_seconds,
+                bytes_per_second,
+                is_dry_run,
+                window,
+                ..JobOptions::default()
+            })
+        {
+            return Err(Error::invalid(
+                "a pin covers a whole directory and counts against no share; omit the other options",
+            ));
+        }
+        let (path, caller): (Path, _) = (path.trim_end_matches('/').parse()?, user(*uid));
+        let room = filesystem.admin().room(RoomRequest { path: &path, key: None, pins: true });
+        check_room(Survey::of(filesystem, &caller, &path).await?.bytes() as u64, room.as_ref())?;
+        if is_dry_run { Ok(()) } else { self.0.pins.pin(&path, None, options).await }
+    }
+
+    /// Loads the pinned data again whenever its owners have changed. The lowest node starts that.
+    pub(super) async fn reload_pins(self) {
+        let (mut peers, mut due) = (self.0.live_peers(), None);
+        loop {
+            self.0.clock().tick(SETTLING_TIME / 10).await;
+            let now = self.0.clock().elapsed();
+            if std::mem::replace(&mut peers, self.0.live_peers()) != peers
+                && !self.pins().is_empty()
+            {
+                due = Some(now + SETTLING_TIME);
+            }
+            if due.take_if(|it| *it <= now).is_none() {
+                continue;
+            }
+            for (PinReport { path, .. }, options) in self.0.pins.list() {
+                if let Some(options) = options.filter(|_| peers.iter().all(|it| *it > self.0.id))
+                    && let Err(error) = self
+                        .start(
+                            u32::MAX,
+                            JobSpec { options, ..JobSpec::new(JobKind::Load { path }) },
+                        )
+                        .await
+                {
+                    tracing::warn!(%error, "failed to load pinned files again");
+                    due = due.or(error.is_transient().then_some(now + 6 * SETTLING_TIME));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Estimates the size of a directory and its cached share, with a bounded number of requests.
+//!
+//! A store can't return random keys. So the keys that follow the first pages are explored as a trie
+//! of their characters, by Knuth's estimator of a tree's size. Once a level has too many unlisted
+//! branches, some are chosen as *probes*. Each of those follows one random branch at every further
+//! level, and weights its files by the branches that it has passed over. The spread between the
+//! probes gives the error.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use larder_client::{
+    Caller, Filesystem,
+    dataset::DatasetReport,
+    message::{ListEntry, ListPage, ListRequest, ListStart, StatRequest},
+};
+use larder_core::{Error, Key, MountName, Path, Random, Result};
+
+/// A directory with up to this many files is listed in full.
+const LISTED_MAX: usize = 10_000;
+/// The most files whose cached bytes are counted, and how many of them at once.
+const CHECKED_MAX: usize = 5_000;
+const CONCURRENCY: usize = 32;
+const PROBES: usize = 24;
+/// A branch with more files than this is split.
+const BRANCH_FILES: u32 = 100;
+/// The pages that the split of one branch may take. The rest of it counts as another branch.
+const SPLIT_PAGES_MAX: usize = 20;
+const DURATION_MAX: Duration = Duration::from_secs(60);
+
+/// A weighted sample of the files in a directory.
+pub(crate) struct Survey<'a> {
+    filesystem: &'a Filesystem,
+    caller: &'a Caller,
+    mount: MountName,
+    files: Vec<(ListEntry, Weight)>,
+}
+
+/// How many others a file or a branch stands for, and the probe that has found it.
+#[derive(Clone, Copy)]
+struct Weight(f64, Option<usize>);
+
+/// The keys with a prefix that follow `after`.
+#[derive(Clone)]
+struct Branch {
+    prefix: String,
+    after: String,
+    weight: Weight,
+}
+
+impl<'a> Survey<'a> {
+    /// Samples a directory, or else the file of that name.
+    pub(crate) async fn of(
+        filesystem: &'a Filesystem,
+        caller: &'a Caller,
+        path: &Path,
+    ) -> Result<Self> {
+        let mut this = Self { filesystem, caller, mount: path.mount.clone(), files: Vec::new() };
+        let name = path.key.as_str().trim_end_matches('/');
+        let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
+        let late = || {
+            Error::unavailable(format!("the store lists {path} too slowly; name a subdirectory"))
+        };
+        filesystem.clock().timeout(DURATION_MAX, this.explore(prefix)).await.ok_or_else(late)??;
+        if this.files.is_empty() && !name.is_empty() {
+            let path = Path::new(path.mount.clone(), Key::new(name)?);
+            let status = filesystem.stat(caller, StatRequest::new(path.clone())).await?.status;
+            this.files.push((
+                ListEntry { key: path.key, status, storage_class: None },
+                Weight(1.0, None),
+            ));
+        }
+        this.files.retain(|it| it.0.status.length > 0 || !it.0.key.as_str().ends_with('/'));
+        Ok(this)
+    }
+
+    pub(crate) fn bytes(&self) -> f64 {
+        self.files.iter().map(|(file, weight)| file.status.length as f64 * weight.0).sum()
+    }
+
+    /// Asks the owners of the files. If those are many, each is chosen by the bytes it stands for.
+    pub(crate) async fn report(&self) -> Result<DatasetReport> {
+        let (bytes, random) = (self.bytes(), Random::new());
+        let step = if self.files.len() > CHECKED_MAX { bytes / CHECKED_MAX as f64 } else { 0.0 };
+        let mut checks = Vec::new();
+        for (ListEntry { key, status, .. }, Weight(weight, probe)) in &self.files {
+            let (length, path) = (status.length as f64, Path::new(self.mount.clone(), key.clone()));
+            if length * weight > step * (random.next() as f64 / u64::MAX as f64) {
+                checks.push(async move {
+                    let cached = self.filesystem.admin().cached_bytes(&path, status).await? as f64;
+                    Ok::<_, Error>((*probe, weight.max(step / length), length, cached))
+                });
+            }
+        }
+        let checked: Vec<_> =
+            stream::iter(checks).buffer_unordered(CONCURRENCY).try_collect().await?;
+        let (mut total, mut missing, mut requests) = (f64::MIN_POSITIVE, 0.0, 0.0);
+        for (_, weight, length, cached) in &checked {
+            (total, missing) = (total + weight * length, missing + weight * (length - cached));
+            requests += if cached < length { *weight } else { 0.0 };
+        }
+        let (share, mut variance, mut probes) = (1.0 - missing / total, 0.0, [0.0; PROBES]);
+        for (probe, weight, length, cached) in &checked {
+            let residual = weight * (cached - share * length) / total;
+            probe.inspect(|it| probes[*it] += residual);
+            variance += residual * residual * (1.0 - 1.0 / weight);
+        }
+        variance += probes.iter().map(|it| it * it).sum::<f64>();
+        let is_size_estimated = self.files.iter().any(|it| it.1.0 > 1.0);
+        // A sample without any spread may still have missed this much.
+        let unseen = if is_size_estimated { 1.0 / PROBES as f64 } else { 3.0 * step / total };
+        Ok(DatasetReport {
+            files: self.files.iter().map(|it| it.1.0).sum::<f64>() as u64,
+            bytes: bytes as u64,
+            is_size_estimated,
+            checked_files: checked.len() as u64,
+            cached: share,
+            error: unseen.max(2.0 * variance.sqrt()),
+            load_requests: requests as u64,
+            load_bytes: (bytes * (1.0 - share)).round() as u64,
+            ..DatasetReport::default()
+        })
+    }
+
+    async fn explore(&mut self, prefix: String) -> Result<()> {
+        let (mut start, weight, random) = (ListStart::Beginning, Weight(1.0, None), Random::new());
+        while self.files.len() < LISTED_MAX {
+            let page = self.list(&prefix, start, 1_000).await?;
+            self.files.extend(page.entries.iter().map(|it| (it.clone(), weight)));
+            let Some(token) = page.next.clone() else { return Ok(()) };
+            start = ListStart::Token(token);
+        }
+        let after = self.files[self.files.len() - 1].0.key.to_string();
+        let mut level = vec![Branch { prefix, after, weight }];
+        while !level.is_empty() {
+            for (files, mut branches) in
+                try_join_all(level.drain(..).map(|it| self.split(it))).await?
+            {
+                self.files.extend(files);
+                if branches.first().is_some_and(|it| it.weight.1.is_some()) {
+                    branches = choose(&branches, 1, &random);
+                }
+                level.extend(branches);
+            }
+            if level.len() > PROBES {
+                level = choose(&level, PROBES, &random);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists a branch, but skips the rest of each longer prefix that fills a page, and returns it.
+    async fn split(&self, mut rest: Branch) -> Result<(Vec<(ListEntry, Weight)>, Vec<Branch>)> {
+        let (mut files, mut branches, weight) = (Vec::new(), Vec::new(), rest.weight);
+        for _ in 0..SPLIT_PAGES_MAX {
+            let page = self.list(&rest.prefix, ListStart::After(rest.after), BRANCH_FILES).await?;
+            files.extend(page.entries.iter().map(|it| (it.clone(), weight)));
+            let Some(last) = page.entries.last().filter(|_| page.next.is_some()) else {
+                return Ok((files, branches));
+            };
+            let after = last.key.to_string();
+            let prefix = after[..after.ceil_char_boundary(rest.prefix.len() + 1)].to_owned();
+            rest.after = format!("{prefix}{}", char::MAX).max(after.clone());
+            branches.push(Branch { prefix, after, weight });
+        }
+        branches.push(rest);
+        Ok((files, branches))
+    }
+
+    async fn list(&self, prefix: &str, start: ListStart, max: u32) -> Result<Arc<ListPage>> {
+        let (mount, prefix) = (self.mount.clone(), prefix.to_owned());
+        let request =
+            ListRequest { mount, prefix, delimiter: None, start, max, current: false, now: true };
+        Ok(self.filesystem.list(self.caller, request).await?.page)
+    }
+}
+
+/// Chooses `count` evenly spaced branches to stand for all.
+fn choose(all: &[Branch], count: usize, random: &Random) -> Vec<Branch> {
+    let offset = random.below(all.len() as u64) as usize;
+    let take = |number: usize| {
+        let branch = all[(offset + number * all.len()) / count].clone();
+        let Weight(weight, probe) = branch.weight;
+        Branch {
+            weight: Weight(weight * all.len() as f64 / count as f64, probe.or(Some(number))),
+            ..branch
+        }
+    };
+    (0..count).map(take).collect()
+}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Datasets, and the rules and pins that keep them cached.
+
+use larder_core::{Path, Priority, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+/// A path rule, and the cache usage of the files it covers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleReport {
+    /// The path that the rule applies to.
+    pub path: String,
+    /// Whether its limits are those of the whole cluster, and not of each node.
+    #[serde(default)]
+    pub is_cluster_wide: bool,
+    /// Whether files are cached at all.
+    pub cache: bool,
+    /// The pin limit: up to this many bytes of the matching files are exempt from eviction.
+    pub pin_bytes: Option<u64>,
+    /// The files' eviction priority.
+    pub priority: Priority,
+    /// How long a file is served from the cache after its first page was cached, in seconds.
+    pub ttl_s: Option<u64>,
+    /// The maximum number of cached bytes.
+    pub quota_bytes: Option<u64>,
+    /// The maximum number of cached files.
+    pub quota_files: Option<u64>,
+    /// Disk space allocated to the files, in bytes.
+    pub resident_bytes: u64,
+    /// The number of files with at least one cached page.
+    pub resident_files: u64,
+}
+
+/// A pinned directory or table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinReport {
+    /// The directory, as `/mount/key`.
+    pub path: String,
+    /// Whether only the files of a table's snapshot are pinned.
+    pub is_table: bool,
+    /// When the pin ends, unless it lasts until it is released.
+    pub until: Option<UnixMillis>,
+}
+
+/// How much of a directory the cluster has cached.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct DatasetReport {
+    /// The number of files.
+    pub files: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// Whether `files` and `bytes` are estimates.
+    pub is_size_estimated: bool,
+    /// The number of files whose cached bytes were counted.
+    pub checked_files: u64,
+    /// The fraction of the bytes that is cached.
+    pub cached: f64,
+    /// The error of `cached`, at a confidence of 95 %.
+    pub error: f64,
+    /// The requests that a load would send, without listings.
+    pub load_requests: u64,
+    /// The bytes that a load would fetch.
+    pub load_bytes: u64,
+    /// The price of both, if the mount has prices.
+    pub load_cost: Option<f64>,
+    /// A job that is loading some of the directory.
+    pub loading: Option<String>,
+    /// The pins above and below the directory.
+    pub pins: Vec<PinReport>,
+    /// The rule that applies to it on this node.
+    pub rule: Option<RuleReport>,
+}
+
+/// Asks how many bytes of a load the cluster can keep at most.
+#[derive(Debug, Clone, Copy)]
+pub struct RoomRequest<'a> {
+    /// The file or directory.
+    pub path: &'a Path,
+    /// The access key whose share it counts against.
+    pub key: Option<&'a str>,
+    /// Whether it is to be pinned.
+    pub pins: bool,
+}

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's part of the pins, rules and shares that are stated for the whole cluster.
+
+use std::sync::Arc;
+
+use larder_core::{FileId, Path, Result};
+use larder_protocol::wire::{
+    dataset::RoomRequest,
+    table::{CachePolicy, TableFile},
+};
+
+use crate::{Rule, Worker, rules::PinnedFiles};
+
+impl Worker {
+    /// Returns a hash of the rules in this node's configuration.
+    pub fn rules_digest(&self) -> u64 {
+        let rules = self.rules.current();
+        let configured = rules.by_length.iter().filter(|it| it.is_configured());
+        configured.fold(0, |sum, it| sum ^ FileId::of_uri(&format!("{it:?}")).0 as u64)
+    }
+
+    pub(super) fn apply_policy(&self, policy: CachePolicy) -> Result<()> {
+        let CachePolicy { tables, directories, rules, changed } = policy;
+        // Replicas are not pinned, so that the pins of all nodes add up.
+        let is_owned = |TableFile { path, length }: &&TableFile| {
+            self.mounts.get(&path.mount).is_ok_and(|it| self.router.owns(&it, &path.key, *length))
+        };
+        let files = tables.iter().flat_map(|(_, files)| files.iter()).filter(is_owned);
+        let names = tables.iter().map(|it| &it.0).chain(&directories).map(Path::to_string);
+        let mut pinned = PinnedFiles::new(names.collect(), files.map(|it| &it.path));
+        let (mounts, meta, router) = (self.mounts.clone(), self.meta.clone(), self.router.clone());
+        pinned.owns = Arc::new(move |path| {
+            let length =
+                meta.status(path).ok().flatten().and_then(|it| Some(it.state.status()?.length));
+            mounts.get(&path.mount).is_ok_and(|it| router.owns(&it, &path.key, length.unwrap_or(0)))
+        });
+        pinned.directories = directories;
+        pinned.capacity = if pinned.names.is_empty() { 0 } else { self.serving_capacity() };
+        pinned.fraction = self.serving_capacity() as f64 / self.cluster_capacity().0 as f64;
+        let rules = rules.iter().filter_map(|it| Rule::for_cluster(it).ok());
+        self.rules.set_policy(pinned, rules.collect(), &changed)
+    }
+
+    /// Returns an upper bound only, because the files may be spread unevenly.
+    pub(super) fn room_for(
+        &self,
+        RoomRequest { path, key, pins }: RoomRequest<'_>,
+    ) -> Option<(u64, String)> {
+        let (rules, own) = (self.rules.current(), self.serving_capacity().max(1));
+        let is_shared = self.mounts.get(&path.mount).ok()?.record.is_shared;
+        let (total, nodes) = if is_shared { self.cluster_capacity() } else { (own, 1) };
+        if pins {
+            let overlaps = |it: Path| it.covers(path) || path.covers(&it);
+            let is_new = !rules.pinned.names.iter().any(|it| it.parse().is_ok_and(overlaps));
+            let used =
+                self.rules.rule_report(&rules.pinned.rule).resident_bytes * u64::from(is_new);
+            let left = rules.pin_limit(own).saturating_sub(used) as f64 / own as f64;
+            return Some((
+                (left * total as f64) as u64,
+                "the room that is left for pins".to_owned(),
+            ));
+        }
+        let is_below = |it: &&Rule| {
+            it.path.to_string().parse().is_ok_and(|it| path.covers(&it) && !it.covers(path))
+        };
+        let (mut below, rule) = (rules.by_length.iter().filter(is_below), rules.find_by_path(path));
+        if below.clone().chain(rule).any(|it| !it.cache) {
+            return None;
+        }
+        let is_uniform = below.next().is_none() && rules.pinned.names.is_empty();
+        let rule = rule.or_else(|| rules.share_of(key?)).filter(|_| is_uniform);
+        let quota = rule.and_then(|it| {
+            let quota = it.quota?.0.saturating_mul(if it.is_cluster_wide { 1 } else { nodes });
+            Some((quota, format!("the quota of {}", it.path)))
+        });
+        quota.into_iter().chain([(total, "the cache".to_owned())]).min()
+    }
+
+    /// Returns the capacity and the number of the nodes that own data.
+    fn cluster_capacity(&self) -> (u64, u64) {
+        let nodes = self.router.cluster().map(|it| it.report()).unwrap_or_default();
+        let owners = nodes.iter().skip(1).filter(|it| it.share > 0 && it.state == "ok");
+        owners.fold((self.serving_capacity().max(1), 1), |sum, it| {
+            (sum.0 + it.capacity_bytes, sum.1 + 1)
+        })
+    }
+}

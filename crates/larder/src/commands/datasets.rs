@@ -1,0 +1,109 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `larder pins`, `larder rules`, and what `larder explain` says of a directory.
+
+use std::path::Path;
+
+use larder_client::dataset::{DatasetReport, PinReport, RuleReport};
+use larder_control::{ControlClient, PathBody};
+use larder_core::ByteSize;
+use larder_worker::RulePath;
+
+use super::{display, history, server};
+use crate::{
+    cache_arguments::RulesCommand,
+    exit::CliError,
+    output::{self, Format},
+};
+
+pub(super) async fn fetch(state: &Path, path: &str) -> Result<DatasetReport, CliError> {
+    let (control, body) =
+        (ControlClient::connect(state).await?, PathBody { path: path.to_owned() });
+    Ok(control.post_long_running("/v1/dataset", &body).await?)
+}
+
+pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
+    let about = if it.is_size_estimated { "about " } else { "" };
+    let sample = match it.error > 0.0 {
+        true => format!(
+            ", ± {} by a sample of {} files",
+            display::percent(Some(it.error)),
+            it.checked_files
+        ),
+        false => String::new(),
+    };
+    let cached = display::percent(Some((it.cached * 1e3).floor() / 1e3));
+    let pins = it.pins.iter().map(describe_pin).reduce(|all, it| format!("{all}; {it}"));
+    let cost = it.load_cost.map(|it| format!(", at a cost of {}", display::cost(Some(it))));
+    let requests = display::count(it.load_requests, "request") + &cost.unwrap_or_default();
+    let mut lines = vec![
+        format!("path       {path}"),
+        format!("size       {about}{}, {}", display::count(it.files, "file"), ByteSize(it.bytes)),
+        format!("cached     {cached} in the cluster{sample}"),
+        format!(
+            "pinned     {}",
+            pins.as_deref().unwrap_or("no; `larder load --pin` would do that")
+        ),
+        format!("rule       {}", it.rule.as_ref().map_or("none".to_owned(), display::rule)),
+        format!("to load    {} in {requests}", ByteSize(it.load_bytes)),
+    ];
+    lines.extend(it.loading.iter().map(|id| format!("loading    job {id}")));
+    lines.join("\n")
+}
+
+pub(super) async fn pins(
+    state: &Path,
+    release: Option<String>,
+    format: Format,
+) -> Result<(), CliError> {
+    if let Some(path) = release {
+        let pins: Vec<PinReport> =
+            server::post(state, "/v1/pins/release", &PathBody { path }).await?;
+        return pins.iter().try_for_each(|it| format.print(it, &format!("released {}", it.path)));
+    }
+    let pins: Vec<PinReport> = server::get(state, "/v1/pins", &[]).await?;
+    if pins.is_empty() {
+        output::message("larder: nothing is pinned; see `larder load --pin`");
+    }
+    pins.iter().try_for_each(|it| format.print(it, &describe_pin(it)))
+}
+
+pub(super) async fn rules(
+    state: &Path,
+    change: Option<RulesCommand>,
+    format: Format,
+) -> Result<(), CliError> {
+    let normalize = |path: &str| path.parse::<RulePath>().map(|it| it.to_string());
+    match change {
+        Some(RulesCommand::Set(it)) => {
+            let rule = RuleReport {
+                path: normalize(&it.path)?,
+                cache: !it.no_cache,
+                pin_bytes: it.pin.map(|it| it.0),
+                quota_bytes: it.quota.map(|it| it.0),
+                priority: serde_json::from_value(it.priority.into()).unwrap_or_default(),
+                ttl_s: it.ttl.map(|it| it.0.as_secs()),
+                ..RuleReport::default()
+            };
+            server::post::<()>(state, "/v1/rules", &rule).await?;
+        }
+        Some(RulesCommand::Remove(it)) => {
+            server::post(state, "/v1/rules/remove", &PathBody { path: normalize(&it.path)? })
+                .await?
+        }
+        None => {}
+    }
+    let rules = history::overview(state, "1m").await?.rules;
+    match format {
+        Format::Json => rules.iter().try_for_each(output::json),
+        Format::Text => output::line(&display::rules(&rules, "CACHED, ALL NODES").to_string()),
+    }
+}
+
+fn describe_pin(PinReport { path, is_table, until }: &PinReport) -> String {
+    let (kind, end) = (if *is_table { " (a table)" } else { "" }, until.map(display::timestamp));
+    format!(
+        "{}{kind} until {}",
+        display::sanitize(path),
+        end.as_deref().unwrap_or("it is released")
+    )
+}
