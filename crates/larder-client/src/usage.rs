@@ -11,8 +11,10 @@ use std::{
     hash::{BuildHasher, RandomState},
     net::IpAddr,
     sync::Arc,
+    time::Duration,
 };
 
+use larder_core::request::{Phase, WaitAccount, note_account};
 use larder_protocol::wire::message::{CacheOutcome, ReadObserver};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -39,6 +41,9 @@ pub struct UsageCounts {
     pub missed_bytes: u64,
     /// Requests denied for lack of permission.
     pub refusals: u64,
+    /// The time that requests have waited in each [`Phase`].
+    #[serde(skip)]
+    pub waited: [Duration; Phase::ALL.len()],
 }
 
 /// The usage counters of one caller under one prefix.
@@ -83,6 +88,7 @@ impl UsageTracker {
         self.find((mount, prefix_of(key), requester, caller.address), ACCOUNTS_MAX)
             .or_else(|| self.find((mount, "", requester, caller.address), 2 * ACCOUNTS_MAX))
             .or_else(|| self.find(("", "", Requester::Key("-"), None), usize::MAX))
+            .inspect(|it| note_account(Arc::clone(it) as _))
             .expect("the catch-all account has no limit")
     }
 
@@ -134,11 +140,18 @@ impl UsageTracker {
 impl ReadObserver for UsageAccount {
     fn observe(&self, outcome: CacheOutcome, bytes: u64, missed_bytes: u64) {
         let misses = u64::from(matches!(outcome, CacheOutcome::Part | CacheOutcome::Miss));
-        self.counts.lock().add(UsageCounts { reads: 1, bytes, misses, missed_bytes, refusals: 0 });
+        let counts = UsageCounts { reads: 1, bytes, misses, missed_bytes, ..Default::default() };
+        self.counts.lock().add(counts);
     }
 
     fn observe_hits(&self, reads: u64, bytes: u64) {
         self.counts.lock().add(UsageCounts { reads, bytes, ..UsageCounts::default() });
+    }
+}
+
+impl WaitAccount for UsageAccount {
+    fn add_wait(&self, phase: Phase, time: Duration) {
+        self.counts.lock().waited[phase as usize] += time;
     }
 }
 

@@ -2,7 +2,7 @@
 //! The statistics of all nodes, aggregated for one viewer. The HTTP front end's `openapi.json`
 //! documents each field.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use larder_client::{
     Filesystem,
@@ -17,7 +17,7 @@ use larder_protocol::wire::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    NodeView, TopRow, TrafficStats, Viewer,
+    NodeView, TeamUsage, TopRow, TrafficStats, Viewer,
     findings::{self, Finding},
     history::{Period, steps},
     timeline::{ActivitySummary, Timeline},
@@ -60,6 +60,9 @@ pub struct Overview {
     pub readers: Vec<TopRow>,
     /// The combinations of access key and prefix with the most denied requests.
     pub refusals: Vec<TopRow>,
+    /// What each access key has used.
+    #[serde(default)]
+    pub teams: BTreeMap<String, TeamUsage>,
     /// The rules and shares, with what all nodes have cached under them.
     #[serde(default)]
     pub rules: Vec<RuleReport>,
@@ -125,6 +128,14 @@ pub(crate) struct OverviewScope {
 }
 
 impl Overview {
+    /// Returns the bytes that count against the share or quota of an access key, if it has one.
+    pub fn cached_by(&self, key: &str) -> Option<u64> {
+        self.rules
+            .iter()
+            .find(|it| it.path.strip_prefix("key ") == Some(key))
+            .map(|it| it.resident_bytes)
+    }
+
     pub(crate) fn of(
         filesystem: &Filesystem,
         OverviewScope { seconds, only }: OverviewScope,
@@ -182,6 +193,7 @@ impl Overview {
             clients: rows(GroupBy::Client, &|_| is_owner),
             readers: rows(GroupBy::Reader, &|it| viewer.sees_key(&it.key) && viewer.sees(&it.name)),
             refusals,
+            teams: sum.teams.into_iter().filter(|it| viewer.sees_key(it.0.as_str())).collect(),
             rules: sum_rules(&selected, viewer),
             jobs: JobSummary::all(jobs, viewer, &failed),
             nodes: nodes

@@ -16,7 +16,9 @@ use std::{
 use larder_atomic_file::{AtomicFile, Durability};
 use serde::{Deserialize, Serialize};
 
-use crate::{TrafficStats, activity::NodeActivity, timeline::ActivitySteps, top::TopTables};
+use crate::{
+    TeamUsage, TrafficStats, activity::NodeActivity, timeline::ActivitySteps, top::TopTables,
+};
 
 /// The length of the shortest period, in seconds.
 pub(crate) const TICK: i64 = 10;
@@ -41,6 +43,8 @@ type PeriodKey = (i64, i64);
 pub(crate) struct Period {
     pub(crate) mounts: BTreeMap<String, TrafficStats>,
     pub(crate) top: TopTables,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) teams: BTreeMap<String, TeamUsage>,
     /// Empty in the files of releases that did not record it.
     #[serde(default, skip_serializing_if = "NodeActivity::is_empty")]
     activity: NodeActivity,
@@ -108,6 +112,11 @@ impl Period {
             self.mounts.entry(mount.clone()).or_default().add(*stats);
         }
         self.top.add(&more.top);
+        for (key, usage) in &more.teams {
+            if self.teams.len() < ROWS_OPEN || self.teams.contains_key(key) {
+                self.teams.entry(key.clone()).or_default().add(usage);
+            }
+        }
     }
 
     pub(crate) fn total(&self) -> TrafficStats {

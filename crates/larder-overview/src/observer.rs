@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
-    Overview, TrafficStats, Viewer,
+    Overview, TeamUsage, TrafficStats, Viewer,
     activity::ActivityMeter,
     document::OverviewScope,
     history::{History, HistoryRange, Period, RETENTION, TICK},
@@ -214,6 +214,10 @@ impl StatsRecorder {
                 .entry(mount.map(|_| account.mount.clone()).unwrap_or_default())
                 .or_default();
             stats.refusals += counts.refusals;
+            if let Some(key) = account.key.clone() {
+                let usage = TeamUsage::of(counts, mount.and_then(|it| it.record.prices));
+                period.teams.entry(key).or_default().add(&usage);
+            }
         }
         period.mounts.retain(|_, stats| *stats != TrafficStats::default());
         let clock = self.filesystem.clock();

@@ -125,7 +125,17 @@ impl From<Packed> for TopTables {
     fn from(packed: Packed) -> Self {
         let rows =
             packed.into_iter().map(|(subject, [reads, bytes, misses, missed_bytes, refusals])| {
-                (subject, UsageCounts { reads, bytes, misses, missed_bytes, refusals })
+                (
+                    subject,
+                    UsageCounts {
+                        reads,
+                        bytes,
+                        misses,
+                        missed_bytes,
+                        refusals,
+                        ..Default::default()
+                    },
+                )
             });
         Self(rows.collect())
     }

@@ -146,6 +146,7 @@ impl FileHandle {
         ahead: u64,
         suspects: Vec<PageIndex>,
     ) -> ReadRequest {
+        larder_core::request::note_account(Arc::clone(&self.account) as _);
         let request = ReadRequest::pinned(&self.path, &self.status, range);
         ReadRequest { ahead, suspects, observer: Some(Arc::clone(&self.account) as _), ..request }
     }

@@ -6,7 +6,7 @@ use std::{future::poll_fn, mem, sync::Arc, time::Duration};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{
-    RequestInfo, RequestReport, RequestTrace, Wait, WaitInterval,
+    RequestInfo, RequestReport, RequestTrace, Wait, WaitAccount, WaitInterval,
     current::{self, Scope},
     now,
     timeline::{Timeline, WaitSummary, WaitTimes},
@@ -31,6 +31,7 @@ struct ActivityState {
     followed: Vec<(Activity, WaitTimes)>,
     path: String,
     bytes: u64,
+    account: Option<Arc<dyn WaitAccount>>,
     /// When body bytes last moved.
     progress_at: Duration,
     /// The longest completed period in which no bytes moved.
@@ -88,6 +89,13 @@ impl Activity {
 
     pub(super) fn adopt_waits(&self, of_peer: impl Iterator<Item = (Wait, Duration)>) {
         self.advanced().timeline.adopt_waits(of_peer);
+    }
+
+    pub(super) fn replace_account(
+        &self,
+        new: Option<Arc<dyn WaitAccount>>,
+    ) -> Option<Arc<dyn WaitAccount>> {
+        mem::replace(&mut self.0.state.lock().account, new)
     }
 
     pub(super) fn summary(&self) -> WaitSummary {

@@ -4,19 +4,27 @@
 
 use std::{
     cell::{Cell, RefCell},
+    fmt::Debug,
     future::poll_fn,
     mem,
     pin::{Pin, pin},
+    sync::Arc,
     task::Poll,
     time::Duration,
 };
 
-use super::{Activity, RequestTrace, TraceContext, Wait, WaitGuard, activity::run_in};
+use super::{Activity, Phase, RequestTrace, TraceContext, Wait, WaitGuard, activity::run_in};
 
 thread_local! {
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
     /// The path buffer of the last request that ended on this thread, for reuse by the next.
     static SPARE_PATH: Cell<String> = const { Cell::new(String::new()) };
+}
+
+/// Sums up the waits of one caller's requests.
+pub trait WaitAccount: Debug + Send + Sync {
+    /// Adds the time that a request has waited in `phase`.
+    fn add_wait(&self, phase: Phase, time: Duration);
 }
 
 /// What is recorded about a request.
@@ -26,13 +34,18 @@ pub(super) enum Scope {
     Running {
         path: String,
         bytes: u64,
+        account: Option<Arc<dyn WaitAccount>>,
     },
     Recorded(Activity),
 }
 
 impl Scope {
     pub(super) fn new() -> Self {
-        Self::Running { path: SPARE_PATH.try_with(Cell::take).unwrap_or_default(), bytes: 0 }
+        Self::Running {
+            path: SPARE_PATH.try_with(Cell::take).unwrap_or_default(),
+            bytes: 0,
+            account: None,
+        }
     }
 
     pub(super) fn of(activity: Activity) -> Self {
@@ -43,8 +56,9 @@ impl Scope {
     pub(super) fn activity(&mut self) -> Activity {
         match self {
             Self::Recorded(activity) => activity.clone(),
-            Self::Running { path, bytes } => {
+            Self::Running { path, bytes, account } => {
                 let activity = Activity::new(None, mem::take(path), *bytes);
+                activity.replace_account(account.take());
                 *self = Self::Recorded(activity.clone());
                 activity
             }
@@ -139,6 +153,14 @@ pub fn note_path(mount: &str, key: &[&str]) {
     with_scope(|scope| match scope {
         Scope::Running { path, .. } => write(path),
         Scope::Recorded(activity) => activity.edit_path(write),
+    });
+}
+
+/// Has the waits of the current request added to `to` when it ends.
+pub fn note_account(to: Arc<dyn WaitAccount>) {
+    with_scope(|scope| match scope {
+        Scope::Running { account, .. } => account.replace(to),
+        Scope::Recorded(activity) => activity.replace_account(Some(to)),
     });
 }
 

@@ -4,7 +4,7 @@
 use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
 use super::{
-    Activity, Outcome, RequestInfo, RequestTracker, TraceContext,
+    Activity, Outcome, RequestInfo, RequestTracker, TraceContext, Wait,
     current::{self, Scope},
     now,
 };
@@ -100,6 +100,12 @@ impl Drop for RequestTimer {
         };
         self.id.into_iter().for_each(|id| self.tracker.remove(id));
         self.tracker.histograms.record((self.info.front_end, self.info.class, outcome), elapsed);
+        if let Scope::Recorded(activity) = &scope
+            && let Some(account) = activity.replace_account(None)
+        {
+            let waits = Wait::ALL.into_iter().zip(activity.summary().times);
+            waits.filter(|it| !it.1.is_zero()).for_each(|it| account.add_wait(it.0.phase(), it.1));
+        }
         let threshold = self.tracker.slow_threshold();
         let is_traced = matches!(&scope, Scope::Recorded(activity) if activity.trace().is_some());
         if is_traced || (!threshold.is_zero() && elapsed >= threshold) {

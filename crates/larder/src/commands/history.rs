@@ -74,7 +74,12 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
             ("KEY AND PREFIX", &overview.readers),
             ("REFUSED", &overview.refusals),
         ];
-        all.into_iter().filter(|it| !it.1.is_empty()).try_for_each(|(head, it)| rows(head, it))
+        all.into_iter().filter(|it| !it.1.is_empty()).try_for_each(|(head, it)| rows(head, it))?;
+        let mut teams = table(["KEY", "CACHED", "HITS", "COST", "READS WAITED FOR"]);
+        for key in overview.teams.keys() {
+            teams.add_row([display::sanitize(key)].into_iter().chain(team_cells(overview, key)));
+        }
+        if teams.is_empty() { Ok(()) } else { output::line(&teams.to_string()) }
     })
     .await
 }
@@ -114,4 +119,18 @@ async fn show(
 pub(super) async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
     let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
     Ok(server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?)
+}
+
+/// Returns the cached bytes, the hit ratio, the cost and the waits of an access key.
+pub(super) fn team_cells(overview: &Overview, key: &str) -> [String; 4] {
+    let usage = overview.teams.get(key).cloned().unwrap_or_default();
+    let mut waits = Vec::from_iter(usage.waited.iter().filter(|it| *it.1 >= 0.05));
+    waits.sort_by(|one, other| other.1.total_cmp(one.1));
+    let waits = waits.iter().map(|(cause, seconds)| format!("{cause} {seconds:.1}s"));
+    [
+        overview.cached_by(key).map_or("-".to_owned(), |it| ByteSize(it).to_string()),
+        display::percent((usage.reads > 0).then(|| 1.0 - usage.misses as f64 / usage.reads as f64)),
+        display::cost(overview.has_prices.then_some(usage.cost)),
+        waits.reduce(|all, it| format!("{all}, {it}")).unwrap_or("-".to_owned()),
+    ]
 }

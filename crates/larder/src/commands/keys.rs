@@ -13,10 +13,12 @@ use larder_client::rights::{
 };
 use larder_control::MountListing;
 use larder_core::{ByteSize, Error, Result};
+use larder_overview::Overview;
+use larder_protocol::wire::message::WorkerReport;
 use larder_replication::describe_unconfirmed;
 use serde_json::json;
 
-use super::{display, server};
+use super::{display, history, server};
 use crate::{
     credentials::read_single_profile,
     exit::{CliError, Exit},
@@ -45,11 +47,7 @@ pub(super) async fn run(
         |file: Option<PathBuf>| file.as_deref().map(read_single_profile).transpose();
     let changes = match command {
         KeysCommand::List => {
-            let keys = known().await?;
-            if keys.is_empty() && format == Format::Text {
-                output::message("larder: no named keys; create one with `larder keys add NAME`");
-            }
-            return keys.iter().try_for_each(|key| print_key(key, format));
+            return list(&known().await?, &history::overview(state, "1d").await?, format);
         }
         KeysCommand::Show { name } => return show(&known().await?, &name, format),
         KeysCommand::Add { key, credentials } => {
@@ -91,6 +89,9 @@ pub(super) async fn run(
     let mounts = server::get::<Vec<MountListing>>(state, "/v1/mounts", &[]).await;
     let mounts: Vec<_> = mounts.iter().flatten().map(|it| &*it.name).collect();
     changes.iter().for_each(|it| warn_of_policy(it, &mounts));
+    if changes.iter().any(|it| it.is_share) {
+        server::status(state).await?.workers.iter().for_each(warn_of_shares);
+    }
     if !overtaken.is_empty() {
         let names = overtaken.join(", ");
         let message = format!(
@@ -236,7 +237,7 @@ fn show(known: &[KeyReport], name: &str, format: Format) -> Result<(), CliError>
 }
 
 fn print_key(key: &KeyReport, format: Format) -> Result<(), CliError> {
-    let KeyReport { name, access_key_id: id, limits, .. } = key;
+    let KeyReport { name, access_key_id: id, .. } = key;
     if format == Format::Json {
         return output::json(key);
     }
@@ -245,9 +246,63 @@ fn print_key(key: &KeyReport, format: Format) -> Result<(), CliError> {
             "[{name}]\naws_access_key_id = {id}\naws_secret_access_key = {secret}"
         ));
     }
-    let mut line = format!("{name:20} {id}  {}", display::timestamp(key.changed));
-    line.extend(limits.requests_per_second.map(|it| format!(", {it} requests per second")));
-    line.extend(limits.bytes_per_second.map(|it| format!(", {} per second", ByteSize(it.get()))));
-    line.extend(limits.cache_bytes.map(|it| format!(", {} of cache", ByteSize(it.get()))));
-    output::line(&line)
+    output::line(
+        format!("{name:20} {id}  changed {}  {}", display::timestamp(key.changed), limits(key))
+            .trim_end(),
+    )
+}
+
+fn limits(KeyReport { limits, .. }: &KeyReport) -> String {
+    let scope = if limits.is_share { "the cluster's cache" } else { "cache on each node" };
+    let all = [
+        limits.requests_per_second.map(|it| format!("{it} requests per second")),
+        limits.bytes_per_second.map(|it| format!("{} per second", ByteSize(it.get()))),
+        limits.cache_bytes.map(|it| format!("{} of {scope}", ByteSize(it.get()))),
+    ];
+    Vec::from_iter(all.into_iter().flatten()).join(", ")
+}
+
+fn list(keys: &[KeyReport], overview: &Overview, format: Format) -> Result<(), CliError> {
+    if format == Format::Json {
+        return keys.iter().try_for_each(|key| {
+            let mut line = json!(key);
+            line["usage"] = json!(overview.teams.get(&key.name).cloned().unwrap_or_default());
+            line["usage"]["cached_bytes"] = json!(overview.cached_by(&key.name));
+            output::json(&line)
+        });
+    }
+    if keys.is_empty() {
+        output::message("larder: no named keys; create one with `larder keys add NAME`");
+        return Ok(());
+    }
+    output::message("Showing the last day on all nodes.");
+    let mut rows = display::table([
+        "NAME",
+        "ACCESS KEY",
+        "LIMITS",
+        "CACHED",
+        "HITS",
+        "COST",
+        "READS WAITED FOR",
+    ]);
+    for key in keys {
+        let cells = [key.name.clone(), key.access_key_id.to_string(), limits(key)];
+        rows.add_row(cells.into_iter().chain(history::team_cells(overview, &key.name)));
+    }
+    output::line(&rows.to_string())
+}
+
+/// Warns if the keys' shares can't all be met.
+fn warn_of_shares(worker: &WorkerReport) {
+    let total =
+        worker.nodes.iter().map(|it| it.capacity_bytes).sum::<u64>().max(worker.capacity_bytes);
+    let shares = worker.rules.iter().filter(|it| it.is_cluster_wide && it.path.starts_with("key "));
+    let sum = shares.filter_map(|it| it.quota_bytes).fold(0, u64::saturating_add);
+    if sum > total {
+        output::warning(format!(
+            "the shares add up to {}, but the cache holds {}",
+            ByteSize(sum),
+            ByteSize(total)
+        ));
+    }
 }
