@@ -125,6 +125,8 @@ pub(crate) struct OverviewScope {
     pub(crate) seconds: i64,
     /// The id of a single node.
     pub(crate) only: Option<String>,
+    /// The sum of the nodes that have left.
+    pub(crate) departed: NodeView,
 }
 
 impl Overview {
@@ -138,7 +140,7 @@ impl Overview {
 
     pub(crate) fn of(
         filesystem: &Filesystem,
-        OverviewScope { seconds, only }: OverviewScope,
+        OverviewScope { seconds, only, departed }: OverviewScope,
         nodes: Vec<(NodeReport, Option<NodeView>)>,
         jobs: Vec<JobReport>,
         viewer: &Viewer,
@@ -146,7 +148,7 @@ impl Overview {
         let (now, is_owner) = (filesystem.clock().now(), viewer.is_owner());
         let views = || nodes.iter().filter_map(|it| it.1.as_ref());
         let selected = nodes.iter().filter(|it| only.as_ref().is_none_or(|id| *id == it.0.id));
-        let selected: Vec<_> = selected.filter_map(|it| it.1.as_ref()).collect();
+        let selected: Vec<_> = selected.filter_map(|it| it.1.as_ref()).chain([&departed]).collect();
         let mut sum = Period::default();
         selected.iter().for_each(|it| sum.add(&it.past.sum));
         let activity: Vec<_> = selected.iter().filter_map(|it| it.activity.as_ref()).collect();

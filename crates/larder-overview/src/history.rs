@@ -37,7 +37,7 @@ const ROWS_REPORTED: usize = 100;
 const LENGTHS: [i64; 4] = [TICK, MINUTE, FIVE_MINUTES, HOUR];
 
 /// The length and the start of a period.
-type PeriodKey = (i64, i64);
+pub(crate) type PeriodKey = (i64, i64);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Period {
@@ -90,6 +90,10 @@ pub(crate) fn timeline_steps(now: i64, seconds: i64) -> (i64, i64) {
         _ => 6 * HOUR,
     };
     (floor(now - seconds, step), step)
+}
+
+pub(crate) fn is_expired((length, start): PeriodKey, now: i64) -> bool {
+    start < now - length - retention(length)
 }
 
 fn retention(length: i64) -> i64 {
@@ -147,7 +151,21 @@ impl History {
 
     /// Merges in the history saved by an earlier process.
     pub(crate) fn merge(&mut self, saved: Self) {
-        for (key, period) in saved.periods {
+        self.extend(saved.periods);
+    }
+
+    /// Returns the totals of the periods with traffic.
+    pub(crate) fn totals(&self) -> Vec<(PeriodKey, Period)> {
+        let totals = |Period { mounts, teams, .. }| Period { mounts, teams, ..Period::default() };
+        self.periods
+            .iter()
+            .filter(|it| !it.1.mounts.is_empty())
+            .map(|it| (*it.0, totals(it.1.clone())))
+            .collect()
+    }
+
+    pub(crate) fn extend(&mut self, periods: impl IntoIterator<Item = (PeriodKey, Period)>) {
+        for (key, period) in periods {
             let add = |it: &mut Period| {
                 it.add(&period);
                 it.activity.add(&period.activity);
@@ -208,9 +226,7 @@ impl History {
 
     /// Closes finished periods, drops expired ones, and returns the files to update.
     pub(crate) fn changes(&mut self, now: i64) -> HistoryChanges {
-        let old = self
-            .periods
-            .extract_if(.., |&(length, start), _| start < now - length - retention(length));
+        let old = self.periods.extract_if(.., |key, _| is_expired(*key, now));
         let mut changes: Vec<_> = old.map(|(key, _)| (key, None)).collect();
         self.open.retain(|&(length, start)| {
             let Some(period) = self.periods.get_mut(&(length, start)) else { return false };

@@ -8,6 +8,7 @@
 //! [`health`] has the health checks, from which every report of a node's state is made.
 
 mod activity;
+mod departed;
 mod document;
 mod findings;
 pub mod health;
@@ -20,6 +21,7 @@ mod timeline;
 mod top;
 mod viewer;
 
+pub use departed::DepartedHistory;
 pub use document::{Overview, StatsInterval};
 pub use findings::Finding;
 pub use observer::{NodeView, OverviewPeers, StatsRecorder};

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking, time::timeout};
 
 use crate::{
-    Overview, TeamUsage, TrafficStats, Viewer,
+    DepartedHistory, Overview, TeamUsage, TrafficStats, Viewer,
     activity::ActivityMeter,
     document::OverviewScope,
     history::{History, HistoryRange, Period, RETENTION, TICK},
@@ -89,6 +89,7 @@ pub struct StatsRecorder {
     state: Arc<Mutex<Recording>>,
     peers: OnceLock<Arc<dyn OverviewPeers>>,
     status: OnceLock<StatusSource>,
+    departed: OnceLock<DepartedHistory>,
     /// Serializes overview requests, so that peers receive one query at a time.
     query_lock: Mutex<()>,
     /// Serializes access to the history files. Held from collecting the pending changes until they
@@ -108,6 +109,7 @@ impl StatsRecorder {
             state: Arc::new(Mutex::new(state)),
             peers: OnceLock::new(),
             status: OnceLock::new(),
+            departed: OnceLock::new(),
             query_lock: Mutex::default(),
             save_lock: Mutex::default(),
         })
@@ -116,6 +118,18 @@ impl StatsRecorder {
     /// Sets the cluster's peers. Only the first call has an effect.
     pub fn set_peers(&self, peers: Arc<dyn OverviewPeers>) {
         self.peers.get_or_init(|| peers);
+    }
+
+    /// Sets the history of the nodes that have left. Only the first call has an effect.
+    pub fn set_departed(&self, departed: DepartedHistory) {
+        self.departed.get_or_init(|| departed);
+    }
+
+    /// Gives this node's totals to its peers, because it leaves.
+    pub async fn hand_over(&self) -> Result<()> {
+        let Some(departed) = self.departed.get() else { return Ok(()) };
+        let (id, totals) = (self.sample().await?.id, self.state.lock().await.history.totals());
+        self.filesystem.clock().within(WAIT_MAX, departed.add(&id, totals)).await
     }
 
     /// Sets the callback that returns this node's status. Only the first call has an effect.
@@ -138,6 +152,7 @@ impl StatsRecorder {
             let mut was_failing = false;
             loop {
                 self.filesystem.clock().sleep(SAVE_INTERVAL).await;
+                self.departed.get().inspect(|it| it.expire(self.now()));
                 let saved = self.save().await;
                 if let (Err(error), false) = (&saved, was_failing) {
                     tracing::warn!(%error, "cannot save the history; keeping it in memory only");
@@ -313,8 +328,14 @@ impl StatsRecorder {
             };
             (node, view)
         });
-        let scope = OverviewScope { seconds: seconds.into(), only };
-        Ok(Overview::of(&self.filesystem, scope, join_all(queries).await, jobs, viewer))
+        let (nodes, seconds) = (join_all(queries).await, i64::from(seconds));
+        let present: Vec<_> =
+            nodes.iter().filter(|it| it.1.is_some()).map(|it| &*it.0.id).collect();
+        let departed = self.departed.get().filter(|_| only.is_none());
+        let past = departed.map(|it| it.query(self.now(), seconds, &present)).unwrap_or_default();
+        let scope =
+            OverviewScope { seconds, only, departed: NodeView { past, ..NodeView::default() } };
+        Ok(Overview::of(&self.filesystem, scope, nodes, jobs, viewer))
     }
 
     fn now(&self) -> i64 {

@@ -99,7 +99,16 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "larder-replication",
         ],
     ),
-    ("larder-overview", &["larder-core", "larder-protocol", "larder-client", "larder-control"]),
+    (
+        "larder-overview",
+        &[
+            "larder-core",
+            "larder-replication",
+            "larder-protocol",
+            "larder-client",
+            "larder-control",
+        ],
+    ),
     ("larder-control", &["larder-core", "larder-protocol"]),
     (
         "larder-http",

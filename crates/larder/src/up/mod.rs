@@ -50,7 +50,7 @@ use larder_core::{Clock, MemoryBudget, Metrics, Result};
 use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
 use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
-use larder_overview::StatsRecorder;
+use larder_overview::{DepartedHistory, StatsRecorder};
 use larder_protocol::wire::service::Services;
 use larder_telemetry::Telemetry;
 use larder_ufs::mount::StoreContext;
@@ -296,6 +296,11 @@ async fn open(
         seams,
     })?;
     let observer = StatsRecorder::new(&filesystem, state.path("history"));
+    observer.set_departed(DepartedHistory::open(
+        state.path("departed"),
+        &replicator,
+        filesystem.clock().clone(),
+    )?);
     let purge_targets = Arc::new(purge_targets::PurgeTargets {
         worker: Arc::downgrade(&worker),
         filesystem: Arc::downgrade(&filesystem),
@@ -393,6 +398,11 @@ async fn stop(
 ) -> Result<(), CliError> {
     tracing::info!("stopping");
     let stopped = async {
+        if components.worker.has_left()
+            && let Err(error) = components.observer.hand_over().await
+        {
+            tracing::warn!(%error, "failed to hand over the history");
+        }
         components.jobs.close(components.worker.has_left()).await;
         drop(cluster);
         front_ends.stop().await;
