@@ -47,7 +47,7 @@ impl<'a> AttributeRecorder<'a> {
     }
 
     async fn look_up(&self, key: &str, lookups: Lookups) -> Result<Attributes> {
-        let key = Key::new(&format!("{}{key}", self.root))?;
+        let key = Key::from_stored(&format!("{}{key}", self.root))?;
         match self.store.look_up_attributes(&key, None, lookups).await {
             // A file that is gone by now is reported as changed.
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Attributes::default()),

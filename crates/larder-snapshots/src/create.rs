@@ -11,9 +11,9 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, Result, SnapshotName,
-    StoreKind, UnixMillis,
+    StoreKind, UnixMillis, path::SNAPSHOTS,
 };
-use larder_ufs::{NewFile, WritePrecondition, skipped::SkipSummary};
+use larder_ufs::{ListEntry, NewFile, WritePrecondition, skipped::SkipSummary};
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt},
@@ -48,6 +48,8 @@ pub struct NewSnapshot {
     pub keep: bool,
     /// When the attempt started. The manifest records this as [`SnapshotInfo::created`].
     pub created: UnixMillis,
+    /// See [`SnapshotInfo::at`].
+    pub at: Option<UnixMillis>,
 }
 
 /// Follows the creation of a snapshot, and can pause or cancel it.
@@ -209,7 +211,7 @@ impl SnapshotBuilder<'_> {
         if index.info.files == 0 {
             return Err(Error::not_found("no files to snapshot; choose another directory"));
         }
-        self.list_again(index, file, changed).await
+        if index.info.at.is_some() { Ok(()) } else { self.list_again(index, file, changed).await }
     }
 
     /// Lists the files under `root` whose keys start with `path`, with a checkpoint before each.
@@ -220,15 +222,31 @@ impl SnapshotBuilder<'_> {
             .boxed()
     }
 
+    /// Lists the versions that were current at `at`. Their keys name the version ids.
+    fn list_at<'a>(&'a self, path: &'a str, at: UnixMillis) -> Entries<'a> {
+        let versions = self.snapshot_store.mounted.versions_at(path, at);
+        let entries = versions.try_filter_map(move |ListEntry { key, status, .. }| async move {
+            self.observer.checkpoint().await?;
+            Ok((!key.as_str().starts_with(SNAPSHOTS)).then_some(ManifestEntry {
+                key,
+                status,
+                kept: None,
+                checksum: None,
+            }))
+        });
+        entries.boxed()
+    }
+
     /// Writes the manifest blocks. Returns the files that changed after they were listed.
     async fn write_blocks(
         &self,
         index: &mut ManifestIndex,
         file: &mut File,
     ) -> Result<BTreeSet<Key>> {
-        let (own, path) = (index.info.native_path.clone(), &index.info.path);
+        let (own, path) = (index.info.native_path.clone(), &index.info.path.clone());
         let keeper = self.keep.then(|| CopyKeeper::new(self.snapshot_store, path.clone()));
-        let files = self.list(&own, path);
+        let files =
+            index.info.at.map_or_else(|| self.list(&own, path), |at| self.list_at(path, at));
         let recorder = AttributeRecorder::new(&self.snapshot_store.mounted, &own, self.keep);
         let entries = files.map_ok(|it| self.complete(it, &own, keeper.as_ref(), &recorder));
         let mut blocks = entries.try_buffered(CONCURRENCY).try_chunks(BLOCK).boxed();
@@ -240,7 +258,7 @@ impl SnapshotBuilder<'_> {
                     return Err(Error::unsupported("the store does not list keys in sorted order"));
                 }
                 if entry.as_ref().is_none_or(|it| self.has_changed(&listed, it)) {
-                    if changed.len() < WAITING_MAX {
+                    if changed.len() < WAITING_MAX && index.info.at.is_none() {
                         changed.insert(listed.key);
                     } else {
                         self.report_changed(&mut index.info, "changed", &listed.key).await;
@@ -313,6 +331,7 @@ impl SnapshotBuilder<'_> {
         let mut entry = status.map(|status| ManifestEntry { status, ..listed.clone() });
         if let Some(entry) = &mut entry {
             Box::pin(recorder.complete(entry)).await?;
+            entry.key = Key::new(entry.key.name())?;
         }
         if let Some((keeper, entry)) = keeper.zip(entry.as_mut().filter(|it| it.status.length > 0))
         {

@@ -17,7 +17,12 @@ pub enum SnapshotRequest {
         path: String,
         /// Whether to make a server-side copy of each file.
         keep: bool,
+        /// The past time whose versions the snapshot has.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<UnixMillis>,
     },
+    /// Fails if the store of a planned snapshot is known to keep no versions.
+    Versioning(MountName),
     /// Lists the snapshots of a mount.
     List(MountName),
     /// Describes one snapshot.
@@ -60,6 +65,9 @@ pub struct SnapshotInfo {
     pub path: String,
     /// When creation started.
     pub created: UnixMillis,
+    /// The past time whose versions the snapshot has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<UnixMillis>,
     /// The number of files.
     pub files: u64,
     /// The total size of the files.

@@ -205,6 +205,7 @@ impl Snapshots {
 
     async fn execute(&self, request: SnapshotRequest, listener: &EventSender) -> Result<()> {
         match request {
+            SnapshotRequest::Versioning(name) => self.check_versioning(&name).await,
             SnapshotRequest::Create { .. } => Err(Error::internal("creation must run as a job")),
             SnapshotRequest::Show(name) => {
                 let info = self.describe(&SnapshotName::parse(&name)?).await?;
@@ -274,10 +275,17 @@ impl Snapshots {
     }
 
     async fn build(&self, new: NewSnapshot, observer: &dyn CreationObserver) -> Result<()> {
-        let NewSnapshot { name: snapshot, path, keep, created } = new;
+        let NewSnapshot { name: snapshot, path, keep, created, at } = new;
         let (record, snapshot_store) = self.prepare_creation(&snapshot).await?;
+        if let Some(at) = at {
+            if keep || at > created {
+                return Err(Error::invalid("--at needs a time in the past, and excludes --keep"));
+            }
+            self.check_versioning(snapshot.mount_name()).await?;
+        }
         let name = snapshot.label().to_owned();
-        let info = SnapshotInfo { name: name.clone(), path, created, ..SnapshotInfo::default() };
+        let info =
+            SnapshotInfo { name: name.clone(), path, created, at, ..SnapshotInfo::default() };
         let known =
             &|key: &Key| self.host.last_status(&Path::new(record.name.clone(), key.clone()));
         let file = tempfile::tempfile_in(&self.state).map_err(spool_error)?.into();
@@ -291,6 +299,13 @@ impl Snapshots {
         .run(info, file)
         .boxed();
         if keep { self.lease.run_exclusive(&snapshot_store, &name, work).await } else { work.await }
+    }
+
+    async fn check_versioning(&self, snapshot: &MountName) -> Result<()> {
+        match self.find(&SnapshotName::parse(snapshot)?)?.1.mounted.is_unversioned().await {
+            true => Err(Error::unsupported("the bucket has no history: versioning is off")),
+            false => Ok(()),
+        }
     }
 
     /// Checks whether this node can create the snapshot `name`. Returns the mount to take the

@@ -2,15 +2,17 @@
 //! Command-line definition of `larder snapshot`.
 
 use clap::Subcommand;
+use larder_core::UnixMillis;
 
 /// Manage snapshots.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Record the current version of every file, and expose the result as the mount MOUNT@NAME.
     Create {
-        /// Writable mount to snapshot.
+        /// Writable mount or directory to snapshot, or MOUNT@NAME.
         mount: String,
         /// Snapshot name. Must not have been used for this mount before.
+        #[arg(default_value = "")]
         name: String,
         /// Snapshot only this directory of the mount.
         #[arg(default_value = "")]
@@ -19,6 +21,10 @@ pub(crate) enum SnapshotCommand {
         /// versioning.
         #[arg(long)]
         keep: bool,
+        /// Record a versioned S3 bucket as it was at this time, such as 2026-03-10T09:00Z, or
+        /// "2026-03-10 09:00" in local time.
+        #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "keep")]
+        at: Option<UnixMillis>,
         /// Start the job and return immediately; track it with `larder jobs`.
         #[arg(long)]
         detach: bool,
@@ -67,4 +73,14 @@ pub(crate) enum SnapshotCommand {
         #[arg(long, short = 'n')]
         dry_run: bool,
     },
+}
+
+fn parse_time(text: &str) -> Result<UnixMillis, &'static str> {
+    let local = |_| {
+        text.parse::<jiff::civil::DateTime>()
+            .and_then(|it| jiff::tz::TimeZone::system().to_timestamp(it))
+    };
+    let time = text.parse::<jiff::Timestamp>().or_else(local);
+    time.map(|it| UnixMillis(it.as_millisecond()))
+        .or(Err("expected a time such as 2026-03-10T09:00Z"))
 }

@@ -33,6 +33,7 @@ struct Creation {
     snapshot: MountName,
     path: String,
     keep: bool,
+    at: Option<larder_core::UnixMillis>,
 }
 
 pub(super) async fn handle_request(
@@ -42,9 +43,9 @@ pub(super) async fn handle_request(
     let Call { context, caller, audit } = call;
     let snapshots = context.snapshots()?;
     let mut lines = match body {
-        SnapshotRequest::Create { snapshot, path, keep } => {
+        SnapshotRequest::Create { snapshot, path, keep, at } => {
             let (jobs, audit, uid) = (context.jobs, audit.clone(), uid(&caller));
-            Creation { jobs, snapshots, audit, uid, snapshot, path, keep }.events().boxed()
+            Creation { jobs, snapshots, audit, uid, snapshot, path, keep, at }.events().boxed()
         }
         request => snapshots.submit(request).boxed(),
     };
@@ -83,11 +84,13 @@ impl Creation {
     }
 
     async fn run(self, events: &mpsc::Sender<SnapshotEvent>) -> larder_core::Result<()> {
-        let Self { jobs, snapshots, audit, uid, snapshot, path, keep } = self;
+        let Self { jobs, snapshots, audit, uid, snapshot, path, keep, at } = self;
         let snapshot = SnapshotName::parse(&snapshot)?;
         let (path, name) = (format!("/{}/{path}", snapshot.origin()), snapshot.label().to_owned());
-        let spec =
-            JobSpec { reports_files: true, ..JobSpec::new(JobKind::Snapshot { path, name, keep }) };
+        let spec = JobSpec {
+            reports_files: true,
+            ..JobSpec::new(JobKind::Snapshot { path, name, keep, at })
+        };
         let id = audit.job(jobs.start(uid, spec).await?).job.id;
         let (mut chunks, mut findings) = (jobs.files(&id)?, 0);
         while let Some(chunk) = chunks.try_next().await? {

@@ -37,6 +37,7 @@ pub(super) struct CreateSnapshot {
     pub(super) path: String,
     pub(super) name: String,
     pub(super) keep: bool,
+    pub(super) at: Option<UnixMillis>,
 }
 
 /// Records the events of a creation in its job.
@@ -97,6 +98,7 @@ impl Kind for CreateSnapshot {
         let is_mistake = |error: &JobError| match error.kind {
             ErrorKind::NotFound | ErrorKind::NotADirectory => report.files_found == 0,
             ErrorKind::AlreadyExists => true,
+            ErrorKind::Invalid | ErrorKind::Unsupported => self.at.is_some(),
             _ => is_lease_refusal(&error.why),
         };
         // A per-file report shows that a CLI command is waiting for the job, since only such a
@@ -127,7 +129,8 @@ impl Operation for CreateSnapshot {
                 let created = context.filesystem.clock().now();
                 let observer = JobObserver { context, progress, mount: &mount, created };
                 let path = key.as_str().to_owned();
-                let new = NewSnapshot { name: name.clone(), path, keep: self.keep, created };
+                let new =
+                    NewSnapshot { name: name.clone(), path, keep: self.keep, created, at: self.at };
                 let result = snapshots.create(new, &observer).await;
                 result.map_err(|error| name_lease_holder(error, &mount, progress))?;
                 snapshots.describe(&name).await?

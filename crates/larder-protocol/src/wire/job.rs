@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use larder_core::{ErrorKind, MountName, UnixMillis, Version};
 use serde::{Deserialize, Serialize};
 
+pub use super::file_result::{FileResult, ResultCode};
 pub use super::job_options::{Hit, JobOptions, PatternHits, SkipCriterion};
 pub use super::job_peers::{FileListRequest, JobPeers, JobUpdateListener, Voter};
 pub use super::load_progress::LoadProgress;
@@ -54,43 +55,6 @@ pub struct Job {
     /// started by a release without leases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<Voter>,
-}
-
-/// The result of processing one file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileResult {
-    /// The result as a one-character code.
-    pub mark: ResultCode,
-    /// The file's path; the destination path if it was copied.
-    pub path: String,
-    /// The file's size in bytes.
-    pub length: u64,
-    /// A description of the problem, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
-}
-
-/// The result for one file, using rclone's one-character codes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ResultCode {
-    /// The file was already up to date.
-    #[serde(rename = "=")]
-    Same,
-    /// The file was missing at the destination, or was processed for the first time.
-    #[serde(rename = "+")]
-    New,
-    /// The file differed at the destination.
-    #[serde(rename = "*")]
-    Changed,
-    /// The file exists only at the destination.
-    #[serde(rename = "-")]
-    Extra,
-    /// The file failed; the job reports the reason.
-    #[serde(rename = "!")]
-    Failed,
-    /// A check could not determine whether the file is valid.
-    #[serde(rename = "?")]
-    Unchecked,
 }
 
 /// The operation that a job performs.
@@ -140,6 +104,9 @@ pub enum JobKind {
         /// Whether to make a server-side copy of each file.
         #[serde(default)]
         keep: bool,
+        /// The past time whose versions the snapshot has.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        at: Option<UnixMillis>,
     },
 }
 
@@ -398,12 +365,6 @@ pub struct JobRate {
     pub bytes_per_second: f64,
     /// The estimated time remaining, once listing is complete.
     pub seconds_left: Option<u64>,
-}
-
-impl std::fmt::Display for ResultCode {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.serialize(f)
-    }
 }
 
 impl JobCounters {

@@ -33,7 +33,7 @@ impl fmt::Display for JobKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verb, paths) = self.command_line();
         f.write_str(verb)?;
-        if let Self::Snapshot { path, name, keep } = self {
+        if let Self::Snapshot { path, name, keep, .. } = self {
             let mount = path.trim_start_matches('/').split('/').next().unwrap_or_default();
             return write!(f, " {mount} {name} {path}{}", if *keep { " --keep" } else { "" });
         }

@@ -9,6 +9,7 @@ pub mod advice;
 pub mod batch;
 pub mod body;
 pub mod dataset;
+mod file_result;
 pub mod interest;
 pub mod job;
 mod job_command;

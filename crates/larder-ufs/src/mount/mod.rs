@@ -13,6 +13,7 @@ mod open;
 mod removal;
 mod store;
 mod swap;
+mod versions;
 
 pub use self::{
     compatibility::Compatibility,

@@ -178,7 +178,8 @@ impl S3Store {
     /// Returns an object's tags, if it has any, together with the store's tagging XML.
     pub(super) async fn tagging(&self, key: &Key) -> Result<Option<(String, String)>> {
         let name = self.client.endpoint.name_to_find(key)?;
-        let call = S3Call::new(Method::GET, Some(&name)).query(TAGGING);
+        let query = [TAGGING, key.version_id().map(|it| ("versionId", it)).as_slice()].concat();
+        let call = S3Call::new(Method::GET, Some(&name)).query(&query);
         let reply = self.request("stat", call).await?;
         if reply.status() == StatusCode::FORBIDDEN {
             return Err(self.error(&reply, &self.client.endpoint.uri(key)));

@@ -29,7 +29,7 @@ use super::{
 
 /// Maximum size of a listing response in bytes: twice the size of 1,000 fully percent-encoded keys
 /// of 1,024 bytes each.
-const PAGE_MAX: usize = 8 << 20;
+pub(super) const PAGE_MAX: usize = 8 << 20;
 /// Maximum length of a storage class name, in characters.
 const CLASS_MAX: usize = 64;
 /// Maximum number of consecutive empty listing pages. A page is empty if it covers only a directory
@@ -201,7 +201,7 @@ pub(crate) fn parse_page(document: &[u8], context: &ListContext<'_>) -> Result<L
 impl ListContext<'_> {
     /// Converts a full object key to a key relative to the mount. Returns `None` for the mount
     /// root.
-    fn key(&self, name: &[u8]) -> Result<Option<Key>, SkipReason> {
+    pub(super) fn key(&self, name: &[u8]) -> Result<Option<Key>, SkipReason> {
         if !name.starts_with(self.prefix.as_bytes()) {
             return Err(SkipReason::PrefixMismatch);
         }
@@ -216,7 +216,7 @@ impl ListContext<'_> {
     }
 }
 
-fn status(object: &Element) -> Result<FileStatus, SkipReason> {
+pub(super) fn status(object: &Element) -> Result<FileStatus, SkipReason> {
     let length = object.text("Size").and_then(|size| size.trim().parse().ok());
     Ok(FileStatus {
         length: length.ok_or(SkipReason::NoLength)?,
@@ -243,7 +243,7 @@ pub(super) fn date(text: &str) -> Option<UnixMillis> {
 }
 
 /// Decodes S3's `encoding-type=url`, in which `+` is a space.
-fn decode(text: &[u8]) -> Vec<u8> {
+pub(super) fn decode(text: &[u8]) -> Vec<u8> {
     let spaced: Vec<u8> = text.iter().map(|c| if *c == b'+' { b' ' } else { *c }).collect();
     percent_decode(&spaced).collect()
 }
@@ -258,7 +258,7 @@ fn display_name(name: &[u8]) -> String {
     text
 }
 
-fn invalid_listing(what: &str) -> Error {
+pub(super) fn invalid_listing(what: &str) -> Error {
     Error::unavailable(format!("invalid response from the store: {what}"))
 }
 

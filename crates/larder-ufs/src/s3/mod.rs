@@ -60,6 +60,7 @@ mod transcoding;
 mod unicode;
 mod upload;
 mod validation;
+mod versions;
 mod window;
 mod write;
 mod write_headers;

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `larder snapshot`.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use larder_control::{
     ControlClient,
     job::{CopySpec, JobKind},
 };
-use larder_core::{ByteSize, Error, MountName, SnapshotName, path::SNAPSHOTS};
+use larder_core::{ByteSize, Clock, Error, MountName, SnapshotName, path::SNAPSHOTS};
 use larder_snapshots::{Finding, RemovalPlan, SnapshotEvent, SnapshotInfo, SnapshotRequest};
 
 use super::{
@@ -40,22 +40,20 @@ pub(super) async fn run(
     format: Format,
 ) -> Result<(), CliError> {
     let request = match command {
-        SnapshotCommand::Create { mount, name, path, keep, detach } => {
-            if mount.contains('@') {
-                let message = format!(
-                    "{mount} names a snapshot, not a mount; use `larder snapshot create MOUNT NAME`"
-                );
-                return Err(CliError::new(Exit::Usage, message));
-            }
+        SnapshotCommand::Create { mount, name, path, keep, at, detach } => {
+            let [mount, name, path] = split_target(&mount, &name, &path)?.map(str::to_owned);
             let mount = parse_mount_name(&mount)?;
             let snapshot = SnapshotName::new(&mount, &name)?.mount_name().clone();
             let path = format!("{}/", path.trim_end_matches('/'));
             let path = relative_to_mount(mount.as_str(), &path).to_owned();
+            if !keep && at.is_none() {
+                advise_keep(state, &snapshot).await;
+            }
             if detach {
-                let work = JobKind::Snapshot { path: format!("/{mount}/{path}"), name, keep };
+                let work = JobKind::Snapshot { path: format!("/{mount}/{path}"), name, keep, at };
                 return start_detached(state, work, format).await;
             }
-            SnapshotRequest::Create { snapshot, path, keep }
+            SnapshotRequest::Create { snapshot, path, keep, at }
         }
         SnapshotCommand::List { mount } => SnapshotRequest::List(parse_mount_name(&mount)?),
         SnapshotCommand::Show { snapshot } => SnapshotRequest::Show(parse_mount_name(&snapshot)?),
@@ -85,6 +83,39 @@ pub(super) async fn run(
     };
     let is_list = matches!(request, SnapshotRequest::List(_));
     send_request(state, &request, format, |it| format.print(&it, &describe(&it, is_list))).await
+}
+
+/// Returns the mount, the name and the directory of `MOUNT[@NAME][/PATH] [NAME] [PATH]`.
+fn split_target<'a>(target: &'a str, name: &'a str, path: &'a str) -> Result<[&'a str; 3], Error> {
+    let target = target.trim_start_matches('/');
+    let (first, inner) = target.split_once('/').unwrap_or((target, ""));
+    match (first.split_once('@'), name, inner, path) {
+        (Some((mount, name)), path, "", "") | (Some((mount, name)), "", path, "") => {
+            Ok([mount, name, path])
+        }
+        (None, _, path, "") | (None, _, "", path) if !name.is_empty() => Ok([first, name, path]),
+        _ => Err(Error::invalid(
+            "give one name and at most one directory: `larder snapshot create /MOUNT/PATH NAME`",
+        )),
+    }
+}
+
+/// Warns of a store without versions before the name is used up. A user at a terminal can stop.
+async fn advise_keep(state: &Path, snapshot: &MountName) {
+    let request = SnapshotRequest::Versioning(snapshot.clone());
+    let checked = tokio::time::timeout(
+        Duration::from_secs(3),
+        send_request(state, &request, Format::Text, |_| Ok(())),
+    );
+    if let Ok(Err(CliError { exit: Exit::Failed, message, .. })) = checked.await {
+        output::warning(format!(
+            "{message}; without --keep, the snapshot loses each file that changes"
+        ));
+        if output::stderr_is_terminal() {
+            output::message("Starting in 5 seconds; press Ctrl-C to add --keep.");
+            Clock::system().sleep(Duration::from_secs(5)).await;
+        }
+    }
 }
 
 /// Sends a snapshot request and prints its findings. Any finding results in exit code 1.
@@ -131,10 +162,12 @@ fn describe(info: &SnapshotInfo, is_short: bool) -> String {
         ),
         format!("id {id}"),
     ];
+    lines.extend(info.at.map(|at| format!("its files are those of {}", timestamp(at))));
     lines.extend((!own.is_empty()).then(|| format!("the store keeps its files in {own}")));
     lines.extend((*unprotected > 0).then(|| {
         format!(
-            "{} not versioned by the store and will be lost if {}; use --keep to copy such files",
+            "{} not versioned by the store and will be lost if {}; a new snapshot with --keep \
+             would copy such files",
             count(*unprotected, "file") + if *unprotected == 1 { " is" } else { " are" },
             if *unprotected == 1 { "it changes" } else { "they change" }
         )

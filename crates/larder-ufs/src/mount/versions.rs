@@ -1,0 +1,38 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The earlier versions in an S3 store.
+
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use larder_core::{Error, Result, UnixMillis};
+
+use super::MountedStore;
+use crate::{
+    ListEntry,
+    priority::{Priority, Urgency},
+};
+
+impl MountedStore {
+    /// Returns whether the store is known to be an S3 bucket without versioning.
+    pub async fn is_unversioned(&self) -> bool {
+        let Ok((s3, _)) = self.s3() else { return false };
+        matches!(s3.is_versioned().await, Ok(false))
+    }
+
+    /// Lists the versions below `prefix` that were current at `at`. Their keys name the version ids.
+    pub fn versions_at<'a>(
+        &'a self,
+        prefix: &'a str,
+        at: UnixMillis,
+    ) -> BoxStream<'a, Result<ListEntry>> {
+        let pages = stream::try_unfold(Some(Default::default()), move |cursor| async move {
+            let (Some(cursor), (s3, share)) = (cursor, self.s3()?) else { return Ok(None) };
+            let list = || s3.versions_at(prefix, at, Clone::clone(&cursor));
+            let (entries, next) =
+                share.with_retries(&Priority::new(Urgency::Bulk), prefix, list).await?;
+            Ok::<_, Error>(Some((stream::iter(entries).map(Ok), next)))
+        });
+        pages.try_flatten().boxed()
+    }
+}

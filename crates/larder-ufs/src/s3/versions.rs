@@ -1,0 +1,108 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The objects of a versioned bucket as they were at some time, from ListObjectVersions.
+
+use std::collections::BTreeMap;
+
+use http::{Method, StatusCode};
+use larder_core::{Error, Result, UnixMillis};
+use larder_xml::Element;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use super::{
+    S3Store,
+    client::S3Call,
+    list::{self, ListContext, PAGE_MAX, invalid_listing},
+    xml,
+};
+use crate::ListEntry;
+
+/// The position in a listing of versions.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VersionCursor {
+    markers: Option<[String; 2]>,
+    /// The latest eligible version or delete marker of each key, with its time in milliseconds.
+    latest: BTreeMap<Vec<u8>, (i128, Element)>,
+}
+
+impl S3Store {
+    /// Returns whether versioning is enabled.
+    pub(crate) async fn is_versioned(&self) -> Result<bool> {
+        Ok(self.bucket_document(&[("versioning", "")]).await?.text("Status") == Some("Enabled"))
+    }
+
+    /// Returns the next versions that were current at `at`. Their keys name the version ids.
+    pub(crate) async fn versions_at(
+        &self,
+        prefix: &str,
+        at: UnixMillis,
+        mut cursor: VersionCursor,
+    ) -> Result<(Vec<ListEntry>, Option<VersionCursor>)> {
+        let (mount_prefix, markers) = (self.client.endpoint.prefix(), cursor.markers.take());
+        let prefix = &format!("{mount_prefix}{prefix}");
+        let mut query = vec![("versions", ""), ("encoding-type", "url"), ("prefix", prefix)];
+        let names = ["key-marker", "version-id-marker"].into_iter();
+        query.extend(
+            names.zip(markers.iter().flatten().map(String::as_str)).filter(|it| !it.1.is_empty()),
+        );
+        let root = self.bucket_document(&query).await?;
+        let name = |element: &Element, field| {
+            let text = element.bytes(field).unwrap_or_default();
+            if root.text("EncodingType").is_some() { list::decode(text) } else { text.to_owned() }
+        };
+        for version in
+            root.children.iter().filter(|it| matches!(&*it.name, "Version" | "DeleteMarker"))
+        {
+            let time = version
+                .text("LastModified")
+                .and_then(|it| OffsetDateTime::parse(it, &Rfc3339).ok());
+            let time = time.ok_or_else(|| invalid_listing("a version has no time"))?;
+            let (key, time) = (name(version, "Key"), time.unix_timestamp_nanos() / 1_000_000);
+            if time > at.0.into() && version.text("VersionId").is_none_or(|it| it == "null") {
+                return Err(Error::unsupported(
+                    "the bucket was changed without versioning after that time; choose a later one",
+                ));
+            }
+            if time <= at.0.into() && cursor.latest.get(&key).is_none_or(|it| it.0 < time) {
+                cursor.latest.insert(key, (time, version.clone()));
+            }
+        }
+        let mut complete = std::mem::take(&mut cursor.latest);
+        if root.text("IsTruncated") == Some("true") {
+            // The next page may have more versions of the last key.
+            cursor.latest.extend(complete.pop_last());
+            let key = String::from_utf8_lossy(&name(&root, "NextKeyMarker")).into_owned();
+            cursor.markers =
+                Some([key, root.text("NextVersionIdMarker").unwrap_or_default().to_owned()]);
+            if cursor.markers == markers {
+                return Err(invalid_listing("the listing of versions is stuck"));
+            }
+        }
+        let (context, mut entries) =
+            (ListContext { mount_prefix, prefix, skipped: &self.skipped }, Vec::new());
+        for (name, (_, version)) in complete.iter().filter(|it| it.1.1.name == "Version") {
+            match context.key(name).and_then(|key| Ok(key.zip(Some(list::status(version)?)))) {
+                Ok(Some((key, status))) => {
+                    let key = key.with_version(version.text("VersionId").unwrap_or("null"))?;
+                    entries.push(ListEntry { key, status, storage_class: None });
+                }
+                Ok(None) => {}
+                Err(reason) => self.skipped.record(reason, &String::from_utf8_lossy(name)),
+            }
+        }
+        Ok((entries, Some(cursor).filter(|it| it.markers.is_some())))
+    }
+
+    async fn bucket_document(&self, query: &[(&str, &str)]) -> Result<Element> {
+        let request = async {
+            let (reply, http) = (
+                self.client.send(S3Call::new(Method::GET, None).query(query)).await?,
+                &self.client.http,
+            );
+            if reply.status() != StatusCode::OK {
+                return Err(self.client.response_error(reply, "the versions of the bucket").await);
+            }
+            xml::parse(&http.collect(reply.into_body(), PAGE_MAX, http.read_timeout()).await?)
+        };
+        self.meter.count("list", request).await
+    }
+}
