@@ -22,6 +22,7 @@ async function refresh() {
     show(byId("findings"));
     return show(byId("verdict"), finding({ is_failure: true, what: "Larder is not responding", since: null, command: "systemctl status larder" }));
   }
+  if (fitDefaultPeriod(overview)) return followUrl();
   document.querySelectorAll(".period").forEach((it) => show(it, `in the last ${periodName}`));
   showNodeChoice(overview);
   document.body.classList.toggle("has-key", !!signer);
@@ -58,7 +59,7 @@ function followUrl() {
 /** @param {string} reason @returns {Promise<void>} */
 function clearKey(reason) {
   signer = null;
-  for (const id of [...Object.keys(SECTIONS), "snapshots", "explained"]) show(byId(id));
+  for (const id of [...Object.keys(SECTIONS), "snapshots", "datasets", "explained"]) show(byId(id));
   show(byId("key-error"), reason);
   return refresh();
 }
@@ -71,9 +72,22 @@ async function showResult(id, result) {
 /** Listing snapshots costs store requests, so it is not refreshed automatically. */
 const listSnapshots = () => showResult("snapshots", callApi(`snapshots?path=${uriEncode(`/${byId("mount").value}`)}`).then(snapshots));
 
+/** Each dataset costs listings too. */
+const DATASETS_MAX = 12;
+
+/** @param {string[]} paths */
+async function measure(paths) {
+  /** @type {[string, Api["Dataset"] | Error][]} */
+  const rows = [];
+  for (const path of paths.slice(0, DATASETS_MAX)) rows.push([path, await callApi(`dataset?path=${uriEncode(path)}`).catch((error) => error)]);
+  return element("div", {}, datasets(rows), paths.length > rows.length ? `And ${paths.length - rows.length} more.` : "");
+}
+
+const listDatasets = () => showResult("datasets", callApi("datasets").then(measure));
+
 /** The handler for each button of the path form. @type {Record<string, (path: string) => Promise<Part>>} */
 const ACTIONS = {
-  explain: async (path) => explanation(await callApi(`explain?path=${uriEncode(path)}`)),
+  explain: (path) => callApi(`explain?path=${uriEncode(path)}`).then(explanation, (error) => (error.cause === 409 ? measure([path]) : Promise.reject(error))),
   load: async (path) => element("p", {}, `Job ${(await callApi("load", { path })).id} started loading this path.`),
   async free(path) {
     const isDirectory = path.endsWith("/") || (await callApi(`explain?path=${uriEncode(path)}`).then(() => false, (error) => error.cause === 409));
@@ -90,6 +104,7 @@ byId("period").onchange = () => navigate(viewUrl({ period: byId("period").value 
 byId("node").onchange = () => navigate(viewUrl({ node: byId("node").value }));
 addEventListener("popstate", followUrl);
 byId("mount").onchange = listSnapshots;
+byId("measure").onclick = listDatasets;
 byId("viewer").onclick = () => signer && clearKey("");
 
 // Loading a link as a new page would forget the key.
@@ -109,7 +124,7 @@ byId("key").onsubmit = async (event) => {
   await refresh();
   if (!signer) return;
   byId("top").focus();
-  await listSnapshots();
+  await Promise.all([listSnapshots(), listDatasets()]);
 };
 
 byId("one").onsubmit = async (event) => {

@@ -93,7 +93,7 @@ const SECTIONS = {
     return [
       definitionList({
         Hits: withNote(hits(total), `of ${count(total.reads)} reads`),
-        "Requests saved": withNote(count(total.saved_requests), `${count(total.store_requests)} sent to stores`),
+        "Requests saved": withNote(count(total.saved_requests), `of reads and lookups; ${count(total.store_requests)} sent to stores`),
         "Bytes saved": withNote(size(total.saved_bytes), `${size(total.store_bytes)} fetched from stores`),
         "Money saved": has_prices ? withNote(money(total.saved_cost), `${money(total.cost)} spent`) : withNote("–", "no mount has prices"),
       }),
@@ -151,6 +151,17 @@ const SECTIONS = {
     overview.is_owner ? collapsible("By client address", missTable("Client", overview.clients)) : "",
   ] : [],
 
+  teams({ teams, rules, has_prices }) {
+    const shares = new Map(rules.filter((it) => it.path.startsWith("key ")).map((it) => [it.path.slice(4), it]));
+    const rows = [...new Set([...shares.keys(), ...Object.keys(teams)])].map((key) => {
+      const [share, { reads = 0, misses = 0, cost = 0, waited = {} }] = [shares.get(key), teams[key] ?? {}];
+      const waits = Object.entries(waited).sort((a, b) => b[1] - a[1]).map(([cause, seconds]) => `${cause}\u00a0${latency(seconds)}`);
+      const limit = `of ${size(share?.quota_bytes ?? 0)}${share?.is_cluster_wide ? "" : " on each node"}`;
+      return [key, share ? withNote(size(share.resident_bytes), limit) : "no share", percent(reads - misses, reads), has_prices ? money(cost) : "–", waits.join(", ")];
+    });
+    return [table("Teams", ["Access key", "Cached", "Hits", "Cost", "Reads waited for"], rows)];
+  },
+
   jobs: ({ jobs }) => [table("Jobs", ["Job", "Progress", "State"], jobs.map(job))],
 
   refusals({ total, refusals }) {
@@ -163,6 +174,15 @@ const SECTIONS = {
 /** @param {Api["Snapshot"][]} all */
 const snapshots = (all) =>
   table("Snapshots", ["Snapshot", "Created", "Files", "Size"], all.map((it) => [withNote(it.name, it.path), DATE_TIME.format(it.created), count(it.files), size(it.bytes)]));
+
+/** @param {[string, Api["Dataset"] | Error][]} all */
+const datasets = (all) =>
+  table("Datasets", ["Dataset", "Cached in the cluster", "Pinned", "To load"], all.map(([path, it]) => it instanceof Error ? [path, it.message, "", ""] : [
+    withNote(path, `${it.is_size_estimated ? "about " : ""}${count(it.files)} files, ${size(it.bytes)}`),
+    styled("", bar(path, it.cached, 1), percent(it.cached, 1), it.error ? ` ± ${Math.ceil(100 * it.error)}` : ""),
+    it.pins.map((pin) => `${path.startsWith(pin.path) ? "" : `${pin.path} `}until ${pin.until ? DATE_TIME.format(pin.until) : "released"}`).join(", ") || "no",
+    size(it.load_bytes),
+  ]));
 
 /** @param {Api["Explanation"]} it */
 const explanation = (it) => definitionList({
