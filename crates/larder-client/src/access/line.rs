@@ -91,7 +91,7 @@ impl LineWriter<'_> {
 
     /// Appends the size, cache outcome and version of the object found.
     pub(super) fn found(&mut self, found: Option<&FoundVersion>) {
-        let Some(FoundVersion { length, version, outcome }) = found else { return };
+        let Some(FoundVersion { length, version, outcome, .. }) = found else { return };
         self.number("object_size", *length);
         self.text("cache", outcome.as_str());
         self.text("version", version.as_str());

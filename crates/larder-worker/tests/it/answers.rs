@@ -28,7 +28,11 @@ async fn stat_at_store(fixture: &WorkerFixture, key: &str) -> Result<FileStatus,
 async fn relay_old_answer(fixture: &WorkerFixture, key: &str, status: FileStatus) {
     let (path, age, range) = (path(key), 60 * SECOND, ByteRange::new(0, status.length));
     // The version may be gone, which only the load notices.
-    _ = send(fixture, PeerOperation::Load { path, status, age, range, displaces: true }).await;
+    _ = send(
+        fixture,
+        PeerOperation::Load { path, status, age, range, share: None, displaces: true },
+    )
+    .await;
 }
 
 #[tokio::test]
