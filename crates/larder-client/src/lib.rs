@@ -47,7 +47,6 @@ pub mod read;
 mod resources;
 pub mod timed_body;
 pub mod usage;
-mod window;
 mod worker_link;
 mod writer;
 

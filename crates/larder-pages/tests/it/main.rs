@@ -18,5 +18,4 @@ mod rules;
 mod scrub;
 mod small;
 mod store;
-mod validity;
 mod whole_file;
