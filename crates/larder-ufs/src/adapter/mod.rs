@@ -18,5 +18,5 @@ pub(crate) use prefixed::{
     with_class,
 };
 pub use signer::CredentialsPending;
-pub(crate) use signer::{ReloadingSigner, from_metadata_service, starting_up};
+pub(crate) use signer::{SigningClient, from_metadata_service, starting_up};
 pub(crate) use walk::{DirectoryEntries, DirectorySource, Walker};

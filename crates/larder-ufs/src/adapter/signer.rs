@@ -5,21 +5,17 @@
 use std::{
     error::Error as StdError,
     path::PathBuf,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, Uri, header::CONTENT_LENGTH, request::Parts};
+use http::{Request, Response, Uri, header::CONTENT_LENGTH, request::Parts};
 use hyper::body::Body;
-use larder_core::{Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use larder_core::{Clock, Error, Result};
 use reqsign_core::{
-    CommandExecute, CommandOutput, Context, ErrorKind, FileRead, HttpSend, Signer,
-    SigningCredential, StaticEnv,
+    CommandExecute, CommandOutput, Context, ErrorKind, FileRead, HttpSend, ProvideCredential,
+    SignRequest, SignRequestDyn, StaticEnv,
 };
 use reqsign_file_read_tokio::TokioFileRead;
 
@@ -28,18 +24,19 @@ use crate::{
     environment::Environment,
     http::{
         OutgoingBody, Proxies, StoreHttpClient,
-        authenticate::{Authenticator, FileStamps, Rejection, send_authenticated},
+        authenticate::{Authenticator, send_authenticated},
+        credentials::{CredentialCache, Secret},
         headers,
     },
+    layer::retry::Retrier,
 };
 
 const REPLY_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Minimum interval between reloads of rejected credentials.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to keep retrying an instance metadata service that has not yet issued a token. On GKE,
 /// the service takes a few seconds to recognize a new pod.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
+const STARTING: &str = "the metadata service is not responding";
 
 /// The `source` of an `Unavailable` error when the instance metadata service may still be starting.
 /// If the service remains unresponsive, later errors are `Denied` instead.
@@ -49,35 +46,25 @@ pub struct CredentialsPending;
 
 impl StdError for CredentialsPending {}
 
-type SignerFactory<K> = Box<dyn Fn() -> Signer<K> + Send + Sync>;
-
-/// A signer, which caches its credentials, and the state of their files before it read them.
-pub(crate) struct LoadedSigner<K: SigningCredential> {
-    signer: Signer<K>,
-    files: FileStamps,
-}
-
-pub(crate) struct ReloadingSigner<K: SigningCredential> {
+/// Signs and sends the requests to Google or Azure.
+pub(crate) struct SigningClient<K> {
     rest: RestClient,
-    /// Creates the signer; `None` for anonymous access.
-    make_signer: Option<SignerFactory<K>>,
-    /// The files that may hold the credentials.
-    files: Vec<PathBuf>,
-    signer: Mutex<Option<Arc<LoadedSigner<K>>>>,
-    /// The earliest time at which a rejection may cause a reload.
-    next_reload: Mutex<Duration>,
-    has_signed: AtomicBool,
+    /// `None` for anonymous access.
+    cache: Option<Arc<CredentialCache<K>>>,
+    signer: Box<dyn SignRequestDyn<Credential = K>>,
+    context: Context,
     /// When the metadata service first failed to respond.
     unresponsive_since: OnceLock<Duration>,
     /// A hint for error messages on how to supply credentials.
     hint: &'static str,
 }
 
-impl<K: SigningCredential> ReloadingSigner<K> {
+impl<K: Secret> SigningClient<K> {
     pub(crate) fn new(
         rest: &RestClient,
         (environment, files): (&Environment, Vec<PathBuf>),
-        make_signer: Option<impl Fn(Context) -> Signer<K> + Send + Sync + 'static>,
+        provider: Option<impl ProvideCredential<Credential = K>>,
+        signer: impl SignRequest<Credential = K>,
         hint: &'static str,
     ) -> Self {
         let set =
@@ -93,35 +80,25 @@ impl<K: SigningCredential> ReloadingSigner<K> {
             .with_http_send(io.clone())
             .with_command_execute(io)
             .with_env(StaticEnv { home_dir: environment.home().cloned(), envs: set.collect() });
-        let make_signer = make_signer
-            .map(|make_signer| Box::new(move || make_signer(context.clone())) as SignerFactory<K>);
-        Self {
-            rest: rest.clone(),
-            make_signer,
-            files,
-            signer: Mutex::default(),
-            next_reload: Mutex::default(),
-            has_signed: AtomicBool::new(false),
-            unresponsive_since: OnceLock::new(),
-            hint,
-        }
+        let cache = provider.map(Arc::new).map(|provider| {
+            let (context, clock) = (context.clone(), rest.0.clock().clone());
+            CredentialCache::new(files, clock.clone(), move || {
+                load(Arc::clone(&provider), context.clone(), clock.clone())
+            })
+        });
+        let (rest, signer) = (rest.clone(), Box::new(signer));
+        Self { rest, cache, signer, context, unresponsive_since: OnceLock::new(), hint }
     }
 
-    fn failure(&self, error: &reqsign_core::Error) -> Error {
-        // Drop the error text after the first colon: it is output from a service or program, and
-        // may contain a secret.
-        let cause =
-            headers::sanitize(error.to_string().split(": ").next().unwrap_or_default(), 200);
-        let is_starting = error.is_retryable() && error.kind() == ErrorKind::CredentialInvalid;
-        if self.has_signed.load(Ordering::Relaxed) || (error.is_retryable() && !is_starting) {
-            let message = format!("failed to refresh the store's credentials ({cause})");
-            return Error::unavailable(message);
-        }
-        let now = self.rest.0.clock().elapsed();
-        if is_starting && now < *self.unresponsive_since.get_or_init(|| now) + STARTUP_GRACE {
+    fn explain(&self, error: Error) -> Error {
+        let (cause, now) = (error.message(), self.rest.0.clock().elapsed());
+        if cause == STARTING && now < *self.unresponsive_since.get_or_init(|| now) + STARTUP_GRACE {
             return Error::unavailable(cause).with_source(CredentialsPending);
         }
-        Error::denied(format!("no usable credentials ({cause}); {}", self.hint))
+        match error.is_transient() {
+            true => error,
+            false => Error::denied(format!("no usable credentials ({cause}); {}", self.hint)),
+        }
     }
 
     /// Returns a signed request head, for a request that the store makes on Larder's behalf.
@@ -142,50 +119,43 @@ impl<K: SigningCredential> ReloadingSigner<K> {
     }
 }
 
-impl<K: SigningCredential> Authenticator for ReloadingSigner<K> {
-    type Identity = Arc<LoadedSigner<K>>;
+impl<K: Secret> Authenticator for SigningClient<K> {
+    type Credential = K;
 
-    async fn sign(&self, head: &mut Parts) -> Result<Option<Self::Identity>> {
-        let Some(make_signer) = &self.make_signer else { return Ok(None) };
-        let current = lock(&self.signer).clone();
-        let loaded = match current {
-            Some(loaded) => loaded,
-            None => {
-                let files = FileStamps::read(&self.files).await;
-                let load = || Arc::new(LoadedSigner { signer: make_signer(), files });
-                Arc::clone(lock(&self.signer).get_or_insert_with(load))
-            }
-        };
-        Box::pin(loaded.signer.sign(head, None)).await.map_err(|error| self.failure(&error))?;
-        self.has_signed.store(true, Ordering::Relaxed);
-        Ok(Some(loaded))
+    fn cache(&self) -> Option<&Arc<CredentialCache<K>>> {
+        self.cache.as_ref()
     }
 
-    async fn reload_if_rotated(&self) {
-        let files = FileStamps::read(&self.files).await;
-        lock(&self.signer).take_if(|loaded| loaded.files != files);
-    }
-
-    async fn renew(&self, rejection: Rejection<Self::Identity>) -> bool {
-        let Rejection { status, identity, has_body } = rejection;
-        if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-            return false;
+    async fn sign(&self, head: &mut Parts) -> Result<Option<Arc<K>>> {
+        let Some(cache) = &self.cache else { return Ok(None) };
+        let credential = cache.get().await.map_err(|error| self.explain(error))?;
+        match self.signer.sign_request_dyn(&self.context, head, Some(&credential), None).await {
+            Ok(()) => Ok(Some(credential)),
+            Err(error) if credential.is_valid() => Err(self.explain(from_reqsign(&error))),
+            Err(_) => Err(Error::unavailable("failed to refresh the store's credentials in time")),
         }
-        let is_rotated = FileStamps::read(&self.files).await != identity.files;
-        let (mut next_reload, now) = (lock(&self.next_reload), self.rest.0.clock().elapsed());
-        if (is_rotated || now >= *next_reload)
-            && lock(&self.signer).take_if(|loaded| Arc::ptr_eq(loaded, &identity)).is_some()
-        {
-            *next_reload = now + RELOAD_INTERVAL;
-        }
-        // Every reload yields another token, so it does not show that the old one was at fault. A
-        // 403 is usually final, and not worth a second upload.
-        is_rotated || status == StatusCode::UNAUTHORIZED || !has_body
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
+async fn load<P: ProvideCredential>(
+    provider: Arc<P>,
+    context: Context,
+    clock: Clock,
+) -> Result<P::Credential> {
+    let attempt = || async {
+        let found = provider.provide_credential(&context).await;
+        found.map_err(|it| from_reqsign(&it))?.ok_or_else(|| Error::denied("none were found"))
+    };
+    Retrier::foreground(&clock).run(Error::is_transient, attempt).await
+}
+
+fn from_reqsign(error: &reqsign_core::Error) -> Error {
+    // The text after the first colon is output of a service or program, and may contain a secret.
+    let cause = headers::sanitize(error.to_string().split(": ").next().unwrap_or_default(), 200);
+    match error.is_retryable() {
+        true => Error::unavailable(format!("failed to refresh the store's credentials ({cause})")),
+        false => Error::denied(cause),
+    }
 }
 
 /// Interprets the result from the instance metadata service, which is the last credential source.
@@ -212,8 +182,7 @@ pub(crate) fn starting_up(error: reqsign_core::Error) -> reqsign_core::Error {
     if error.kind() == ErrorKind::RateLimited {
         return error;
     }
-    reqsign_core::Error::credential_invalid("the metadata service is not responding")
-        .set_retryable(true)
+    reqsign_core::Error::credential_invalid(STARTING)
 }
 
 /// Gives credential providers access to files, HTTP and external commands.

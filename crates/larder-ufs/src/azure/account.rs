@@ -7,20 +7,22 @@ use larder_core::{Error, Result};
 use reqsign_azure_storage::{
     ClientCertificateCredentialProvider, ClientSecretCredentialProvider, Credential,
     DefaultCredentialProvider, EnvCredentialProvider, ImdsCredentialProvider, RequestSigner,
-    StaticCredentialProvider, WorkloadIdentityCredentialProvider,
+    WorkloadIdentityCredentialProvider,
 };
-use reqsign_core::{Context, ProvideCredential, Signer};
+use reqsign_core::{Context, ProvideCredential};
 
 use super::platform;
+use crate::http::credentials::Secret;
 use crate::{
     adapter::{
-        ReloadingSigner, from_metadata_service,
+        SigningClient, from_metadata_service,
         rest::{self, RestClient},
     },
     environment::Environment,
     settings::S3Config,
 };
 
+#[derive(Debug)]
 pub(crate) struct Account {
     name: String,
     pub(crate) endpoint: String,
@@ -29,21 +31,30 @@ pub(crate) struct Account {
     is_anonymous: bool,
 }
 
-/// Provides Entra ID tokens. If the environment configures a service principal, no other source is
-/// tried, so that an expired secret cannot silently switch Larder to another identity.
-#[derive(Debug)]
-struct EntraTokenProvider;
+impl Secret for Credential {
+    fn identity(&self) -> impl PartialEq {
+        match self {
+            Self::SharedKey { account_key: token, .. }
+            | Self::SasToken { token, .. }
+            | Self::BearerToken { token, .. } => token,
+        }
+    }
+}
 
-impl ProvideCredential for EntraTokenProvider {
+impl ProvideCredential for Account {
     type Credential = Credential;
 
     async fn provide_credential(
         &self,
         context: &Context,
     ) -> reqsign_core::Result<Option<Credential>> {
+        if let Some(fixed) = self.key_or_signature() {
+            return Ok(Some(fixed));
+        }
         if let Some(provided) = EnvCredentialProvider::new().provide_credential(context).await? {
             return Ok(Some(provided));
         }
+        // After a service principal no other source is tried, which would be another identity.
         let is_configured = |secret_variable| {
             ["AZURE_TENANT_ID", "AZURE_CLIENT_ID", secret_variable]
                 .iter()
@@ -124,36 +135,26 @@ impl Account {
         })
     }
 
-    pub(super) fn into_signer(self, rest: &RestClient) -> ReloadingSigner<Credential> {
-        let Self { name, file, environment, is_anonymous, .. } = self;
-        let (signer_env, files) = (environment.clone(), Vec::from_iter(file.clone()));
-        let make = move |context| {
-            let connection_string = connection(file.as_ref(), &signer_env).unwrap_or_default();
-            let from_env = |is_configured| {
-                signer_env
-                    .first(is_configured)
-                    .filter(|_| connection_string.is_empty() && file.is_none())
-                    .map(str::to_owned)
-            };
-            let key = field(&connection_string, "AccountKey")
-                .or(from_env(&["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"]));
-            let fixed = match (
-                key,
-                field(&connection_string, "SharedAccessSignature")
-                    .or(from_env(&["AZURE_STORAGE_SAS_TOKEN"])),
-            ) {
-                (Some(key), _) => StaticCredentialProvider::new_shared_key(&name, &key),
-                (_, None) if file.is_none() => {
-                    return Signer::new(context, EntraTokenProvider, RequestSigner::new());
-                }
-                (_, token) => StaticCredentialProvider::new_sas_token(
-                    token.unwrap_or_default().trim_start_matches('?'),
-                ),
-            };
-            Signer::new(context, fixed, RequestSigner::new())
-        };
+    pub(super) fn into_signer(self, rest: &RestClient) -> SigningClient<Credential> {
+        let (environment, files) = (self.environment.clone(), Vec::from_iter(self.file.clone()));
         let hint = "set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN or the service principal \
-                 variables, or run `az login`";
-        ReloadingSigner::new(rest, (&environment, files), (!is_anonymous).then_some(make), hint)
+                    variables, or run `az login`";
+        let provider = (!self.is_anonymous).then_some(self);
+        SigningClient::new(rest, (&environment, files), provider, RequestSigner::new(), hint)
+    }
+
+    fn key_or_signature(&self) -> Option<Credential> {
+        let connection = connection(self.file.as_ref(), &self.environment).unwrap_or_default();
+        let get = |name, variables| match connection.is_empty() && self.file.is_none() {
+            true => self.environment.first(variables).map(str::to_owned),
+            false => field(&connection, name),
+        };
+        if let Some(key) = get("AccountKey", &["AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"]) {
+            return Some(Credential::with_shared_key(&self.name, &key));
+        }
+        // A file that has lost its secret gives an invalid token, and not another identity.
+        let token = get("SharedAccessSignature", &["AZURE_STORAGE_SAS_TOKEN"])
+            .or(self.file.as_ref().map(|_| String::new()))?;
+        Some(Credential::with_sas_token(token.trim_start_matches('?')))
     }
 }

@@ -12,7 +12,7 @@ use super::{account::Account, attributes::fields, error};
 use crate::{
     Condition, ListRequest, NewFile, ReadOutcome, WritePrecondition,
     adapter::{
-        Adapter, AdapterPage, DirectorySource, ReloadingSigner, Walker, has_dot_segment,
+        Adapter, AdapterPage, DirectorySource, SigningClient, Walker, has_dot_segment,
         listing_status,
         rest::{self, Reply, RestClient},
         split_version,
@@ -28,7 +28,7 @@ pub(super) const FOLDER: &str = "x-ms-meta-hdi_isfolder";
 
 pub(crate) struct Azure {
     pub(super) rest: RestClient,
-    pub(super) signer: ReloadingSigner<Credential>,
+    pub(super) signer: SigningClient<Credential>,
     /// The URL of the container.
     pub(super) container: String,
     /// Whether the account has a hierarchical namespace; set once a listing reveals it.

@@ -9,6 +9,7 @@ use reqsign_google::{
     VmMetadataCredentialProvider,
 };
 
+use crate::http::credentials::Secret;
 use crate::{adapter::from_metadata_service, environment::Environment, settings::S3Config};
 
 /// Provides Application Default Credentials. A service account key is exchanged for a token once,
@@ -60,5 +61,11 @@ impl ProvideCredential for GoogleTokenProvider {
             }
             found => Ok(found),
         }
+    }
+}
+
+impl Secret for Credential {
+    fn identity(&self) -> impl PartialEq {
+        self.token.as_ref().map(|it| &it.access_token)
     }
 }

@@ -12,7 +12,6 @@ use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Random, Result, Version, attribute::field,
 };
-use reqsign_core::Signer;
 use reqsign_google::{Credential, RequestSigner};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -25,7 +24,7 @@ use super::{
 use crate::{
     Condition, ListRequest, ListStart, NewFile, ReadOutcome, WritePrecondition,
     adapter::{
-        Adapter, AdapterPage, ReloadingSigner, listing_status,
+        Adapter, AdapterPage, SigningClient, listing_status,
         rest::{self, Reply, RestClient, encode_component, query},
         split_version, with_class,
     },
@@ -47,7 +46,7 @@ const LISTED_FIELDS: &str =
 
 pub(crate) struct Google {
     rest: RestClient,
-    signer: ReloadingSigner<Credential>,
+    signer: SigningClient<Credential>,
     endpoint: String,
     bucket: String,
     /// The project to bill for requests to a Requester Pays bucket.
@@ -98,12 +97,12 @@ impl Google {
             }
         };
         let files = Vec::from_iter(tokens.configured_file.clone().or(tokens.default_file.clone()));
-        let make =
-            move |context| Signer::new(context, tokens.clone(), RequestSigner::new("storage"));
-        let signer = ReloadingSigner::new(
+
+        let signer = SigningClient::new(
             &rest,
             (environment, files),
-            (!config.anonymous).then_some(make),
+            (!config.anonymous).then_some(tokens),
+            RequestSigner::new("storage"),
             hint,
         );
         let payer = environment.first(&[PAYER, "GOOGLE_CLOUD_PROJECT"]);

@@ -8,44 +8,35 @@
 //! Credentials in a file carry no expiry, so a rejection is often the first sign of a rotation. A
 //! large body can be sent only once, so the files are checked before it leaves.
 
-use std::{os::unix::fs::MetadataExt, path::PathBuf, time::Duration};
+use std::sync::Arc;
 
 use http::{Request, Response, StatusCode, request::Parts};
 use hyper::body::Body;
 use larder_core::{Clock, Error, Result};
-use tokio::time::timeout;
 
+use super::credentials::{CredentialCache, Renewal, Secret};
 use super::{
     OutgoingBody,
     replay::{REPLAY_MAX, ReplayableBody},
 };
 
-/// How long to wait for the metadata of a credentials file, whose file system may hang.
-const STAT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The statuses that outdated credentials can cause. S3 reports an expired token with 400, and the
+/// response to a HEAD has no code that tells it from any other bad request.
+const SUSPECT: [StatusCode; 3] =
+    [StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
 
-/// The cached credentials of a store.
+/// How the requests to one store are signed.
 pub(crate) trait Authenticator: Sync {
-    /// Identifies the credentials that signed a request.
-    type Identity: Send + Sync;
+    type Credential: Secret;
 
-    /// Signs a request. Returns `None` if its credentials cannot be reloaded.
-    fn sign(&self, head: &mut Parts)
-    -> impl Future<Output = Result<Option<Self::Identity>>> + Send;
+    /// Returns the credentials, unless requests are anonymous or have keys of their own.
+    fn cache(&self) -> Option<&Arc<CredentialCache<Self::Credential>>>;
 
-    /// Reloads the credentials if their files have changed since they were loaded.
-    fn reload_if_rotated(&self) -> impl Future<Output = ()> + Send;
-
-    /// Reloads the credentials if they may be the cause of `rejection`. Returns whether a request
-    /// that is signed now may succeed.
-    fn renew(&self, rejection: Rejection<Self::Identity>) -> impl Future<Output = bool> + Send;
-}
-
-/// A response with a client error.
-pub(crate) struct Rejection<I> {
-    pub(crate) status: StatusCode,
-    /// The credentials that signed the request.
-    pub(crate) identity: I,
-    pub(crate) has_body: bool,
+    /// Signs a request with a credential from that cache, which it returns.
+    fn sign(
+        &self,
+        head: &mut Parts,
+    ) -> impl Future<Output = Result<Option<Arc<Self::Credential>>>> + Send;
 }
 
 /// Which of the two possible sends of a request this is.
@@ -53,22 +44,6 @@ pub(crate) struct Rejection<I> {
 pub(crate) enum Attempt {
     First,
     Repeated,
-}
-
-/// The inode, length and change time of each credentials file. A rotation changes them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FileStamps(Vec<Option<(u64, u64, i64, i64)>>);
-
-impl FileStamps {
-    pub(crate) async fn read(files: &[PathBuf]) -> Self {
-        let mut stamps = Vec::new();
-        for file in files {
-            let found = timeout(STAT_TIMEOUT, tokio::fs::metadata(file)).await;
-            let found = found.ok().and_then(Result::ok);
-            stamps.push(found.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())));
-        }
-        Self(stamps)
-    }
 }
 
 /// Signs `request`, passes it to `send`, and returns the response regardless of its status.
@@ -82,33 +57,37 @@ pub(crate) async fn send_authenticated<B, F: Future<Output = Result<Response<B>>
     send: impl Fn(Request<OutgoingBody>, Attempt) -> F,
 ) -> Result<Response<B>> {
     let (head, body) = request.into_parts();
-    let length = body.size_hint().lower();
-    if length > REPLAY_MAX {
-        Box::pin(credentials.reload_if_rotated()).await;
+    let cache = credentials.cache();
+    if let Some(cache) = cache.filter(|_| body.size_hint().lower() > REPLAY_MAX) {
+        Box::pin(cache.reload_if_rotated()).await;
     }
     let (replayable, mut body) = ReplayableBody::new(body);
     let mut attempt = Attempt::First;
     loop {
         let mut signed = head.clone();
-        let identity = credentials.sign(&mut signed).await?;
+        let used = credentials.sign(&mut signed).await?;
         let reply = send(Request::from_parts(signed, body), attempt).await?;
         let status = reply.status();
+        if attempt == Attempt::Repeated && !SUSPECT.contains(&status) {
+            cache.inspect(|cache| cache.confirm_renewal());
+        }
         if status.is_success() {
             return Ok(reply);
         }
         replayable.pause(clock);
-        let identity = identity.filter(|_| attempt == Attempt::First && status.is_client_error());
-        let Some(identity) = identity else { return Ok(reply) };
-        let rejection = Rejection { status, identity, has_body: length > 0 };
-        if !Box::pin(credentials.renew(rejection)).await {
-            return Ok(reply);
-        }
+        let is_suspect = attempt == Attempt::First && SUSPECT.contains(&status);
+        let Some((cache, used)) = cache.zip(used).filter(|_| is_suspect) else { return Ok(reply) };
+        let renewal = Box::pin(cache.renew(&used, status)).await;
         attempt = Attempt::Repeated;
-        body = replayable.replay().ok_or_else(|| {
-            Error::unavailable(format!(
-                "the store rejected an upload ({status}) whose credentials have been renewed \
-                 since; try again"
-            ))
-        })?;
+        body = match (renewal != Renewal::Unchanged).then(|| replayable.replay()).flatten() {
+            Some(body) => body,
+            None if renewal == Renewal::Replaced => {
+                return Err(Error::unavailable(format!(
+                    "the store rejected an upload ({status}) whose credentials have been renewed \
+                     since; try again"
+                )));
+            }
+            None => return Ok(reply),
+        };
     }
 }

@@ -21,6 +21,7 @@ mod addresses;
 pub(crate) mod authenticate;
 mod client;
 mod connection;
+pub(crate) mod credentials;
 pub(crate) mod errors;
 mod expect;
 pub(crate) mod headers;

@@ -3,16 +3,16 @@
 //! role, web identity, single sign-on, keys in the credentials file, `credential_process`, keys in
 //! the config file, container role, instance role.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
-use larder_core::Result;
+use larder_core::{Error, Result};
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, StaticEnv};
 use reqsign_file_read_tokio::TokioFileRead;
 
 use crate::{
     environment::Environment,
-    http::{StoreHttpClient as HttpClient, authenticate::FileStamps},
+    http::StoreHttpClient as HttpClient,
     profile::{self, Profile, ProfileFiles, ProfileKeys, ReadKeys},
     settings::S3Config,
 };
@@ -32,7 +32,9 @@ const TOKEN_FILE: &str = "web_identity_token_file";
 pub(super) struct CredentialChain {
     sources: Sources,
     /// The profile files, which another program may rewrite.
-    files: Vec<PathBuf>,
+    pub(super) files: Vec<PathBuf>,
+    /// The mount's `credentials_file` and the profile in it, for error messages.
+    named: Option<(PathBuf, String)>,
     context: Context,
 }
 
@@ -57,6 +59,7 @@ impl CredentialChain {
         Self {
             sources: Sources::new(sources.build(named)),
             files: files.credentials.into_iter().chain(files.config).collect(),
+            named: settings.credentials_file.clone().zip(Some(named.unwrap_or("default").into())),
             context: Context::new()
                 .with_file_read(TokioFileRead)
                 .with_http_send(CredentialTransport(http))
@@ -64,25 +67,24 @@ impl CredentialChain {
         }
     }
 
-    /// Returns the reqsign context that is needed for signing.
-    pub(super) fn context(&self) -> &Context {
-        &self.context
-    }
-
-    /// Returns whether loading credentials may spawn a process, which is more expensive than a file
-    /// read or a request.
-    pub(super) fn runs_program(&self) -> bool {
-        self.sources.runs_program()
-    }
-
-    /// Returns the current state of the profile files.
-    pub(super) async fn file_stamps(&self) -> FileStamps {
-        FileStamps::read(&self.files).await
-    }
-
     /// See [`Sources::load`].
-    pub(super) async fn credential(&self) -> Result<Option<Credential>> {
-        self.sources.load(&self.context).await
+    pub(super) async fn load(self: Arc<Self>) -> Result<Credential> {
+        let error = match (self.sources.load(&self.context).await, &self.named) {
+            (Ok(Some(credential)), _) => return Ok(credential),
+            (Err(error), _) => error,
+            (Ok(None), None) => Error::denied(
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, configure a profile or a \
+                 credentials file, attach an IAM role, or set anonymous = true for a public bucket",
+            ),
+            (Ok(None), Some((file, profile))) => {
+                let problem = match tokio::fs::File::open(file).await {
+                    Err(error) => format!("can't be read: {error}"),
+                    Ok(_) => format!("has no key pair for the profile '{profile}'"),
+                };
+                Error::denied(format!("the credentials file {} {problem}", file.display()))
+            }
+        };
+        Err(error.context("no AWS credentials were found"))
     }
 }
 

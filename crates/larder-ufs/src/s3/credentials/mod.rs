@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! AWS credentials, found as the AWS CLI finds them.
 //!
-//! `signer` caches them and signs with them. `chain` chooses their source, and `source` loads from
+//! `signer` signs with them. `chain` chooses their source, and `source` loads from
 //! it: through `sts`, `sso`, `process` or `imds`, whose requests pass through `transport`.
 //!
 //! The AWS SDK's own chain is not used, because it would add its runtime and three service clients

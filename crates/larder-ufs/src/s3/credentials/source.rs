@@ -55,13 +55,6 @@ impl Sources {
         Self { last_used: AtomicUsize::new(all.len()), all }
     }
 
-    pub(super) fn runs_program(&self) -> bool {
-        self.all.iter().any(|source| match source {
-            Source::Role(_, sources) => sources.runs_program(),
-            other => matches!(other, Source::Process(_) | Source::Cli(_)),
-        })
-    }
-
     /// Returns the credentials of the first configured source, or `None` if there is none.
     ///
     /// # Errors

@@ -53,7 +53,7 @@ impl Role {
 
     pub(super) async fn assume(&self, context: &Context, keys: &Credential) -> Result<Credential> {
         let (mut head, body) = self.request(&[("Action", "AssumeRole")])?;
-        sign(context, keys, &mut head, ("sts", &self.sts.signing_region)).await?;
+        sign(keys, &mut head, ("sts", &self.sts.signing_region)).await?;
         self.parse(send(context, Request::from_parts(head, body)).await?.body())
     }
 
