@@ -66,7 +66,7 @@ pub struct S3Config {
     /// The addressing style: `auto`, `path` or `virtual`.
     pub addressing: Addressing,
     /// A PEM file of certificate authorities to trust in addition to the system's. Defaults to
-    /// `AWS_CA_BUNDLE`.
+    /// `AWS_CA_BUNDLE`, then the profile's `ca_bundle`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
     /// The profile in the credentials or config file. If set here, credentials in the environment

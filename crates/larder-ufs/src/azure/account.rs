@@ -55,11 +55,17 @@ impl ProvideCredential for Account {
             return Ok(Some(provided));
         }
         // After a service principal no other source is tried, which would be another identity.
-        let is_configured = |secret_variable| {
-            ["AZURE_TENANT_ID", "AZURE_CLIENT_ID", secret_variable]
-                .iter()
-                .all(|it| context.env_var(it).is_some())
-        };
+        let is_configured = |variable| context.env_var(variable).is_some();
+        let secrets =
+            ["AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_CLIENT_SECRET", "AZURE_FEDERATED_TOKEN_FILE"];
+        let missing =
+            ["AZURE_TENANT_ID", "AZURE_CLIENT_ID"].into_iter().find(|it| !is_configured(it));
+        if let Some((set, missing)) = secrets.into_iter().find(|it| is_configured(it)).zip(missing)
+        {
+            return Err(reqsign_core::Error::config_invalid(format!(
+                "{set} is set, but {missing} is not"
+            )));
+        }
         if is_configured("AZURE_CLIENT_CERTIFICATE_PATH") {
             ClientCertificateCredentialProvider::new().provide_credential(context).await
         } else if is_configured("AZURE_CLIENT_SECRET") {

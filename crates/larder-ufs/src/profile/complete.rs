@@ -3,8 +3,11 @@
 
 use std::path::PathBuf;
 
-use super::{Profile, ProfileFiles, selected_name};
-use crate::{environment::Environment, settings::S3Config};
+use super::{Profile, ProfileFiles, ini::nested_value, selected_name};
+use crate::{
+    environment::Environment,
+    settings::{Addressing, S3Config},
+};
 
 impl S3Config {
     /// Returns these settings with unset values taken from `environment` and the AWS profile.
@@ -13,13 +16,22 @@ impl S3Config {
         let or = |set: &Option<String>, names: &[&str]| {
             set.clone().or_else(|| environment.first(names).map(str::to_owned))
         };
-        let ca_file = environment.first(&["AWS_CA_BUNDLE"]).map(PathBuf::from);
         let name = selected_name(self, environment).unwrap_or("default");
         let profile = Profile::read(name, &ProfileFiles::from_environment(environment));
         let endpoint = self.endpoint.as_deref().or_else(|| profile.endpoint(environment, "s3"));
         let region = or(&self.region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let ca_file = profile.setting(environment, "ca_bundle").map(PathBuf::from);
+        // The profile's style is meant for its own endpoint.
+        let s3 = profile.values.get("s3").filter(|_| self.endpoint.is_none());
+        let addressing =
+            match (self.addressing, s3.and_then(|it| nested_value(it, "addressing_style"))) {
+                (Addressing::Auto, Some("path")) => Addressing::Path,
+                (Addressing::Auto, Some("virtual")) => Addressing::Virtual,
+                (set, _) => set,
+            };
         Self {
             endpoint: endpoint.map(str::to_owned),
+            addressing,
             variant: profile.variant(environment),
             region: region.or_else(|| profile.get("region").map(str::to_owned)),
             ca_file: self.ca_file.clone().or(ca_file),

@@ -18,6 +18,7 @@ use crate::{
 };
 
 use super::{
+    imds::ImdsProvider,
     process::ProcessProvider,
     source::{Source, Sources},
     sso::SingleSignOn,
@@ -102,7 +103,7 @@ impl ChainBuilder<'_> {
         if named.is_some() && !profile.is_known {
             sources.push(Source::Invalid(format!("'{name}' is not defined in any profile file")));
         }
-        sources.extend([Source::Container, Source::Instance]);
+        sources.extend([Source::Container, self.instance()]);
         sources
     }
 
@@ -118,7 +119,9 @@ impl ChainBuilder<'_> {
         };
         let (file, arn) =
             (get("AWS_WEB_IDENTITY_TOKEN_FILE", TOKEN_FILE), get("AWS_ROLE_ARN", "role_arn"));
-        let web_identity = file.zip(arn).map(|(file, arn)| {
+        let web_identity = file.map(|file| {
+            let half = "a web identity token file is set without AWS_ROLE_ARN or role_arn";
+            let Some(arn) = arn else { return Source::Invalid(half.to_owned()) };
             let session = get("AWS_ROLE_SESSION_NAME", "role_session_name");
             Source::WebIdentity(Role::new(self.sts(), arn, session), file.into())
         });
@@ -162,7 +165,7 @@ impl ChainBuilder<'_> {
             (None, Some(source)) => match source.to_ascii_lowercase().as_str() {
                 "environment" => vec![Source::Environment],
                 "ecscontainer" => vec![Source::Container],
-                "ec2instancemetadata" => vec![Source::Instance],
+                "ec2instancemetadata" => vec![self.instance()],
                 _ => {
                     return invalid(
                         "needs Environment, EcsContainer or Ec2InstanceMetadata as its \
@@ -184,6 +187,10 @@ impl ChainBuilder<'_> {
                 profile.get("duration_seconds").filter(|it| it.parse::<u32>().is_ok()),
             );
         Source::Role(role, Sources::new(sources))
+    }
+
+    fn instance(&self) -> Source {
+        Source::Instance(ImdsProvider::new(self.selected, self.environment))
     }
 
     fn keys(&self, name: &str, read: ReadKeys) -> Source {

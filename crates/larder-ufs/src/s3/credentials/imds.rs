@@ -17,6 +17,10 @@ use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, Error, ProvideCredential, Result, time::Timestamp};
 use serde::Deserialize;
 
+use super::transport::ImdsLimits;
+use crate::environment::Environment;
+use crate::profile::Profile;
+
 const ADDRESS: &str = "http://169.254.169.254";
 const ADDRESS_IPV6: &str = "http://[fd00:ec2::254]";
 const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
@@ -25,7 +29,11 @@ const EXPIRY_EXTENSION: Duration = Duration::from_secs(600);
 
 /// Provides the credentials of the instance's IAM role.
 #[derive(Debug)]
-pub(super) struct ImdsProvider;
+pub(super) struct ImdsProvider {
+    address: String,
+    limits: ImdsLimits,
+    needs_token: bool,
+}
 
 /// The credentials document of a role. See "Retrieve security credentials from instance metadata"
 /// in the EC2 user guide.
@@ -42,20 +50,16 @@ impl ProvideCredential for ImdsProvider {
     type Credential = Credential;
 
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        let is_set = |name: &str| {
-            context.env_var(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
-        };
-        if is_set("AWS_EC2_METADATA_DISABLED") {
+        if is_true(context.env_var("AWS_EC2_METADATA_DISABLED").as_deref()) {
             return Ok(None);
         }
-        let service = ImdsClient { context, address: address(context) };
-        let token = service.token().await;
-        if token.is_none() && is_set("AWS_EC2_METADATA_V1_DISABLED") {
+        let token = self.token(context).await;
+        if token.is_none() && self.needs_token {
             return Ok(None);
         }
         // If the service does not respond or names no role, assume that this machine has no
         // instance role.
-        let Ok(reply) = service.get("", token.as_deref()).await else { return Ok(None) };
+        let Ok(reply) = self.get(context, "", token.as_deref()).await else { return Ok(None) };
         if reply.status() == StatusCode::UNAUTHORIZED && token.is_none() {
             return Err(Error::config_invalid(
                 "the instance requires an IMDSv2 token, but the token response does not reach \
@@ -66,7 +70,7 @@ impl ProvideCredential for ImdsProvider {
         if reply.status() != StatusCode::OK || role.is_empty() {
             return Ok(None);
         }
-        let reply = service.get(&role, token.as_deref()).await?;
+        let reply = self.get(context, &role, token.as_deref()).await?;
         let document: ImdsCredentials = serde_json::from_slice(reply.body()).map_err(|_| {
             let code = reply.status();
             Error::unexpected(format!("no credentials for the role {role} ({code})"))
@@ -93,38 +97,52 @@ impl ImdsCredentials {
     }
 }
 
-fn address(context: &Context) -> String {
-    let named = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT");
-    let mode = context.env_var("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE").unwrap_or_default();
-    let usual = if mode.eq_ignore_ascii_case("ipv6") { ADDRESS_IPV6 } else { ADDRESS };
-    named.unwrap_or_else(|| usual.to_owned()).trim_end_matches('/').to_owned()
+fn is_true(value: Option<&str>) -> bool {
+    value.is_some_and(|it| it.eq_ignore_ascii_case("true"))
 }
 
-struct ImdsClient<'a> {
-    context: &'a Context,
-    address: String,
-}
+impl ImdsProvider {
+    pub(super) fn new(profile: &Profile, environment: &Environment) -> Self {
+        let get = |name| profile.setting(environment, name);
+        let number = |name| get(name).and_then(|it| it.parse().ok()).unwrap_or(1_u32).max(1);
+        let mode = get("ec2_metadata_service_endpoint_mode").unwrap_or_default();
+        let usual = if mode.eq_ignore_ascii_case("ipv6") { ADDRESS_IPV6 } else { ADDRESS };
+        let address = get("ec2_metadata_service_endpoint").unwrap_or(usual).trim_end_matches('/');
+        let timeout = Duration::from_secs(number("metadata_service_timeout").into());
+        let limits = ImdsLimits { timeout, attempts: number("metadata_service_num_attempts") };
+        Self {
+            address: address.to_owned(),
+            limits,
+            needs_token: is_true(get("ec2_metadata_v1_disabled")),
+        }
+    }
 
-impl ImdsClient<'_> {
     /// Fetches an IMDSv2 session token, or returns `None` if none is available.
-    async fn token(&self) -> Option<String> {
+    async fn token(&self, context: &Context) -> Option<String> {
         let request = Request::builder()
+            .extension(self.limits)
             .method(Method::PUT)
             .uri(format!("{}/latest/api/token", self.address))
             .header("content-length", "0")
             .header("x-aws-ec2-metadata-token-ttl-seconds", "300")
             .body(Bytes::new());
-        let reply = self.context.http_send(request.ok()?).await.ok()?;
+        let reply = context.http_send(request.ok()?).await.ok()?;
         let is_given = reply.status() == StatusCode::OK;
         is_given.then(|| String::from_utf8_lossy(reply.body()).into_owned())
     }
 
-    async fn get(&self, role: &str, token: Option<&str>) -> Result<http::Response<Bytes>> {
-        let mut request = Request::builder().uri(format!("{}{ROLES}{role}", self.address));
+    async fn get(
+        &self,
+        context: &Context,
+        role: &str,
+        token: Option<&str>,
+    ) -> Result<http::Response<Bytes>> {
+        let mut request =
+            Request::builder().extension(self.limits).uri(format!("{}{ROLES}{role}", self.address));
         if let Some(token) = token {
             request = request.header("x-aws-ec2-metadata-token", token);
         }
         let wrong = |_| Error::config_invalid("invalid instance metadata service address");
-        self.context.http_send(request.body(Bytes::new()).map_err(wrong)?).await
+        context.http_send(request.body(Bytes::new()).map_err(wrong)?).await
     }
 }

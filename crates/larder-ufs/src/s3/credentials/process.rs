@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The `credential_process` provider: a user-configured command that prints credentials. Most AWS
 //! SDKs run it through the shell, and botocore only splits it into words. Larder tries both in
-//! turn.
+//! turn, the second if the line has shell syntax or there is no shell, as in the container image.
 //!
 //! The command's stdout contains secrets, and its stderr may too. Stderr is therefore truncated in
 //! the log, and never included in errors.
 
-use std::process::Stdio;
+use std::{io, process::Stdio};
 
 use reqsign_aws_v4::Credential;
 use reqsign_core::{Context, Error, ProvideCredential, Result, time::Timestamp};
@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
-    process::Command,
+    process::{Child, Command},
 };
 
 use crate::http::headers::sanitize;
@@ -52,18 +52,25 @@ impl ProvideCredential for ProcessProvider {
     async fn provide_credential(&self, _: &Context) -> Result<Option<Credential>> {
         // The line may have been continued in the profile.
         let line = self.line.replace("\\\n", "").replace('\n', " ");
-        let load = async |line: &str| credential(&run(line).await?).map(Some);
-        match (load(&line).await, without_shell_syntax(&line)) {
-            (Err(error), Some(literal)) => load(&literal).await.map_err(|_| error),
-            (loaded, _) => loaded,
+        let load = async |child: io::Result<Child>| credential(&output(child?).await?).map(Some);
+        let words = shlex::split(&line).unwrap_or_default();
+        let Ok(shell) = spawn(&["sh", "-c", &line]) else { return load(spawn(&words)).await };
+        match load(Ok(shell)).await {
+            Err(error) if line.contains(|it| SHELL_SYNTAX.contains(it)) => {
+                load(spawn(&words)).await.map_err(|_| error)
+            }
+            loaded => loaded,
         }
     }
 }
 
-/// Returns `line` with each word quoted, if that makes a difference to the shell.
-fn without_shell_syntax(line: &str) -> Option<String> {
-    let words = shlex::split(line).filter(|_| line.contains(|it| SHELL_SYNTAX.contains(it)))?;
-    shlex::try_join(words.iter().map(String::as_str)).ok()
+fn spawn(words: &[impl AsRef<str>]) -> io::Result<Child> {
+    let mut words = words.iter().map(AsRef::as_ref);
+    let program = words.next().unwrap_or_default();
+    let mut command = Command::new(program);
+    command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let started = command.process_group(0).spawn();
+    started.map_err(|error| io::Error::other(format!("cannot run '{program}': {error}")))
 }
 
 /// Parses a time in the forms that programs write for the AWS CLI.
@@ -87,15 +94,8 @@ fn credential(output: &[u8]) -> Result<Credential> {
     })
 }
 
-/// Runs the command and returns its stdout. Oversized output is truncated and then fails to parse.
-async fn run(line: &str) -> Result<Vec<u8>> {
-    let mut child = Command::new("sh")
-        .args(["-c", line])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()?;
+/// Returns the command's stdout. Oversized output is truncated and then fails to parse.
+async fn output(mut child: Child) -> Result<Vec<u8>> {
     let guard = ProcessGroupGuard::new(child.id());
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let (stdout, stderr) = tokio::try_join!(read_limited(stdout), read_limited(stderr))?;
@@ -109,7 +109,7 @@ async fn run(line: &str) -> Result<Vec<u8>> {
     Err(Error::unexpected(format!("{status}; see the log for its stderr")))
 }
 
-async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> std::io::Result<Vec<u8>> {
+async fn read_limited(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         pipe.take(OUTPUT_MAX).read_to_end(&mut bytes).await?;

@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use larder_core::{Error, ErrorKind, Result};
-use reqsign_aws_v4::{Credential, ECSCredentialProvider, EnvCredentialProvider};
+use reqsign_aws_v4::{Credential, ECSCredentialProvider};
 use reqsign_core::{Context, ProvideCredential};
 
 use crate::{
@@ -45,7 +45,7 @@ pub(super) enum Source {
     Process(ProcessProvider),
     Cli(ProcessProvider),
     Container,
-    Instance,
+    Instance(ImdsProvider),
     /// A profile that cannot work, and why.
     Invalid(String),
 }
@@ -85,7 +85,7 @@ impl Sources {
 impl Source {
     async fn load(&self, context: &Context) -> Result<Option<Credential>> {
         let loaded = match self {
-            Self::Environment => provide(&EnvCredentialProvider::new(), context).await,
+            Self::Environment => from_environment(context),
             Self::Keys { profile, files, read } => read_keys(profile, files, *read).await,
             Self::Role(role, sources) => match sources.load(context).await? {
                 Some(keys) => role.assume(context, &keys).await.map(Some),
@@ -99,7 +99,7 @@ impl Source {
                 Error::denied(format!("{cause}; log in by running `{line}` as this user"))
             }),
             Self::Container => provide(&ECSCredentialProvider::new(), context).await,
-            Self::Instance => provide(&ImdsProvider, context).await,
+            Self::Instance(service) => provide(service, context).await,
             Self::Invalid(reason) => Err(Error::denied(reason)),
         };
         loaded.map_err(|error| {
@@ -120,9 +120,18 @@ impl Source {
             Self::Process(_) => "the profile's credential_process",
             Self::Cli(_) => "the AWS CLI",
             Self::Container => "the container's role",
-            Self::Instance => "the instance's role",
+            Self::Instance(_) => "the instance's role",
         }
     }
+}
+
+fn from_environment(context: &Context) -> Result<Option<Credential>> {
+    let Some(access_key_id) = context.env_var("AWS_ACCESS_KEY_ID") else { return Ok(None) };
+    let half = || Error::denied("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not");
+    let secret_access_key = context.env_var("AWS_SECRET_ACCESS_KEY").ok_or_else(half)?;
+    let session_token =
+        context.env_var("AWS_SESSION_TOKEN").or(context.env_var("AWS_SECURITY_TOKEN"));
+    Ok(Some(Credential { access_key_id, secret_access_key, session_token, expires_in: None }))
 }
 
 async fn provide(

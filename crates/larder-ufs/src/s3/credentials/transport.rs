@@ -16,8 +16,6 @@ use crate::{
 
 use super::source::from_reqsign;
 
-/// Timeout for one request to the instance metadata service, which is local.
-const IMDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for one request to STS, single sign-on or a container agent (which calls remote services
 /// itself).
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,18 +24,31 @@ const REPLY_MAX: usize = 1 << 20;
 /// The transient errors that STS reports with status 400.
 const TRANSIENT_CODES: [&str; 3] = ["IDPCommunicationError", "Throttling", "RequestLimitExceeded"];
 
+/// Marks a request to the instance metadata service. Outside of EC2 nothing answers there, so it is
+/// sent only as often as the profile asks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ImdsLimits {
+    pub(super) timeout: Duration,
+    pub(super) attempts: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct CredentialTransport(pub(super) HttpClient);
 
 impl HttpSend for CredentialTransport {
     async fn http_send(&self, request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
-        let is_imds = request.uri().path().starts_with("/latest/");
-        let timeout = if is_imds { IMDS_TIMEOUT } else { REMOTE_TIMEOUT };
+        let imds = request.extensions().get::<ImdsLimits>();
+        let timeout = imds.map_or(REMOTE_TIMEOUT, |it| it.timeout);
         let host = request.uri().host().unwrap_or_default();
         let attempt = || async {
-            let reply = self.0.exchange(request.clone(), REPLY_MAX, timeout).await;
-            // Outside of EC2 nothing answers, and retries would only delay the error.
-            let reply = reply.map_err(|error| if is_imds { error.permanent() } else { error })?;
+            let mut attempts = 1..imds.map_or(1, |it| it.attempts);
+            let reply = loop {
+                match self.0.exchange(request.clone(), REPLY_MAX, timeout).await {
+                    Err(_) if attempts.next().is_some() => {}
+                    Err(error) if imds.is_some() => return Err(error.permanent()),
+                    reply => break reply?,
+                }
+            };
             let (status, body) = (reply.status(), String::from_utf8_lossy(reply.body()));
             match TRANSIENT_CODES.iter().find(|code| body.contains(&format!("<Code>{code}"))) {
                 Some(code) => Err(Error::unavailable(code.to_owned())),
