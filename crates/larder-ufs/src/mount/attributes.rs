@@ -7,6 +7,7 @@ use larder_core::{
 };
 
 use super::store::{Layers, MountedStore};
+use crate::layer::budget::Access;
 use crate::priority::{Priority, Urgency};
 
 impl MountedStore {
@@ -30,10 +31,16 @@ impl MountedStore {
             local.native_attributes(key).await
         } else if let Some(s3) = self.s3.as_ref().filter(|it| it.needs_lookup(key, known, lookups))
         {
-            share.with_permit(priority, key.name(), Box::pin(s3.look_up(key, known, lookups))).await
+            share
+                .with_permit(
+                    priority,
+                    Access::Read(key.name()),
+                    Box::pin(s3.look_up(key, known, lookups)),
+                )
+                .await
         } else if let Some((remote, meter)) = self.remote.as_ref().filter(|_| lookups.tags) {
             let look_up = || meter.count("stat", remote.tags(key));
-            let tags = share.with_retries(priority, key.name(), look_up).await?;
+            let tags = share.with_retries(priority, Access::Read(key.name()), look_up).await?;
             Ok(Attributes { tags, ..Attributes::default() })
         } else {
             Ok(Attributes::default())

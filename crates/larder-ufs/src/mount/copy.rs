@@ -6,6 +6,7 @@ use larder_core::{Attribute, Attributes, Error, FileStatus, Key, RangeSpec, Resu
 use super::store::MountedStore;
 use crate::{
     Condition, NewFile, ReadOutcome, WritePrecondition,
+    layer::budget::Access,
     priority::{Priority, Urgency},
     s3::{CopySource, PreconditionKind, needs_multipart},
 };
@@ -86,7 +87,7 @@ impl MountedStore {
         );
         let from = CopySource { store, key, status, is_exact: true, is_in_parts };
         let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
-        share.with_permit(&priority, to.name(), copy).await
+        share.with_permit(&priority, Access::Write(to.name()), copy).await
     }
 
     /// Like [`MountedStore::copy_from`] within this mount, for a store that makes no copies and a

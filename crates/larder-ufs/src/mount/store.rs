@@ -15,6 +15,7 @@ use crate::{
     KeyLock, UnderStorage, WritePrecondition,
     adapter::PrefixedStore,
     key_locks::KeyLocks,
+    layer::budget::Access,
     layer::{
         budget::{BudgetShare, Budgeted},
         meter::Meter,
@@ -144,10 +145,11 @@ impl MountedStore {
         let check = s3.precondition_check(&mut request).await?;
         let _permit = self.acquire_write_permit().await;
         let key = s3.key_of(request.name.as_deref().unwrap_or_default()).to_owned();
-        let _admitted = share.admit(&Priority::new(Urgency::Foreground), &key).await?;
+        let key = Access::by(&request.method, &key);
+        let _admitted = share.admit(&Priority::new(Urgency::Foreground), key).await?;
         let response = s3.forward_checked(request, check).await;
         let throttle = response.as_ref().ok().and_then(PassthroughResponse::throttle);
-        share.record(&key, response.as_ref().err().or(throttle.as_ref()));
+        share.record(key, response.as_ref().err().or(throttle.as_ref()));
         response
     }
 
@@ -194,7 +196,7 @@ impl MountedStore {
     pub async fn send_missing(&self, key: &Key, file: &ResumableFile<'_>) -> Result<ReadyUpload> {
         let (s3, share) = self.s3()?;
         let priority = Priority::new(Urgency::Bulk);
-        share.with_permit(&priority, key.name(), s3.send_missing(key, file)).await
+        share.with_permit(&priority, Access::Write(key.name()), s3.send_missing(key, file)).await
     }
 
     /// Completes a multipart upload after all of its parts have been sent.
@@ -210,7 +212,7 @@ impl MountedStore {
         let (s3, share) = self.s3()?;
         let priority = Priority::new(Urgency::Bulk);
         let complete = Box::pin(s3.complete_resumable(key, upload, precondition));
-        share.with_permit(&priority, key.name(), complete).await
+        share.with_permit(&priority, Access::Write(key.name()), complete).await
     }
 
     /// Aborts a multipart upload and frees its parts.
@@ -236,7 +238,9 @@ impl MountedStore {
     pub async fn created(&self) -> Result<Option<String>> {
         let (s3, share) = self.s3()?;
         share
-            .with_retries(&Priority::new(Urgency::Foreground), "", || s3.bucket_creation_date())
+            .with_retries(&Priority::new(Urgency::Foreground), Access::Read(""), || {
+                s3.bucket_creation_date()
+            })
             .await
     }
 
@@ -260,7 +264,11 @@ impl MountedStore {
             ));
         };
         share
-            .with_permit(&Priority::new(Urgency::Foreground), "", local.namespace_call(key, call))
+            .with_permit(
+                &Priority::new(Urgency::Foreground),
+                Access::Read(""),
+                local.namespace_call(key, call),
+            )
             .await
     }
 
@@ -274,7 +282,7 @@ impl MountedStore {
             return Err(Error::unsupported("the store of this mount is not a directory"));
         };
         let listing = meter.count("list", local.list_tree(request));
-        share.with_permit(&Priority::new(Urgency::Foreground), "", listing).await
+        share.with_permit(&Priority::new(Urgency::Foreground), Access::Read(""), listing).await
     }
 
     pub(super) fn s3(&self) -> Result<(&Arc<S3Store>, &BudgetShare)> {
@@ -356,7 +364,9 @@ impl MountedStore {
     #[must_use]
     pub fn has_spare_capacity(&self, key: &Key, more: u32, urgency: Urgency) -> bool {
         match &self.layers {
-            Layers::Budgeted { share, .. } => share.has_spare_capacity(key.name(), more, urgency),
+            Layers::Budgeted { share, .. } => {
+                share.has_spare_capacity(Access::Read(key.name()), more, urgency)
+            }
             Layers::None(_) => true,
         }
     }

@@ -10,6 +10,7 @@ use larder_core::{Error, Result, UnixMillis};
 use super::MountedStore;
 use crate::{
     ListEntry,
+    layer::budget::Access,
     priority::{Priority, Urgency},
 };
 
@@ -29,8 +30,9 @@ impl MountedStore {
         let pages = stream::try_unfold(Some(Default::default()), move |cursor| async move {
             let (Some(cursor), (s3, share)) = (cursor, self.s3()?) else { return Ok(None) };
             let list = || s3.versions_at(prefix, at, Clone::clone(&cursor));
-            let (entries, next) =
-                share.with_retries(&Priority::new(Urgency::Bulk), prefix, list).await?;
+            let (entries, next) = share
+                .with_retries(&Priority::new(Urgency::Bulk), Access::Read(prefix), list)
+                .await?;
             Ok::<_, Error>(Some((stream::iter(entries).map(Ok), next)))
         });
         pages.try_flatten().boxed()

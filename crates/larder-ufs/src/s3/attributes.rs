@@ -21,7 +21,7 @@ use larder_core::{
 use larder_xml::Element;
 use quick_cache::sync::Cache;
 
-use crate::{http::headers::value, metadata::encode_tags};
+use crate::{http::headers::value, layer::budget::Access, metadata::encode_tags};
 
 use super::{
     client::{S3Call, ServerKind},
@@ -203,8 +203,9 @@ impl S3Store {
         let mut call = S3Call::new(Method::PUT, Some(&name)).query(TAGGING);
         call.headers.insert(CONTENT_LENGTH, document.len().into());
         let call = call.repeatable(document);
-        let reply =
-            self.step(&name, Error::is_transient, || self.exchange("write", call())).await?;
+        let reply = self
+            .step(Access::Write(&name), Error::is_transient, || self.exchange("write", call()))
+            .await?;
         match reply.status().is_success() {
             true => Ok(()),
             false => Err(self

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use crate::{
     WritePrecondition,
     http::{UploadSource, headers},
+    layer::budget::Access,
     layer::budget::BudgetShare,
     priority::{Priority, Urgency},
 };
@@ -55,8 +56,9 @@ impl OpenS3Upload {
         let target = target(&name, &uri);
         let begin =
             store.meter.count("write", Box::pin(store.begin_upload(&target, headers, true)));
-        let unfinished =
-            share.with_permit(&Priority::new(Urgency::Foreground), key.name(), begin).await?;
+        let unfinished = share
+            .with_permit(&Priority::new(Urgency::Foreground), Access::Write(key.name()), begin)
+            .await?;
         Ok(Self {
             store: Arc::clone(store),
             share: share.clone(),
@@ -132,7 +134,8 @@ impl OpenS3Upload {
             }
         };
         let priority = Priority::new(Urgency::Foreground);
-        let status = share.with_permit(&priority, key.name(), Box::pin(complete)).await?;
+        let status =
+            share.with_permit(&priority, Access::Write(key.name()), Box::pin(complete)).await?;
         Ok(store.with_execute_bits(status))
     }
 

@@ -19,6 +19,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     http::UploadSource,
+    layer::budget::Access,
     priority::{Priority, Urgency},
 };
 
@@ -198,7 +199,10 @@ impl S3Store {
         let window = to.flow.window().size();
         let key = self.key_of(to.target.name);
         fits && in_flight < window
-            && self.share.get().is_none_or(|it| it.has_spare_capacity(key, 1, Urgency::Bulk))
+            && self
+                .share
+                .get()
+                .is_none_or(|it| it.has_spare_capacity(Access::Write(key), 1, Urgency::Bulk))
     }
 
     /// Sends a part of `length` bytes, and again after a transient failure.
@@ -209,7 +213,7 @@ impl S3Store {
         request: impl Fn() -> F,
     ) -> Result<T> {
         let attempt = || self.with_part_permit(to, length, request());
-        self.step(to.target.name, |error| !ends_upload(error), attempt).await
+        self.step(Access::Write(to.target.name), |error| !ends_upload(error), attempt).await
     }
 
     /// Runs the request for a part of `length` bytes, as soon as either an extra request permit or
@@ -223,7 +227,7 @@ impl S3Store {
         let (share, clock) = (self.share.get(), self.client.http.clock());
         let (extra, _own) = loop {
             if let Some(extra) =
-                share.and_then(|it| it.try_extra_permit(self.key_of(to.target.name)))
+                share.and_then(|it| it.try_extra_permit(Access::Write(self.key_of(to.target.name))))
             {
                 break (Some(extra), None);
             }
@@ -264,7 +268,9 @@ impl S3Store {
         }
         let payload = UploadPayload::Streamed(source, length);
         let send = || self.with_part_permit(to, length, self.put_part(to, number, payload));
-        self.step(to.target.name, payload.repeat(), send).await.map(PreparedPart::Sent)
+        self.step(Access::Write(to.target.name), payload.repeat(), send)
+            .await
+            .map(PreparedPart::Sent)
     }
 
     async fn send_buffered(

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::{
     capabilities::MissingCapability,
+    layer::budget::Access,
     priority::{Priority, Urgency},
 };
 
@@ -225,6 +226,8 @@ impl S3Store {
         requests: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let Some(share) = self.share.get() else { return requests.await };
-        share.with_permit(&Priority::new(Urgency::Foreground), SNAPSHOTS, requests).await
+        share
+            .with_permit(&Priority::new(Urgency::Foreground), Access::Write(SNAPSHOTS), requests)
+            .await
     }
 }

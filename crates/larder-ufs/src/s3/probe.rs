@@ -20,6 +20,7 @@ use md5::{Digest, Md5};
 use crate::{
     capabilities::MissingCapability,
     http::headers::{text, value},
+    layer::budget::Access,
     layer::retry::{Repeat, Retrier},
 };
 
@@ -309,7 +310,7 @@ impl PreconditionProbe<'_> {
         };
         let call = call.repeatable(body);
         let send = || store.exchange(operation, call());
-        let (head, bytes) = store.step(&self.name, repeat, send).await?.into_parts();
+        let (head, bytes) = store.step(Access::Write(&self.name), repeat, send).await?.into_parts();
         let (mut status, headers) = (head.status, head.headers);
         let document = xml::parse(&bytes).ok();
         // Check the body for an error, because a copy or multipart completion can fail after the

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     http::{SLOW_RESPONSE_TIMEOUT, errors::is_transient},
+    layer::budget::Access,
     layer::retry::{Repeat, Retrier},
 };
 
@@ -22,11 +23,14 @@ impl S3Store {
     /// Runs a request for the object `name`, and again after the failures that `repeat` accepts.
     pub(super) async fn step<T, F: Future<Output = Result<T>>>(
         &self,
-        name: &str,
+        name: Access<'_>,
         repeat: Repeat,
         request: impl Fn() -> F,
     ) -> Result<T> {
-        let key = self.key_of(name);
+        let key = match name {
+            Access::Read(name) => Access::Read(self.key_of(name)),
+            Access::Write(name) => Access::Write(self.key_of(name)),
+        };
         let attempt = || async {
             let request = Box::pin(request());
             match self.share.get() {
@@ -57,7 +61,7 @@ impl S3Store {
             };
             result.inspect_err(|error| failures().push(error.duplicate()))
         };
-        self.step(name, repeat, attempt).await.map_err(|error| {
+        self.step(Access::Write(name), repeat, attempt).await.map_err(|error| {
             let unanswered = failures().drain(..).find(|it| it.kind() == ErrorKind::Unavailable);
             unanswered.filter(|_| error.kind() == ErrorKind::Stale).unwrap_or(error)
         })
@@ -69,7 +73,8 @@ impl S3Store {
         operation: &'static str,
         call: S3Call<'_>,
     ) -> Result<Response<Bytes>> {
-        let (name, call) = (call.name.unwrap_or_default(), call.repeatable(""));
+        let name = Access::by(&call.method, call.name.unwrap_or_default());
+        let call = call.repeatable("");
         self.step(name, Error::is_transient, || self.exchange(operation, call())).await
     }
 
@@ -92,7 +97,10 @@ impl S3Store {
     /// Fetches an object's metadata as a step.
     pub(super) async fn fetch_status(&self, key: &Key) -> Result<FileStatus> {
         let name = self.client.endpoint.name_to_find(key)?;
-        self.step(&name, Error::is_transient, || self.meter.count("stat", self.head(key))).await
+        self.step(Access::Read(&name), Error::is_transient, || {
+            self.meter.count("stat", self.head(key))
+        })
+        .await
     }
 
     /// Converts an error response into an error about `what`.

@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use larder_core::{FileStatus, Key, RangeSpec, Result};
 
 use super::{
+    Access,
     limits::SLICE,
     share::{BudgetShare, BytesPermit, HedgedOperation, Permit},
 };
@@ -37,7 +38,7 @@ impl<S: UnderStorage> Budgeted<S> {
     /// slow. The losing request is dropped.
     async fn hedged<T, F>(
         &self,
-        (operation, key): (HedgedOperation, &str),
+        (operation, key): (HedgedOperation, Access<'_>),
         call: impl Fn() -> F,
     ) -> Result<(T, BodyPermits)>
     where
@@ -86,7 +87,7 @@ impl<S: UnderStorage> Budgeted<S> {
     /// Runs one admitted request and records its latency or failure.
     async fn request<T>(
         &self,
-        (operation, key): (HedgedOperation, &str),
+        (operation, key): (HedgedOperation, Access<'_>),
         permit: Permit,
         call: impl Future<Output = Result<T>>,
     ) -> Result<(T, Permit)> {
@@ -152,22 +153,29 @@ impl<S: UnderStorage> Layer for Budgeted<S> {
     /// Waits for admission, then runs the call.
     async fn once<T: Send>(
         &self,
-        _: Operation,
+        operation: Operation,
         key: &str,
         call: impl Future<Output = Result<T>> + Send,
     ) -> Result<T> {
+        let key = match operation {
+            Operation::Stat | Operation::Read | Operation::Part | Operation::List => {
+                Access::Read(key)
+            }
+            Operation::Write | Operation::Delete | Operation::Copy => Access::Write(key),
+        };
         self.share.with_permit(&self.priority, key, call).await
     }
 
     async fn stat(&self, key: &Key) -> Result<FileStatus> {
-        let (status, _held) =
-            self.hedged((HedgedOperation::Stat, key.name()), || self.inner.stat(key)).await?;
+        let (status, _held) = self
+            .hedged((HedgedOperation::Stat, Access::Read(key.name())), || self.inner.stat(key))
+            .await?;
         Ok(status)
     }
 
     async fn read(&self, key: &Key, span: RangeSpec, condition: &Condition) -> Result<ReadOutcome> {
         let call = || self.inner.read(key, span, condition);
-        match self.hedged((HedgedOperation::Read, key.name()), call).await? {
+        match self.hedged((HedgedOperation::Read, Access::Read(key.name())), call).await? {
             (ReadOutcome::Content(mut content), permits) => {
                 content.body = self.body(content.body, permits);
                 Ok(ReadOutcome::Content(content))

@@ -32,4 +32,5 @@ mod share;
 
 pub use admission::{BULK_WAIT_MAX, FOREGROUND_WAIT_MAX, MOVING_WAITS_MAX, WAITING_MAX};
 pub use budgeted::Budgeted;
+pub(crate) use prefixes::Access;
 pub use share::{BudgetShare, Budgets, MountLimits, ShareSpec};

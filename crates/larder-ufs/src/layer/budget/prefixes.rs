@@ -5,6 +5,7 @@
 //! says which limit a request has hit. So a throttled request is attributed to its deepest
 //! directory that accounts for a good part of the recent throttling. That is the mount's root if
 //! the whole store is overloaded. A request obeys only the longest such prefix of its key.
+//! Reads and writes have separate limits, as at Amazon.
 //!
 //! Locking: the table's lock is taken before that of an admission controller.
 
@@ -26,17 +27,32 @@ const PREFIXES_MAX: usize = 64;
 
 type Limiter = Arc<AdmissionController<AdaptiveRate>>;
 
+/// The key or prefix of a request, and the limit that it counts against.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Access<'a> {
+    Read(&'a str),
+    Write(&'a str),
+}
+
+impl<'a> Access<'a> {
+    pub(crate) fn by(method: &http::Method, key: &'a str) -> Self {
+        if method.is_safe() { Self::Read(key) } else { Self::Write(key) }
+    }
+}
+
 /// The prefixes of one mount that were throttled in the last seconds.
 #[derive(Debug)]
 pub(super) struct ThrottledPrefixes {
     clock: Clock,
     gauge: RateGauge,
-    table: Mutex<PrefixTable>,
+    reads: Mutex<PrefixTable>,
+    writes: Mutex<PrefixTable>,
 }
 
 #[derive(Debug, Default)]
 struct PrefixTable {
-    recent: VecDeque<String>,
+    /// The keys that were throttled within [`LIFT_AFTER`], and when.
+    recent: VecDeque<(String, Duration)>,
     prefixes: Vec<ThrottledPrefix>,
     /// The current second, and the requests that the store has accepted in it and in the one
     /// before.
@@ -52,19 +68,20 @@ struct ThrottledPrefix {
 
 impl ThrottledPrefixes {
     pub(super) fn new(clock: Clock, gauge: RateGauge) -> Self {
-        Self { clock, gauge, table: Mutex::default() }
+        Self { clock, gauge, reads: Mutex::default(), writes: Mutex::default() }
     }
 
     /// Returns the limiter that a request for `key` has to pass, if any.
-    pub(super) fn limiter(&self, key: &str) -> Option<Limiter> {
-        self.table().find(key).map(|it| Arc::clone(&it.limiter))
+    pub(super) fn limiter(&self, key: Access<'_>) -> Option<Limiter> {
+        let (mut table, key) = self.table(key);
+        table.find(key).map(|it| Arc::clone(&it.limiter))
     }
 
     /// Records the response to a request for `key`, which is a `throttle` or not.
-    pub(super) fn record(&self, key: &str, throttle: Option<&Error>) {
-        let (mut table, now) = (self.table(), self.clock.elapsed());
+    pub(super) fn record(&self, key: Access<'_>, throttle: Option<&Error>) {
+        let ((mut table, key), now) = (self.table(key), self.clock.elapsed());
         let mount_rate = table.count_accepted(throttle.is_none().into(), now);
-        if let Some(prefix) = throttle.and_then(|_| table.attribute(key)) {
+        if let Some(prefix) = throttle.and_then(|_| table.attribute(key, now)) {
             let rate = AdaptiveRate::new(self.gauge.clone(), now);
             let limiter = AdmissionController::with_one_queue(rate, self.clock.clone());
             table.prefixes.push(ThrottledPrefix { prefix, limiter, expires: now });
@@ -76,10 +93,13 @@ impl ThrottledPrefixes {
         });
     }
 
-    fn table(&self) -> MutexGuard<'_, PrefixTable> {
-        let mut table = self.table.lock();
+    fn table<'a>(&self, key: Access<'a>) -> (MutexGuard<'_, PrefixTable>, &'a str) {
+        let (mut table, key) = match key {
+            Access::Read(key) => (self.reads.lock(), key),
+            Access::Write(key) => (self.writes.lock(), key),
+        };
         table.prefixes.retain(|it| self.clock.elapsed() < it.expires);
-        table
+        (table, key)
     }
 }
 
@@ -102,11 +122,12 @@ impl PrefixTable {
     }
 
     /// Remembers that `key` was throttled. Returns its prefix if that needs a new limiter.
-    fn attribute(&mut self, key: &str) -> Option<String> {
+    fn attribute(&mut self, key: &str, now: Duration) -> Option<String> {
         self.recent.truncate(RECENT_MAX - 1);
-        self.recent.push_front(key.to_owned());
+        self.recent.retain(|(_, at)| now < *at + LIFT_AFTER);
+        self.recent.push_front((key.to_owned(), now));
         let is_common = |prefix: &&str| {
-            let count = self.recent.iter().filter(|it| it.starts_with(prefix)).count();
+            let count = self.recent.iter().filter(|it| it.0.starts_with(prefix)).count();
             count * SHARE_DIVISOR >= self.recent.len()
         };
         let mut directories = key.rmatch_indices('/').map(|(at, _)| &key[..=at]);

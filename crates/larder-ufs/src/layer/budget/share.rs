@@ -18,7 +18,7 @@ use super::{
     allowance::ActivePeerCount,
     latency::LatencyTracker,
     limits::{ByteLimit, RequestLimits},
-    prefixes::ThrottledPrefixes,
+    prefixes::{Access, ThrottledPrefixes},
 };
 use crate::{
     http::errors::is_object_rate_limit,
@@ -182,14 +182,14 @@ impl BudgetShare {
 
     /// Returns whether the mount would still have spare capacity after `more` additional requests
     /// for `key`, and the first of them would be admitted immediately.
-    pub(crate) fn has_spare_capacity(&self, key: &str, more: u32, urgency: Urgency) -> bool {
+    pub(crate) fn has_spare_capacity(&self, key: Access<'_>, more: u32, urgency: Urgency) -> bool {
         let mount = self.queue.mount;
         let is_free = |limits: &mut RequestLimits, _| limits.is_half_free_with(more, mount);
         !self.is_throttled(key) && self.budget.requests.would_admit(mount, urgency, is_free)
     }
 
     /// Returns whether requests for `key` are paused, or have an adaptive limit.
-    fn is_throttled(&self, key: &str) -> bool {
+    fn is_throttled(&self, key: Access<'_>) -> bool {
         self.throttled.limiter(key).is_some_and(|limiter| {
             !limiter.would_admit(0, Urgency::Foreground, |rate, now| rate.limit(now).is_none())
         })
@@ -205,7 +205,7 @@ impl BudgetShare {
     pub(crate) async fn with_retries<T, F: Future<Output = Result<T>>>(
         &self,
         priority: &Priority,
-        key: &str,
+        key: Access<'_>,
         call: impl Fn() -> F,
     ) -> Result<T> {
         let attempt = || self.with_permit(priority, key, call());
@@ -217,7 +217,7 @@ impl BudgetShare {
     pub(crate) async fn with_permit<T>(
         &self,
         priority: &Priority,
-        key: &str,
+        key: Access<'_>,
         call: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let _permit = self.admit(priority, key).await?;
@@ -229,7 +229,7 @@ impl BudgetShare {
     /// Runs a further request of a call that has a permit.
     pub(crate) async fn paced<T>(
         &self,
-        key: &str,
+        key: Access<'_>,
         request: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         self.wait_for_prefix(&Priority::new(Urgency::Foreground), key).await?;
@@ -240,7 +240,7 @@ impl BudgetShare {
 
     /// Waits until a request for `key` may be sent. Its outcome must be passed to [`Self::record`].
     /// While its prefix is throttled it holds no permit, which leaves those to other prefixes.
-    pub(crate) async fn admit(&self, priority: &Priority, key: &str) -> Result<Permit> {
+    pub(crate) async fn admit(&self, priority: &Priority, key: Access<'_>) -> Result<Permit> {
         self.wait_for_prefix(priority, key).await?;
         self.acquire_permit(priority).await
     }
@@ -251,7 +251,7 @@ impl BudgetShare {
         fence::unless_revoked(admitted).await.map(Permit)
     }
 
-    async fn wait_for_prefix(&self, priority: &Priority, key: &str) -> Result<()> {
+    async fn wait_for_prefix(&self, priority: &Priority, key: Access<'_>) -> Result<()> {
         let Some(limiter) = self.throttled.limiter(key) else { return Ok(()) };
         let queue = self.only_queue();
         let admitted = Box::pin(limiter.acquire(&queue, priority, Arrival::New));
@@ -291,7 +291,7 @@ impl BudgetShare {
 
     /// Returns a permit for a hedged request, if no request is waiting, the store is not throttling
     /// `key`, and the hedge budget allows it.
-    pub(super) fn try_hedge(&self, operation: HedgedOperation, key: &str) -> Option<Permit> {
+    pub(super) fn try_hedge(&self, operation: HedgedOperation, key: Access<'_>) -> Option<Permit> {
         let (is_throttled, mut latencies) = (self.is_throttled(key), self.budget.latencies.lock());
         let may_hedge = |_: &mut _, _| !is_throttled && latencies[operation as usize].take_hedge();
         let permit =
@@ -302,7 +302,7 @@ impl BudgetShare {
 
     /// Returns an additional permit for a call that already has one, if no request is waiting, half
     /// of the mount's permits stay free, and the store is not throttling `key`.
-    pub(crate) fn try_extra_permit(&self, key: &str) -> Option<Permit> {
+    pub(crate) fn try_extra_permit(&self, key: Access<'_>) -> Option<Permit> {
         let (mount, is_throttled) = (self.queue.mount, self.is_throttled(key));
         let is_free = |it: &mut RequestLimits, _| !is_throttled && it.is_half_free_with(1, mount);
         self.budget.requests.try_acquire(mount, Urgency::Bulk, is_free).map(Permit)
@@ -324,7 +324,7 @@ impl BudgetShare {
     }
 
     /// Records how a request for `key` has ended, from which its prefix's limit is estimated.
-    pub(crate) fn record(&self, key: &str, error: Option<&Error>) {
+    pub(crate) fn record(&self, key: Access<'_>, error: Option<&Error>) {
         *self.last_failure.lock() = error.filter(|it| it.is_transient()).map(Error::to_string);
         let throttle = error.filter(|error| error.kind() == ErrorKind::Exhausted);
         if throttle.is_some() {
