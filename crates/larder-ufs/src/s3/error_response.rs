@@ -27,6 +27,13 @@ const NO_BUCKET: &str = "NoSuchBucket";
 /// header.
 pub(super) const NOT_IMPLEMENTED: &str = "A header you provided implies functionality";
 
+/// The source of a transient error after which the store has certainly not executed the request.
+#[derive(Debug, derive_more::Display)]
+#[display("another write to it was in progress")]
+pub(super) struct LostRace;
+
+impl std::error::Error for LostRace {}
+
 /// A parsed S3 error response.
 #[derive(Debug)]
 pub(super) struct S3ErrorResponse {
@@ -174,12 +181,8 @@ impl S3ErrorResponse {
             }
             // These codes are retryable. That includes `InvalidPart`, which occurs when two writers
             // upload the same part concurrently.
-            "RequestTimeout"
-            | "OperationAborted"
-            | "InternalError"
-            | "NoSuchUpload"
-            | "InvalidPart"
-            | "ConditionalRequestConflict" => Error::unavailable(format!(
+            "RequestTimeout" | "OperationAborted" | "InternalError" | "NoSuchUpload"
+            | "InvalidPart" => Error::unavailable(format!(
                 "the store is temporarily unable to serve {what} ({summary})"
             )),
             // Return a retryable error, because the next attempt will use virtual-hosted-style
@@ -193,6 +196,10 @@ impl S3ErrorResponse {
                 "the store requires virtual-hosted-style requests ({summary}); set addressing = \
                  \"virtual\" in its [[mount]]"
             )),
+            "ConditionalRequestConflict" => {
+                Error::unavailable(format!("{what} was not changed ({summary})"))
+                    .with_source(LostRace)
+            }
             "BadDigest" => {
                 Error::unavailable(format!("{what} was corrupted in transit ({summary})"))
             }

@@ -14,7 +14,11 @@ use crate::{
     layer::retry::{Repeat, Retrier},
 };
 
-use super::{client::S3Call, error_response::S3ErrorResponse, store::S3Store};
+use super::{
+    client::S3Call,
+    error_response::{LostRace, S3ErrorResponse},
+    store::S3Store,
+};
 
 /// Maximum size of a response document, in bytes.
 pub(super) const DOCUMENT_MAX: usize = 1 << 20;
@@ -51,7 +55,7 @@ impl S3Store {
         repeat: Repeat,
         request: impl Fn() -> F,
     ) -> Result<T> {
-        let failures = Mutex::new(Vec::<Error>::new());
+        let failures = Mutex::new(Vec::<Option<Error>>::new());
         let failures = || failures.lock();
         let attempt = || async {
             let (is_first, request) = (failures().is_empty(), Box::pin(request()));
@@ -59,10 +63,15 @@ impl S3Store {
                 true => request.await,
                 false => self.meter.count("write", request).await,
             };
-            result.inspect_err(|error| failures().push(error.duplicate()))
+            result.inspect_err(|error| {
+                let is_refused =
+                    std::error::Error::source(error).is_some_and(|it| it.is::<LostRace>());
+                let is_unanswered = error.kind() == ErrorKind::Unavailable && !is_refused;
+                failures().push(is_unanswered.then(|| error.duplicate()));
+            })
         };
         self.step(Access::Write(name), repeat, attempt).await.map_err(|error| {
-            let unanswered = failures().drain(..).find(|it| it.kind() == ErrorKind::Unavailable);
+            let unanswered = failures().drain(..).flatten().next();
             unanswered.filter(|_| error.kind() == ErrorKind::Stale).unwrap_or(error)
         })
     }
