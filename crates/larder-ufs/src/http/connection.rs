@@ -3,7 +3,9 @@
 //!
 //! A job's connection checks its [fence](larder_core::fence) first. A request may wait for a
 //! connection, a TLS handshake or the scheduler long after it was made, so only a check at the
-//! socket keeps it from leaving a process that was frozen meanwhile.
+//! socket keeps it from leaving a process that was frozen meanwhile. The kernel discards what
+//! it cannot deliver within [`DELIVERY_TIMEOUT`]. That timeout is off while a write waits, because
+//! an incomplete request has no effect, and a busy store may stop reading for longer.
 //!
 //! A store that refuses an upload may respond at once and close the connection. Writing the rest of
 //! the body then fails, and hyper would report that instead of the response that has arrived. So
@@ -13,6 +15,7 @@ use std::{
     io,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
@@ -21,10 +24,14 @@ use hyper_util::{
     client::legacy::connect::{Connected, Connection},
     rt::TokioIo,
 };
-use larder_core::{Clock, WeakFence};
+use larder_core::{Clock, WeakFence, fence::DELIVERY_TIMEOUT};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use super::expect::CLOSE_DELAY;
+
+/// The unsent bytes above which a job's write waits, so that a pause finds its request incomplete.
+const UNSENT_MAX: u32 = 128 << 10;
 
 /// An open connection to a store or a proxy.
 #[derive(derive_more::Debug)]
@@ -34,6 +41,7 @@ pub(crate) struct StoreConnection {
     /// Whether the peer is a proxy, which requires absolute request URIs.
     is_proxied: bool,
     fence: Option<WeakFence>,
+    delivery_timeout: Option<Duration>,
     /// Yields the error of a failed write, once there has been time to read the response.
     write_error: Option<BoxFuture<'static, io::Error>>,
 }
@@ -41,12 +49,23 @@ pub(crate) struct StoreConnection {
 impl StoreConnection {
     /// Wraps a connection, or a tunnel, that leads to the store.
     pub(super) fn to_store(stream: TokioIo<TcpStream>, fence: Option<WeakFence>) -> Self {
-        Self { stream, is_proxied: false, fence, write_error: None }
+        if fence.is_some() {
+            _ = SockRef::from(stream.inner()).set_tcp_notsent_lowat(UNSENT_MAX);
+        }
+        Self { stream, is_proxied: false, fence, delivery_timeout: None, write_error: None }
     }
 
     /// Wraps a connection to a proxy that forwards plain HTTP requests.
     pub(super) fn to_proxy(stream: TokioIo<TcpStream>, fence: Option<WeakFence>) -> Self {
-        Self { stream, is_proxied: true, fence, write_error: None }
+        Self { is_proxied: true, ..Self::to_store(stream, fence) }
+    }
+
+    fn set_delivery_timeout(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        if self.fence.is_some() && self.delivery_timeout != timeout {
+            SockRef::from(self.stream.inner()).set_tcp_user_timeout(timeout)?;
+            self.delivery_timeout = timeout;
+        }
+        Ok(())
     }
 
     fn poll_send(
@@ -63,7 +82,12 @@ impl StoreConnection {
             if self.fence.as_ref().is_some_and(|it| !it.upgrade().is_some_and(|it| it.is_valid())) {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
             }
-            let error = match ready!(write(Pin::new(&mut self.stream), context)) {
+            self.set_delivery_timeout(Some(DELIVERY_TIMEOUT))?;
+            let Poll::Ready(written) = write(Pin::new(&mut self.stream), context) else {
+                self.set_delivery_timeout(None)?;
+                return Poll::Pending;
+            };
+            let error = match written {
                 Err(error) if is_closed_by_peer(&error) => error,
                 written => return Poll::Ready(written),
             };

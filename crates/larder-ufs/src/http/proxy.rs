@@ -17,7 +17,7 @@ use hyper_util::client::{
     legacy::connect::{HttpConnector, proxy::Tunnel},
     proxy::matcher::{Intercept, Matcher},
 };
-use larder_core::{WeakFence, fence};
+use larder_core::WeakFence;
 use tower::Service;
 
 use super::{
@@ -90,7 +90,6 @@ impl ProxyConnector {
         direct.set_nodelay(true);
         direct.set_connect_timeout(Some(self.connect_timeout));
         direct.set_keepalive(Some(Duration::from_secs(60)));
-        direct.set_tcp_user_timeout(self.fence.as_ref().map(|_| fence::DELIVERY_TIMEOUT));
         direct
     }
 }
