@@ -67,6 +67,10 @@ pub struct Route {
 pub struct StoreDefaults {
     /// The encryption of a file whose writer names none.
     pub encryption: Encryption,
+    /// Whether the bucket has not revealed that encryption.
+    pub hides_encryption: bool,
+    /// The region of an S3 bucket, which is the only one whose KMS keys it can use.
+    pub region: Option<String>,
     /// The `Cache-Control` of a file whose writer names none.
     pub cache_control: Option<String>,
     /// Whether the bucket has Object Lock, if that is known.
@@ -167,7 +171,7 @@ impl Route {
         source.remove_expired_retention(now);
         let mut carried = Carried { attributes: source.writable(), ..Carried::default() };
         if self.distance != Distance::SameBucket {
-            self.use_default_encryption(&mut carried, defaults);
+            self.use_default_encryption(&mut carried, defaults)?;
         }
         for kind in Attribute::ALL {
             let is_kept = match (kind, defaults.supports_lock) {
@@ -208,6 +212,14 @@ impl Route {
     /// Adds the likely cause to the `error` with which another store refused a protected copy.
     #[must_use]
     pub fn explain(&self, carried: &Carried, error: Error) -> Error {
+        let names_key = self.distance != Distance::SameBucket
+            && carried.attributes.field(field::S3_KEY).is_some();
+        if names_key && error.kind() == ErrorKind::Denied {
+            return error.context(
+                "the copy with the file's KMS key was denied (a default KMS key of the \
+                 destination would replace it)",
+            );
+        }
         let is_refusal = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported);
         if !is_refusal || self.distance != Distance::OtherStore || !carried.has_protection() {
             return error;
@@ -220,7 +232,11 @@ impl Route {
 
     /// Leaves encryption to another bucket whose default is at least as strong. The source's key
     /// may belong to another region or account, and naming a weaker one would override the default.
-    fn use_default_encryption(&self, carried: &mut Carried, defaults: &StoreDefaults) {
+    fn use_default_encryption(
+        &self,
+        carried: &mut Carried,
+        defaults: &StoreDefaults,
+    ) -> Result<()> {
         let own = carried.attributes.encryption();
         let is_implied = self.source_always_encrypts || self.destination_always_encrypts;
         if own == Encryption::StoreKey && is_implied {
@@ -228,6 +244,33 @@ impl Route {
         } else if own <= defaults.encryption {
             carried.attributes.remove(Attribute::Encryption);
             carried.by_default = own;
+        } else if let Some(obstacle) = defaults.obstacle_to_key(&carried.attributes) {
+            if !self.drops_protection {
+                return Err(Error::unsupported(format!(
+                    "the destination cannot take the file's KMS key, because {obstacle}, name a \
+                     key in its mount's write_headers, or add --drop-protection"
+                ))
+                .permanent());
+            }
+            carried.attributes.remove(Attribute::Encryption);
+            carried.dropped.push(Attribute::Encryption);
+        }
+        Ok(())
+    }
+}
+
+impl StoreDefaults {
+    /// Returns why a copy must not name the KMS key of `source`, and the first remedy.
+    fn obstacle_to_key(&self, source: &Attributes) -> Option<&'static str> {
+        let arn: Vec<_> = source.field(field::S3_KEY)?.split(':').collect();
+        match (&arn[..], self.region.as_deref()) {
+            _ if self.hides_encryption => {
+                Some("it may have a key of its own; allow s3:GetEncryptionConfiguration")
+            }
+            (["arn", _, "kms", region, _, _], Some(own)) if *region != own => {
+                Some("it is in another region; give it a default KMS key")
+            }
+            _ => None,
         }
     }
 }

@@ -17,8 +17,10 @@ use http::{
 use larder_core::{
     Attribute, Attributes, Error, ErrorKind, FileStatus, Key, Result, UnixMillis, Version,
     attribute::{Encryption, Lookups, StoreDefaults, field},
+    path::SNAPSHOTS,
 };
 use larder_xml::Element;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
 use crate::{http::headers::value, layer::budget::Access, metadata::encode_tags};
@@ -31,6 +33,8 @@ use super::{
 
 /// The query of the requests for an object's tags.
 const TAGGING: &[(&str, &str)] = &[("tagging", "")];
+/// The bucket setting with the default encryption.
+const ENCRYPTION: &str = "encryption";
 /// How long a bucket's setting, or the ACL of an object that this mount wrote, is trusted.
 const TRUSTED_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of written objects that are remembered.
@@ -49,7 +53,10 @@ pub(super) struct AttributeMemory {
     settings: Cache<&'static str, (BucketSetting, Duration)>,
     /// Whether the store has no ACLs.
     lacks_acls: AtomicBool,
-    has_warned: AtomicBool,
+    /// Whether any ACL could be read, so that a denial concerns only its own object.
+    has_read_acl: AtomicBool,
+    /// When the request for an ACL was last denied.
+    acl_denied: Mutex<Option<Duration>>,
 }
 
 #[derive(Debug, Clone)]
@@ -66,7 +73,8 @@ impl Default for AttributeMemory {
             written: Cache::new(WRITTEN_MAX),
             settings: Cache::new(4 * SETTINGS),
             lacks_acls: AtomicBool::new(false),
-            has_warned: AtomicBool::new(false),
+            has_read_acl: AtomicBool::new(false),
+            acl_denied: Mutex::default(),
         }
     }
 }
@@ -136,8 +144,16 @@ impl S3Store {
         if source.has(Attribute::Encryption) {
             let algorithm = match self.write_header(field::S3_ENCRYPTION) {
                 Some(algorithm) => Some(algorithm.to_owned()),
-                None => self.setting_text("encryption", "SSEAlgorithm").await?,
+                None => match self.setting(ENCRYPTION).await? {
+                    BucketSetting::Set(root) => root.find_text("SSEAlgorithm"),
+                    BucketSetting::Unset => None,
+                    BucketSetting::Unknown => {
+                        defaults.hides_encryption = true;
+                        None
+                    }
+                },
             };
+            defaults.region = Some(self.client.endpoint.region.clone());
             defaults.encryption = match algorithm.as_deref() {
                 None => Encryption::None,
                 Some("AES256") => Encryption::StoreKey,
@@ -214,6 +230,20 @@ impl S3Store {
         }
     }
 
+    /// Warns if `key` has annotations, which Amazon copies only in a single request.
+    pub(super) async fn warn_of_annotations(&self, key: &Key) -> Result<()> {
+        let name = self.client.endpoint.name_to_find(key)?;
+        let call = S3Call::new(Method::GET, Some(&name)).query(&[("annotation", "")]);
+        let listed = xml::parse(self.request("stat", call).await?.body());
+        if listed.is_ok_and(|it| it.find_text("AnnotationName").is_some()) {
+            tracing::warn!(
+                uri = self.client.endpoint.uri(key),
+                "a copy in parts gets no annotations"
+            );
+        }
+        Ok(())
+    }
+
     fn has_written(&self, key: &Key, known: Option<&FileStatus>) -> bool {
         let name = self.client.endpoint.name_to_find(key).ok();
         let written = name.and_then(|name| self.attribute_memory.written.get(&*name));
@@ -227,8 +257,11 @@ impl S3Store {
     /// Returns whether objects may have grants that a write has to repeat.
     fn may_have_acls(&self) -> bool {
         let mut names = self.opened_with.0.write_headers.keys().map(|it| it.to_ascii_lowercase());
+        let (memory, now) = (&self.attribute_memory, self.client.http.clock().elapsed());
+        let is_denied = memory.acl_denied.lock().is_some_and(|at| now < at + TRUSTED_FOR);
         // MinIO reports one fixed ACL, and Google accepts no grants in S3's format.
-        !(self.attribute_memory.lacks_acls.load(Ordering::Relaxed)
+        !(memory.lacks_acls.load(Ordering::Relaxed)
+            || (is_denied && !memory.has_read_acl.load(Ordering::Relaxed))
             || self.client.server() == ServerKind::Minio
             || self.authority().ends_with("storage.googleapis.com")
             || names.any(|name| name == "x-amz-acl" || name.starts_with(field::S3_GRANT)))
@@ -238,8 +271,10 @@ impl S3Store {
         if !self.is_amazon() {
             return Ok(false);
         }
-        let ownership = self.setting_text("ownershipControls", "ObjectOwnership").await?;
-        Ok(ownership.as_deref() == Some("BucketOwnerEnforced"))
+        let BucketSetting::Set(root) = self.setting("ownershipControls").await? else {
+            return Ok(false);
+        };
+        Ok(root.find_text("ObjectOwnership").as_deref() == Some("BucketOwnerEnforced"))
     }
 
     /// Returns the headers that repeat an object's ACL; none if it is private.
@@ -248,17 +283,18 @@ impl S3Store {
         let mut call = S3Call::new(Method::GET, Some(&name)).query(&[("acl", "")]);
         call.headers.insert(RANGE, value(ACL_RANGE)?);
         let reply = self.request("stat", call).await?;
-        let (status, memory) = (reply.status(), &self.attribute_memory);
-        match status {
+        let (memory, now) = (&self.attribute_memory, self.client.http.clock().elapsed());
+        match reply.status() {
             StatusCode::OK => {
+                memory.has_read_acl.store(true, Ordering::Relaxed);
                 let root = xml::parse(reply.body());
                 return Ok(root.map(|root| grant_headers(&root)).unwrap_or_default());
             }
-            StatusCode::FORBIDDEN if !memory.has_warned.swap(true, Ordering::Relaxed) => {
+            StatusCode::FORBIDDEN if memory.acl_denied.lock().replace(now).is_none() => {
                 tracing::warn!(
                     uri,
-                    "cannot read ACLs, so an object that is rewritten or renamed becomes private; \
-                     allow s3:GetObjectAcl if objects have ACLs"
+                    "cannot read ACLs; ignore this unless the bucket uses them, in which case a \
+                     rewritten or renamed object becomes private without s3:GetObjectAcl"
                 );
             }
             StatusCode::NOT_IMPLEMENTED
@@ -283,11 +319,20 @@ impl S3Store {
         Ok(mode.is_some() && modes.contains(&mode.as_deref()) && until.0 <= end)
     }
 
-    async fn setting_text(&self, name: &'static str, element: &str) -> Result<Option<String>> {
-        Ok(match self.setting(name).await? {
-            BucketSetting::Set(root) => root.find_text(element),
-            BucketSetting::Unset | BucketSetting::Unknown => None,
-        })
+    /// Learns the bucket's default encryption without the permission to read it: the response that
+    /// begins an upload names it. The upload is aborted, and leaves nothing.
+    async fn probe_encryption(&self) -> Result<BucketSetting> {
+        let name = format!("{}{SNAPSHOTS}probe-encryption", self.client.endpoint.prefix());
+        let call = S3Call::new(Method::POST, Some(&name)).query(&[("uploads", "")]);
+        let reply = self.request("write", call).await?;
+        if let Some(id) = xml::parse(reply.body()).ok().and_then(|it| it.find_text("UploadId")) {
+            let query = [("uploadId", id.as_str())];
+            self.request("delete", S3Call::new(Method::DELETE, Some(&name)).query(&query)).await?;
+        }
+        let algorithm = reply.headers().get(field::S3_ENCRYPTION).and_then(|it| it.to_str().ok());
+        let rule = algorithm.map(|it| format!("<Rule><SSEAlgorithm>{it}</SSEAlgorithm></Rule>"));
+        let rule = rule.and_then(|it| xml::parse(it.as_bytes()).ok());
+        Ok(rule.map_or(BucketSetting::Unknown, BucketSetting::Set))
     }
 
     async fn setting(&self, name: &'static str) -> Result<BucketSetting> {
@@ -301,6 +346,7 @@ impl S3Store {
                 StatusCode::OK => {
                     xml::parse(reply.body()).map_or(BucketSetting::Unknown, BucketSetting::Set)
                 }
+                StatusCode::FORBIDDEN if name == ENCRYPTION => self.probe_encryption().await?,
                 StatusCode::FORBIDDEN => BucketSetting::Unknown,
                 _ => BucketSetting::Unset,
             };
