@@ -148,6 +148,32 @@ class Azure:
         return f"<EnumerationResults><Blobs>{page}</Blobs><NextMarker>{marker}</NextMarker></EnumerationResults>"
 
 
+class DataLake(Azure):
+    """With a hierarchical namespace: each new file and directory gets the default ACL."""
+
+    DEFAULT = "user::rw-,group::r--,other::r--"
+
+    def __init__(self):
+        super().__init__()
+        self.acls, self.may_set = {}, True
+
+    def __call__(self, request):
+        path, query = parse(request)
+        name = path[len("/box/"):]
+        if query.get("restype") == "account":
+            return 200, {"x-ms-is-hns-enabled": "true"}, b""
+        if query.get("action") == "setAccessControl":
+            if not self.may_set:
+                return self.error(403, "AuthorizationPermissionMismatch")
+            self.acls[name] = request.headers["x-ms-acl"]
+            return 200, {}, b""
+        status, headers, body = super().__call__(request)
+        if request.command == "HEAD" and any(it.startswith(f"{name}/") for it in self.blobs):
+            status, headers, body = 200, {"x-ms-resource-type": "directory", "etag": '"0"', "last-modified": DATE}, b""
+        body = body.replace(b"<Properties>", b"<Properties><ResourceType>file</ResourceType>")
+        return status, headers | {"x-ms-acl": self.acls.get(name, self.DEFAULT)}, body
+
+
 class Google:
     """The public bucket `bucket`. Its cache keeps each reply by URL and ignores the request's headers."""
 
@@ -155,10 +181,11 @@ class Google:
         self.objects, self.cache, self.refusals, self.writes = {}, {}, {}, []
         # How many more writes of a name get the 429 of an object that is changed too often.
         self.throttled = {}
+        self.default_class = "STANDARD"
 
     def store(self, name, body, **resource):
         resource |= {"name": name, "size": str(len(body)), "generation": str(next(VERSIONS)), "updated": "2026-01-01T00:00:00Z"}
-        self.objects[name] = body, {"storageClass": "STANDARD", **resource}
+        self.objects[name] = body, {"storageClass": self.default_class, **resource}
         return self.objects[name][1]
 
     def __call__(self, request):
@@ -183,7 +210,7 @@ class Google:
             body, resource = self.objects.pop(name) if request.command == "DELETE" else self.objects[name]
             if not to:
                 return 200, {}, resource
-            resource = json.loads(request.body) if request.body else {**resource, "storageClass": "STANDARD"}
+            resource = json.loads(request.body) if request.body else {**resource, "storageClass": self.default_class}
             resource["kmsKeyName"] = query.get("destinationKmsKeyName")
             return 200, {}, {"resource": self.store(to, body, **{key: it for key, it in resource.items() if key != "name"})}
         if not (found := self.cache.get(request.path) or self.objects.get(path[len("/bucket/"):])):

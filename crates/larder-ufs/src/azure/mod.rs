@@ -2,8 +2,10 @@
 //! Azure Blob Storage, with or without a hierarchical namespace. The version is the ETag.
 //!
 //! `account` and `platform` resolve the endpoint and credentials, `store` reads, `list` and
-//! `folders` list, `write` and `blocks` write, and `error` interprets error codes.
+//! `folders` list, `write` and `blocks` write, `access` keeps ACLs, and `error` interprets
+//! error codes.
 
+mod access;
 mod account;
 mod attributes;
 mod blocks;

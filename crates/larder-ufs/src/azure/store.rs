@@ -283,7 +283,8 @@ impl Adapter for Azure {
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
         self.validate_name(to, ErrorKind::Invalid).await?;
-        Box::pin(self.copy_blob(from, to, attributes, precondition))
+        let copy = Box::pin(self.copy_blob(from, to, attributes, precondition));
+        self.keeping_access((from, to), copy)
             .await
             .map_err(|error| rest::map_precondition_error(error, precondition, to))
     }

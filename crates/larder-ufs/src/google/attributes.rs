@@ -8,8 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::adapter::rest;
 
-/// The storage classes that a copy preserves. A copy of an object in any other class gets the
-/// bucket's default class.
+/// The storage classes that an edit, or a copy to another bucket, preserves.
 pub(super) const COLD_CLASSES: [&str; 3] = ["NEARLINE", "COLDLINE", "ARCHIVE"];
 
 /// Returns the store-specific fields in the response to a HEAD or GET.

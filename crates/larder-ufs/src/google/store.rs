@@ -187,8 +187,7 @@ impl Google {
         mut wanted: Option<Value>,
     ) -> Result<(Option<Value>, Option<String>)> {
         let (source, generation) = split_version(from);
-        let class = rest::header_str(headers, field::GOOGLE_CLASS);
-        let Some(class) = class.filter(|it| COLD_CLASSES.contains(it)) else {
+        let Some(class) = rest::header_str(headers, field::GOOGLE_CLASS) else {
             return Ok((wanted, generation.map(str::to_owned)));
         };
         let generation = rest::header_str(headers, "x-goog-generation");
