@@ -89,7 +89,7 @@ mount:
   #   priorityClassName: system-node-critical
   #   nodeSelector: {kubernetes.io/os: linux}
   #   affinity: no Fargate or virtual-kubelet node
-  #   terminationGracePeriodSeconds: 90
+  #   terminationGracePeriodSeconds: 3600
   #   hostPID: true    # without it, the partial file of a killed writer replaces the stored one
   pod: {}
 

@@ -15,9 +15,6 @@ pub(crate) struct ErrnoCode {
     pub(crate) name: &'static str,
 }
 
-/// The reply to a program that is being killed. The program never sees it.
-pub(crate) const INTERRUPTED: ErrnoCode = ErrnoCode { errno: Errno::EINTR, name: "EINTR" };
-
 /// Returns the error for an operation that is cancelled because its program was killed.
 pub(crate) fn interrupted() -> Error {
     Refusal::Interrupted.error("interrupted: the calling program was killed")
@@ -45,7 +42,7 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
         Refusal::NoLocks => (Errno::ENOLCK, "ENOLCK"),
-        Refusal::Interrupted => (INTERRUPTED.errno, INTERRUPTED.name),
+        Refusal::Interrupted => (Errno::EINTR, "EINTR"),
     };
     let is_logged = matches!(refusal, Refusal::NoSpace | Refusal::Busy | Refusal::NoLocks);
     let logging = if is_logged { ErrorLogging::Log } else { ErrorLogging::Skip };

@@ -38,6 +38,7 @@ use larder_core::{
 use larder_locks::Blocking;
 use larder_staging::Cancellation;
 use larder_vfs::{Refusal, Request, Vfs, with_cancellation};
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::{
     runtime,
@@ -46,12 +47,14 @@ use tokio::{
 
 use crate::{
     counters::{OK, OperationCounters},
-    errno::{ErrnoCode, ErrorLogging, INTERRUPTED, interrupted, to_errno},
-    timing,
+    errno::{ErrnoCode, ErrorLogging, interrupted, to_errno},
+    timing, uninterruptible_wait_max,
 };
 
 /// Maximum log lines per second. Suppressed lines are counted in the next logged one.
 const LINES_PER_SECOND: u64 = 10;
+const HUNG: &str = "the change goes on, but this kernel would panic if the program waited longer; \
+                    raise kernel.hung_task_timeout_secs";
 
 /// Timeout for lookups and listings. It is short so that `ls` fails promptly on an unresponsive
 /// store.
@@ -90,7 +93,9 @@ pub(crate) struct Executor {
     counters: OperationCounters,
     log_limiter: LogRateLimiter,
     /// Each mutation that is waiting holds a clone.
-    mutations: Arc<()>,
+    mutations: Mutex<Arc<()>>,
+    /// How long a program may wait for a mutation.
+    wait_max: Option<Duration>,
     /// Set if the requests that wait for a lock must be answered before a handover.
     pub(crate) is_draining: SetOnce<()>,
 }
@@ -103,12 +108,30 @@ impl Executor {
         timeout: Duration,
     ) -> Self {
         let (counters, log_limiter, mutations, is_draining) = Default::default();
-        Self { filesystem, vfs, runtime, timeout, counters, log_limiter, mutations, is_draining }
+        let wait_max = uninterruptible_wait_max();
+        let timeout = timeout.min(wait_max.unwrap_or(timeout));
+        Self {
+            filesystem,
+            vfs,
+            runtime,
+            timeout,
+            wait_max,
+            counters,
+            log_limiter,
+            mutations,
+            is_draining,
+        }
     }
 
     /// Returns whether any mutation is in progress.
     pub(crate) fn is_mutating(&self) -> bool {
-        Arc::strong_count(&self.mutations) > 1
+        Arc::strong_count(&self.mutations.lock()) > 1
+    }
+
+    /// Returns a check whether any of the mutations that are in progress now still is.
+    pub(crate) fn watch_mutations(&self) -> impl Fn() -> bool + use<> {
+        let earlier = std::mem::take(&mut *self.mutations.lock());
+        move || Arc::strong_count(&earlier) > 1
     }
 
     /// Runs `work` and passes its result to `reply`. The timeout is the lower of `limit` and the
@@ -137,7 +160,8 @@ impl Executor {
     /// Runs a mutation that returns no handle to the program, and passes its result to `reply`.
     ///
     /// Each store request has a timeout, but the mutation as a whole has none: after a timeout, the
-    /// caller would not know whether the change was applied.
+    /// caller would not know whether the change was applied. Only where the kernel would panic
+    /// does the program get `EIO` in time, while the mutation goes on.
     pub(crate) fn run_mutation<T: Send + 'static>(
         self: &Arc<Self>,
         call: FuseCall,
@@ -156,26 +180,28 @@ impl Executor {
             FirstPoll::Done(result) => return self.deliver(call, result, reply),
             FirstPoll::Pending(work) => work,
         };
-        let (executor, in_progress) = (Arc::clone(self), Arc::clone(&self.mutations));
+        let (executor, in_progress) = (Arc::clone(self), Arc::clone(&self.mutations.lock()));
         self.runtime.spawn(async move {
             let _in_progress = in_progress;
             let clock = executor.filesystem.clock();
-            loop {
+            let deadline = executor.wait_max.map(|it| clock.elapsed() + it);
+            let error = loop {
+                let left = deadline.unwrap_or_default().saturating_sub(clock.elapsed());
                 let result = tokio::select! {
                     biased;
-                    result = call.timer.run(Pin::new(&mut work)) => Some(result),
-                    () = request.killed(clock) => None,
+                    result = call.timer.run(Pin::new(&mut work)) => Ok(result),
+                    () = request.killed(clock) => Err(interrupted()),
+                    () = clock.sleep(left), if deadline.is_some() => Err(Error::unavailable(HUNG)),
                 };
-                if let Some(result) = result {
-                    return executor.deliver(call, result, reply);
+                match result {
+                    Ok(result) => return executor.deliver(call, result, reply),
+                    Err(error) if cancellation.try_cancel() => break error,
+                    Err(_) => {}
                 }
-                if cancellation.try_cancel() {
-                    break;
-                }
-            }
-            reply(Err(INTERRUPTED));
+            };
+            reply(Err(executor.errno_of(call.operation, &error)));
             drop(call.timer);
-            // The killed program already has its reply. Still await the work, so that its result is
+            // The program already has its reply. Still await the work, so that its result is
             // counted and any error is logged.
             let _ = executor.finish(call.operation, work.await);
             executor.vfs.answered(request);
@@ -274,15 +300,17 @@ impl Executor {
         operation: FuseOperation,
         result: Result<T>,
     ) -> Result<T, ErrnoCode> {
-        let result = result.map_err(|error| {
-            let (code, logging) = to_errno(&error);
-            if logging == ErrorLogging::Log {
-                self.log_limiter.warn(self.filesystem.clock().elapsed(), operation, &error);
-            }
-            code
-        });
+        let result = result.map_err(|error| self.errno_of(operation, &error));
         self.count(operation, result.as_ref().map_or_else(|code| code.name, |_| OK));
         result
+    }
+
+    fn errno_of(&self, operation: FuseOperation, error: &Error) -> ErrnoCode {
+        let (code, logging) = to_errno(error);
+        if logging == ErrorLogging::Log {
+            self.log_limiter.warn(self.filesystem.clock().elapsed(), operation, error);
+        }
+        code
     }
 
     pub(crate) fn count(&self, operation: FuseOperation, code: &str) {

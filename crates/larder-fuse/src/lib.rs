@@ -29,6 +29,7 @@ mod device;
 mod drain;
 mod errno;
 mod executor;
+mod hung_tasks;
 mod kernel_version;
 mod locks;
 mod mount;
@@ -51,8 +52,9 @@ pub use adoption::{MountDescriptors, resend_unavailable_reason};
 pub use bare::{
     BareMountpoint, detach_mount, is_placeholder, prepare_mountpoint, stray_directories,
 };
+pub use hung_tasks::uninterruptible_wait_max;
 pub use larder_vfs::WAITING_READS_MAX;
-pub use mount::FuseFrontEnd;
+pub use mount::{DRAIN_WAIT_WITHOUT_RESEND_MAX, FuseFrontEnd};
 pub use mount_updater::MountUpdater;
 pub use mount_watch::{MountLoss, MountWatch};
 pub use mountinfo::{MountLine, mount_table, parse_mount_table};

@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::{Error, Result};
+use larder_core::{Clock, Error, Result};
 use larder_staging::{
     Drafts, Recovery,
     mount_journal::{MountJournal, Records, Slot},
@@ -43,8 +43,8 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(1);
 const HANDOVER_WAIT_STEP: Duration = Duration::from_millis(10);
 /// How long a handover then waits for all requests in progress, while new ones wait too.
 const DRAIN_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The same limit if the kernel cannot resend the rest. It exceeds the default operation timeout.
-const DRAIN_WAIT_WITHOUT_RESEND_MAX: Duration = Duration::from_secs(75);
+/// The same limit if the kernel cannot resend the rest. It allows for the upload of a large file.
+pub const DRAIN_WAIT_WITHOUT_RESEND_MAX: Duration = Duration::from_secs(3_600);
 /// How long an unmount waits for the mount to become idle.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Interval between unmount attempts.
@@ -270,6 +270,19 @@ impl FuseFrontEnd {
         duplicates.transpose().map_err(|error: io::Error| {
             Error::exhausted("cannot duplicate the mount's descriptors").with_source(error)
         })
+    }
+
+    /// Waits for the changes in progress, unless the kernel can resend them to the next process.
+    /// Other programs are served meanwhile, which they would not be during the handover.
+    pub async fn wait_for_long_changes(&self) {
+        let Some(reason) = resend_unavailable_reason() else { return };
+        let is_running = self.server.executor.watch_mutations();
+        if is_running() {
+            tracing::info!(%reason, "waiting for changes on the mount before the handover");
+        }
+        while is_running() {
+            Clock::system().sleep(HANDOVER_WAIT_STEP).await;
+        }
     }
 
     /// Leaves the mount to the next process: lets changes finish for at most a second, and drains

@@ -27,6 +27,9 @@ use crate::{
 
 /// Maximum concurrent copies or removals.
 const CONCURRENCY: usize = 16;
+/// The most files that one rename copies. The kernel locks the parent directory meanwhile, and this
+/// many take about 100 seconds in a cloud.
+const FILES_MAX: usize = 20_000;
 /// Keys per list request.
 const PAGE: u32 = 1_000;
 /// Maximum directory nesting depth.
@@ -67,7 +70,8 @@ impl DirectoryRename {
 
 impl Staging {
     /// Copies all files, and repeats the copy for files modified in the meantime. Returns the
-    /// receipts, indexed by the old keys. `check` can refuse files before they are copied.
+    /// receipts, indexed by the old keys, or `None` if there are too many files to begin. `check`
+    /// can refuse files before they are copied.
     ///
     /// # Errors
     /// If the store fails, or another writer has created one of the new names. Some files may have
@@ -78,11 +82,16 @@ impl Staging {
         journal: &RenameJournal,
         rename: &DirectoryRename,
         check: impl Fn(Vec<Path>) -> F,
-    ) -> Result<HashMap<Key, Receipt>> {
+    ) -> Result<Option<HashMap<Key, Receipt>>> {
         let mut copied: HashMap<Key, Receipt> = HashMap::new();
         for _ in 0..ROUNDS_MAX {
-            let mut new = Vec::new();
-            for (name, status) in self.files_below(caller, &rename.from).await? {
+            let max = if copied.is_empty() { FILES_MAX } else { usize::MAX };
+            let (files, mut new) = (self.list_beyond(caller, &rename.from, max).await?, Vec::new());
+            if files.len() > max {
+                journal.remove();
+                return Ok(None);
+            }
+            for (name, status) in files {
                 let from = below(&rename.from, &name)?;
                 let earlier = copied.get(&from.key);
                 let state = |it: &FileStatus| (it.version.clone(), it.modified);
@@ -113,7 +122,7 @@ impl Staging {
             }
             failure.map_or(Ok(()), Err)?;
         }
-        Ok(copied)
+        Ok(Some(copied))
     }
 
     /// Copies one file of a rename, and journals the receipt. The copy replaces only an `earlier`
@@ -299,6 +308,11 @@ impl Staging {
     }
 
     async fn files_below(&self, caller: &Grant, directory: &Path) -> Result<Listing> {
+        self.list_beyond(caller, directory, usize::MAX).await
+    }
+
+    /// Lists the files below `directory` until there are more than `max`.
+    async fn list_beyond(&self, caller: &Grant, directory: &Path, max: usize) -> Result<Listing> {
         let (mut files, mut start) = (Listing::new(), ListStart::Beginning);
         loop {
             let request = ListRequest {
@@ -314,7 +328,7 @@ impl Staging {
             files.extend(page.entries.iter().map(|it| {
                 (it.key.as_str()[directory.key.as_str().len()..].to_owned(), it.status.clone())
             }));
-            match &page.next {
+            match page.next.as_ref().filter(|_| files.len() <= max) {
                 Some(token) => start = ListStart::Token(token.clone()),
                 None => return Ok(files),
             }

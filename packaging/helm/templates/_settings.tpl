@@ -101,7 +101,7 @@ serviceAccountName: {{ quote . }}
 {{- /* Serverless nodes run no DaemonSets. The grace period covers a handover without resends. */}}
 {{- $real := list (dict "key" "eks.amazonaws.com/compute-type" "operator" "NotIn" "values" (list "fargate")) (dict "key" "type" "operator" "NotIn" "values" (list "virtual-kubelet")) }}
 {{- $_ := set $pod "affinity" (dict "nodeAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" (list (dict "matchExpressions" $real))))) }}
-{{- $_ = set $pod "terminationGracePeriodSeconds" 90 }}
+{{- $_ = set $pod "terminationGracePeriodSeconds" 3600 }}
 {{- include "larder.override" (list (include "larder.pod.node" . | fromYaml | merge $pod) .Values.mount.pod) }}
 {{- end }}
 

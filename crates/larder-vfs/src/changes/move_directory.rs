@@ -112,7 +112,8 @@ impl Vfs {
         let journal = &staging.journal_rename(rename)?;
         let check = |files: Vec<Path>| async move { self.check_not_locked(&files).await };
         let copied = match staging.copy_all(grant, journal, rename, check).await {
-            Ok(copied) => copied,
+            // After `EXDEV`, `mv` goes on file by file.
+            Ok(copied) => copied.ok_or_else(super::rename::cross_device)?,
             Err(error) => {
                 staging.finish_rename(grant, journal, rename).await?;
                 return Err(match error.kind() {

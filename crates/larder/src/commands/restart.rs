@@ -74,6 +74,8 @@ async fn wait_for_successor(state: &Path, old: &ServerRun) -> Result<ServerRun, 
     // The server may be in another PID namespace.
     let is_visible = is_alive(old.pid);
     let clock = Clock::system();
+    let drains = old.mount.is_some() && larder_fuse::resend_unavailable_reason().is_some();
+    let limit = if drains { larder_fuse::DRAIN_WAIT_WITHOUT_RESEND_MAX } else { READY_WAIT_MAX };
     let cause = loop {
         if let Ok(run) = server::get::<ServerRun>(state, ROUTE, &[]).await
             && run.id != old.id
@@ -83,8 +85,8 @@ async fn wait_for_successor(state: &Path, old: &ServerRun) -> Result<ServerRun, 
         if is_visible && !is_alive(old.pid) {
             break "exited during startup".to_owned();
         }
-        if clock.elapsed() > READY_WAIT_MAX {
-            break format!("is not ready after {READY_WAIT_MAX:?}");
+        if clock.elapsed() > limit {
+            break format!("is not ready after {limit:?}");
         }
         clock.sleep(INTERVAL).await;
     };

@@ -61,7 +61,7 @@ pub(super) struct FrontEnds {
     /// Whether SIGTERM leaves the mount with a separately started keeper.
     keeps_mount: bool,
     running: JoinSet<&'static str>,
-    fuse: Option<KeptMount>,
+    pub(super) fuse: Option<KeptMount>,
     readiness: Readiness,
     stopping: CancellationToken,
     /// Cancelled when `larder restart` has passed its checks.

@@ -33,6 +33,9 @@ pub(super) async fn hand_over(
 ) -> Ending {
     tracing::info!("handing over to the next server");
     let keeper = front_ends.keeper.clone();
+    if let Some(mount) = &front_ends.fuse {
+        mount.front_end.wait_for_long_changes().await;
+    }
     if ending == Ending::HandOver
         && let Err(error) = tokio::task::block_in_place(|| keeper.prepare_handover())
     {

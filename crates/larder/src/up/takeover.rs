@@ -80,7 +80,12 @@ impl Takeover {
         if count > 0 {
             tracing::info!("took over from the keeper");
         }
-        let own = Holdings { keep_for: config.fuse.keep_for.0, ..Holdings::default() };
+        let keep_for = config
+            .fuse
+            .keep_for
+            .0
+            .min(larder_fuse::uninterruptible_wait_max().unwrap_or(Duration::MAX));
+        let own = Holdings { keep_for, ..Holdings::default() };
         let node = state.worker_id()?;
         Ok(Self { keeper, is_successor: count > 0, invocation, inherited, own, node, keeps_mount })
     }
