@@ -117,6 +117,13 @@ take() {
 
 run() { "${emulator[@]}" "$larder" "$@"; }
 
+# RHEL 9 and Amazon Linux 2023 have glibc 2.34.
+check_symbol_versions() {
+    local newer
+    newer=$(readelf -W --dyn-syms "$larder" | grep -oE '[^ ]+@GLIBC_2\.(3[5-9]|[4-9][0-9])' | xargs) || return 0
+    die "the packages must run with glibc 2.34, but $binary needs $newer; build it on Debian 12, and avoid these functions"
+}
+
 lay_out() {
     local share=$tree/usr/share
     install -D -m 644 -t "$tree/usr/lib/systemd/system" packaging/systemd/*
@@ -124,6 +131,7 @@ lay_out() {
     install -D -m 644 -t "$share/doc/larder" LICENSE packaging/copyright docs/*.md
     gzip -9n <CHANGELOG.md >"$share/doc/larder/NEWS.gz"
     install -D -m 644 packaging/logrotate "$tree/etc/logrotate.d/larder"
+    install -D -m 644 packaging/needrestart "$tree/etc/needrestart/conf.d/larder.conf"
     mkdir -p "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
     run completions bash >"$share/bash-completion/completions/larder"
     run completions zsh >"$share/zsh/vendor-completions/_larder"
@@ -141,7 +149,8 @@ debian() {
     libraries=$(sed -E "s/^[^=]*=//; s/:$arch|-$arch-cross//g" <<<"$libraries")
     install -D packaging/installed.sh "$tree/DEBIAN/postinst"
     install -D packaging/removing.sh "$tree/DEBIAN/prerm"
-    echo /etc/logrotate.d/larder >"$tree/DEBIAN/conffiles"
+    install -D packaging/removed.sh "$tree/DEBIAN/postrm"
+    printf '%s\n' /etc/logrotate.d/larder /etc/needrestart/conf.d/larder.conf >"$tree/DEBIAN/conffiles"
     gzip -9n >"$tree/usr/share/doc/larder/changelog.gz" <<END
 larder ($version) unstable; urgency=medium
 
@@ -213,6 +222,7 @@ build_parts() {
     if wants packages; then
         build dynamic
         take "larder$suffix"
+        check_symbol_versions
         lay_out
         debian
         red_hat

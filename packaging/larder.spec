@@ -23,6 +23,7 @@ mv "%{buildroot}/usr/share/zsh/vendor-completions" "%{buildroot}/usr/share/zsh/s
 
 %files
 %config(noreplace) /etc/logrotate.d/larder
+%config(noreplace) /etc/needrestart/conf.d/larder.conf
 /usr/bin/larder
 /usr/lib/systemd/system/*
 /usr/share/bash-completion/completions/*

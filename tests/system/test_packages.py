@@ -75,7 +75,7 @@ def test_a_new_machine_serves_a_bucket(packages, machine, make_larder, origin, b
     machine.start(larder, "larder-mount")
     assert machine.run("setpriv --reuid 4321 cat /mnt/larder/lake/a") == "hello"
     larder.stop()
-    machine.run("dpkg --purge larder; test -s /var/lib/larder/credentials; test ! -e /usr/bin/larder")
+    machine.run("dpkg --purge larder; test -s /var/lib/larder/credentials; test ! -e /usr/bin/larder; test ! -e /etc/larder/environment")
 
 
 @pytest.mark.parametrize("install", ["dpkg -i *.deb", "rpm --dbpath /run/rpm --nodeps -U *.rpm"])

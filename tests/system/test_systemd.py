@@ -82,9 +82,12 @@ def test_the_mount_survives_all_but_a_stop(run):
     run(PROGRAM.format("systemctl restart larder-mount"))
     assert pid() != first
     run(PROGRAM.format("systemctl kill --signal=KILL larder-mount"))
-    run("systemctl restart larder-keeper")
-    keeper = run("systemctl show --value -p MainPID larder-keeper")
-    until(lambda: "/dev/fuse" in run(f"ls -l /proc/{keeper}/fd"))
+    keeper = lambda: run("systemctl show --value -p MainPID larder-keeper")
+    first = keeper()
+    run(PROGRAM.format("systemctl reset-failed; systemctl restart larder-keeper larder-mount || true"))
+    assert keeper() == first
+    run("systemctl kill larder-keeper")
+    until(lambda: keeper() != first and "/dev/fuse" in run(f"ls -l /proc/{keeper()}/fd", check=False))
     run(PROGRAM.format("systemctl restart larder-mount"))
     run("systemctl stop larder-mount")
     assert "/mnt/larder" not in run("cat /proc/self/mountinfo")

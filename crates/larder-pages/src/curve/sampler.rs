@@ -236,7 +236,9 @@ impl ReadTotals {
             bytes,
             missed_reads,
             missed_reads_error: std::array::from_fn(|at| {
-                by_reads(at).error.hypot(slope(&missed_reads, at) * sizes_error[at])
+                // `hypot` would need glibc 2.35.
+                (by_reads(at).error.powi(2) + (slope(&missed_reads, at) * sizes_error[at]).powi(2))
+                    .sqrt()
             }),
             missed_bytes: std::array::from_fn(|at| by_bytes(at).value),
         }
