@@ -24,7 +24,8 @@ serviceAccount:
   create: true
   # Defaults to the name of the StatefulSet. With `create: false`, an existing account.
   name: ""
-  # For workload identity, such as eks.amazonaws.com/role-arn or iam.gke.io/gcp-service-account.
+  # For workload identity, such as eks.amazonaws.com/role-arn, iam.gke.io/gcp-service-account
+  # or azure.workload.identity/client-id. With the last, the pods also get the label that AKS needs.
   annotations: {}
 
 server:
@@ -70,7 +71,7 @@ mount:
   hostPath: /var/lib/larder-mount
   cacheSize: 10Gi
   # The part of that disk which cached and written files leave free. The kubelet evicts pods below 10% or 15%.
-  keepFreePercent: 15
+  keepFreePercent: 20
   # Cache what is read here, but own no share of the data. For machines that come and go.
   cacheOnly: false
   # Create the ResourceQuota without which GKE refuses critical pods outside kube-system.

@@ -59,7 +59,8 @@ selector:
   matchLabels: {{ toJson $labels }}
 template:
   metadata:
-    labels: {{ merge (dict) $labels $own.labels | toJson }}
+    {{- $onAzure := hasKey (($root.Values.serviceAccount).annotations | default dict) "azure.workload.identity/client-id" }}
+    labels: {{ merge (dict) $labels $own.labels (ternary (dict "azure.workload.identity/use" "true") (dict) $onAzure) | toJson }}
     annotations: {{ merge (dict "checksum/config" $sum) $own.annotations (ternary (include "larder.daemonAnnotations" $root | fromYaml) dict (eq $role "mount")) | toJson }}
   spec:
     {{- include (print "larder.pod." $role) $root | nindent 4 }}
@@ -81,7 +82,7 @@ template:
           {{- end }}
         env:
           {{- if $path }}
-          - {name: LARDER_KEEP_FREE, value: {{ dig "keepFreePercent" 15 $own | toString | quote }}}
+          - {name: LARDER_KEEP_FREE, value: {{ dig "keepFreePercent" 20 $own | toString | quote }}}
           {{- end }}
           {{- include "larder.env" $root | nindent 10 }}
         envFrom: {{ toJson $root.Values.envFrom }}
