@@ -96,6 +96,22 @@ def with_datasets(url):
     return [total(pandas.DataFrame(list(it))) for it in [*loaded, datasets.load_from_disk(f"{url}/saved")]]
 
 
+def with_tar_shards(url):
+    import io
+    import tarfile
+
+    import datasets
+    import fsspec
+
+    for shard in range(2):
+        with fsspec.open(f"{url}/{shard}.tar", "wb") as file, tarfile.open(fileobj=file, mode="w|") as archive:
+            for at in range(6):
+                member = tarfile.TarInfo(f"{shard}-{at}.txt")
+                member.size = 2
+                archive.addfile(member, io.BytesIO(b"%d%d" % (shard, at)))
+    return [it["txt"] for it in datasets.load_dataset("webdataset", data_files=f"{url}/*.tar", split="train", streaming=True)]
+
+
 def with_lightning(url):
     import lightning
     import torch

@@ -2,6 +2,7 @@
 """Frameworks on `larder://`, the example that trains a model, and the guide."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -89,8 +90,14 @@ def test_two_ranks_see_each_sample_once_an_epoch(cloud, python, tmp_path, case):
     assert [sorted(it["announced"]) for it in ranks] == list(map(sorted, read))
 
 
-@pytest.mark.parametrize("caller", ["pandas", "polars", "zarr", "dask", "ray", "datasets", "lightning"])
-def test_a_caller_of_fsspec_does_the_same_as_with_s3fs(cloud, python, caller):
+@pytest.mark.parametrize("caller", ["pandas", "polars", "zarr", "dask", "ray", "datasets", "tar_shards", "lightning"])
+def test_a_caller_of_fsspec_does_the_same_as_with_s3fs(cloud, python, caller, request):
+    if caller == "ray" and "LARDER_TEST_ISOLATED" not in os.environ:
+        # Ray asks the clouds' metadata services as it starts, so the test runs again without a network.
+        isolated = ["unshare", "--net", "sh", "-ec", 'ip link set lo up; LARDER_TEST_ISOLATED=1 exec "$@"', "-"]
+        own = {name: it for name, it in os.environ.items() if not name.startswith("PYTEST_")}
+        subprocess.run([*isolated, sys.executable, "-m", "pytest", f"{__file__}::{request.node.name}"], env=own, check=True)
+        return
     roots = cloud.directory(), cloud.directory()
     urls = f"larder://{roots[0]}", roots[1].replace("lake", f"s3://{cloud.bucket}")
     ours, theirs = json.loads(python("tests/system/fsspec_callers.py", caller, *urls).splitlines()[-1])

@@ -35,9 +35,12 @@ Info = dict[str, Any]
 _FIRST_READ = 256 << 10
 # Options that libraries pass to any file system. pandas adds `anon` after a PermissionError.
 # zarr adds `asynchronous`, and wraps a file system that turns out not to be.
-# `datasets` adds the `client_kwargs` of HTTP for a compressed file.
+# `datasets` adds the `client_kwargs` of HTTP for a compressed file, and `block_size` for an
+# archive: `fsspec.open` passes the options of a file to its file system.
 _IGNORED_OPTIONS = {
     *("anon", "asynchronous", "batch_size", "client_kwargs", "loop"),
+    *("auto_mkdir", "block_size", "cache_options", "cache_type"),
+    *("default_block_size", "default_cache_type", "default_fill_cache"),
     *("listings_expiry_time", "max_paths", "use_listings_cache"),
 }
 

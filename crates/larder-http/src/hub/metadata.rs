@@ -98,7 +98,7 @@ pub(super) fn tree(commit: &Commit, directory: &str, query: &str) -> Option<Resp
             .is_some_and(|it| is_deep || !it.contains('/'))
     };
     let entries: Vec<_> = commit.tree.iter().filter(|it| is_shown(&it.path)).collect();
-    (!entries.is_empty()).then(|| Json(entries).into_response())
+    (!entries.is_empty()).then(|| describe(commit, &entries, query))
 }
 
 /// Returns the entries for the paths listed in a form body.
@@ -112,7 +112,19 @@ pub(super) async fn paths_info(commit: &Commit, form: Body) -> Result<Response> 
         return Err(Error::invalid("no paths given; send a form such as paths=A&paths=B"));
     }
     let entries: Vec<_> = commit.tree.iter().filter(|it| paths.contains(&*it.path)).collect();
-    Ok(Json(entries).into_response())
+    Ok(describe(commit, &entries, &form))
+}
+
+/// With `expand`, each entry names `commit` as its last, whose date is also its time on the mount.
+fn describe(commit: &Commit, entries: &[&RepositoryEntry], options: &str) -> Response {
+    if !is_set(options, "expand") {
+        return Json(entries).into_response();
+    }
+    let mut entries: Vec<_> = entries.iter().map(|it| json!(it)).collect();
+    for entry in &mut entries {
+        entry["lastCommit"] = json!({ "id": commit.sha, "title": "", "date": commit.date });
+    }
+    Json(entries).into_response()
 }
 
 fn is_set(query: &str, flag: &str) -> bool {
