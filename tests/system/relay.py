@@ -25,6 +25,7 @@ class Request(http.server.BaseHTTPRequestHandler):
         self.key = urllib.parse.unquote(url.path[1:].partition("/")[2])
         self.query = dict(urllib.parse.parse_qsl(url.query, keep_blank_values=True))
         self.is_copy = "x-amz-copy-source" in self.headers
+        relay.before_body(self)
         self.body = self.rfile.read(length := int(self.headers.get("content-length", 0)))
         reply = DROP if len(self.body) < length else relay.intercept(self) or self.forward()
         if reply is DROP:
@@ -63,6 +64,7 @@ class Relay:
         self.upstream, self.port = server.url.removeprefix("http://"), free_port()
         self.url, self.environment = f"http://127.0.0.1:{self.port}", server.environment
         self.intercept, self.answered = lambda _: None, []
+        self.before_body = lambda _: None
         self.listeners = [Listener((address, self.port), Request) for address in addresses]
 
     def __enter__(self):

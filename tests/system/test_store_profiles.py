@@ -4,18 +4,25 @@
 The services for credentials are mocks. The id of each key that they issue spells out how it was obtained.
 """
 
+import contextlib
 import hashlib
 import json
+import random
 import subprocess
 import sys
 import time
 import urllib.parse
+from unittest import mock
 
 import pytest
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import Larder, clean_environment, stop_all
+from botocore.exceptions import BotoCoreError
+from botocore.session import Session
+from clouds import daemon
+from conftest import Larder, clean_environment, rounds, stop_all
+from named_keys import code
 from relay import error
 from stores import serving
 
@@ -80,6 +87,7 @@ class Amazon:
 
     def __init__(self):
         self.generation, self.refresh_token, self.faults, self.identities = "0", "first", [], {}
+        self.hosts = set()
 
     def keys(self, name):
         return {"AccessKeyId": name, "SecretAccessKey": f"secret-{name}", "SessionToken": self.generation, "Expiration": FUTURE}
@@ -89,6 +97,9 @@ class Amazon:
         if "/s3/" in request.headers.get("authorization", ""):
             if request.headers.get("x-amz-security-token", self.generation) != self.generation:
                 return error(400, "ExpiredToken")
+            if request.command == "PUT":
+                return error(403, "AccessDenied")
+            self.hosts.add(request.headers["host"].partition(":")[0])
             self.identities[path.split("/")[1]] = request.headers["authorization"].split("=")[1].split("/")[0]
             return 200, {}, b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"
         if self.faults:
@@ -201,3 +212,49 @@ def test_the_first_credentials_survive_transient_faults(site, profile):
     amazon.faults = [(429, {}, b"rate exceeded"), sts_error(400, "IDPCommunicationError"), (500, {}, b"")]
     add(larder, profile)
     assert profile in amazon.identities and not amazon.faults
+
+
+def generated(seed, home, url):
+    """Returns an environment, with a default profile, in which each source is complete, half there or absent."""
+    rng, elsewhere = random.Random(seed), url.replace("127.0.0.1", "localhost")
+    some = lambda share, choices: {name: it for name, it in choices.items() if rng.random() < share}
+    settings = some(0.25, {
+        "aws_access_key_id": "config", "credential_process": f"/bin/cat {home}/process.json",
+        "role_arn": f"{ARN}profile", "web_identity_token_file": f"{home}/token",
+    }) | some(0.6, {"aws_secret_access_key": "secret-config", "source_profile": "keys", "services": "other"})
+    settings["endpoint_url"] = url
+    lines = "".join(f"{name} = {it}\n" for name, it in settings.items())
+    (home / "generated").write_text(f"[default]\n{lines}[profile keys]\n{VALID['keys']}\n[services other]\ns3 =\n  endpoint_url = {elsewhere}\n")
+    fixed = {"HOME": str(home), "PATH": str(home), "AWS_CONFIG_FILE": f"{home}/generated", "AWS_DEFAULT_REGION": "eu-west-1",
+             "AWS_ENDPOINT_URL_STS": url, "AWS_EC2_METADATA_DISABLED": "true"}
+    return fixed | some(0.25, {
+        "AWS_ACCESS_KEY_ID": "variable", "AWS_WEB_IDENTITY_TOKEN_FILE": f"{home}/token", "AWS_ENDPOINT_URL": url,
+    }) | some(0.6, {
+        "AWS_SECRET_ACCESS_KEY": "secret-variable", "AWS_ROLE_ARN": f"{ARN}variable",
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{url}/container",
+    })
+
+
+@pytest.mark.parametrize("seed", range(rounds(12, 100)))
+def test_any_environment_gives_the_identity_and_endpoint_of_botocore(tmp_path, seed):
+    write_home(tmp_path)
+    with serving(amazon := Amazon()) as url:
+        environment = generated(seed, tmp_path, url)
+        with mock.patch.dict("os.environ", environment, clear=True), contextlib.suppress(BotoCoreError):
+            Session().create_client("s3").list_objects_v2(Bucket="lake")
+        expected = amazon.identities, amazon.hosts
+        amazon.__init__()
+        with daemon(tmp_path, None, environment) as larder:
+            larder.start()
+            done = larder.cli("mount", "add", "lake", "s3://lake", check=False)
+    assert (amazon.identities, amazon.hosts) == expected, (environment, (tmp_path / "generated").read_text(), done.stderr)
+    assert (done.returncode == 0) == bool(amazon.identities)
+
+
+def test_a_denied_upload_stays_denied_although_each_load_gives_new_keys(site, tmp_path):
+    _, larder = site
+    file, keys = tmp_path / "process.json", {"Version": 1, "SecretAccessKey": "s", "Expiration": FUTURE}
+    file.write_text(json.dumps(keys | {"AccessKeyId": "first"}))
+    larder.cli("mount", "add", "lake", "s3://lake", "--writable", "--set", "profile=process")
+    file.write_text(json.dumps(keys | {"AccessKeyId": "second"}))
+    assert code(larder.s3.put_object, Bucket="lake", Key="a", Body=bytes(2 << 20)) == "AccessDenied"

@@ -169,3 +169,45 @@ def test_the_probe_waits_for_a_store_that_takes_one_write_of_a_key_each_second(m
     site.intercept(like_google)
     diagnose(site)
     assert site.stored() == ["a/file"]
+
+
+def test_the_loser_of_a_close_race_for_a_directory_is_told_so(make_site):
+    site, races = make_site(SMALL), [error(409, "ConditionalRequestConflict")]
+
+    def rival(request):
+        if (request.command, request.key) == ("PUT", "lock/") and races:
+            site.minio.s3.put_object(Bucket=site.bucket, Key="lock/")
+            return races.pop()
+        return None
+
+    site.intercept(rival)
+    with pytest.raises(FileExistsError):
+        (site.mount / "lock").mkdir()
+
+
+def test_a_job_outlasts_a_store_that_stops_reading(make_site):
+    site, pauses = make_site(LARGE[:7 * MIB]), []
+
+    def pause(request):
+        if (request.command, request.key) == ("PUT", "b/file"):
+            pauses.append(request.rfile.peek(1))
+            time.sleep(12 if len(pauses) == 1 else 0)
+
+    site.relay.before_body = pause
+    site.cli("sync", f"file://{site.local}", "/lake/b")
+    assert len(pauses) == 1
+
+
+def test_a_denial_of_acls_is_remembered(make_site):
+    site = make_site(SMALL)
+
+    def without_permission(request):
+        status, headers, body = error(403, "AccessDenied") if "acl" in request.query else request.forward()
+        return status, headers | {"server": "other"}, body
+
+    site.intercept(without_permission)
+    site.cli("restart")
+    for name in "xyz":
+        site.minio.s3.put_object(Bucket=site.bucket, Key=name, Body=SMALL)
+        site.cli("mv", f"/lake/{name}", f"/lake/new-{name}")
+    assert sum("acl" in it.query for it in site.relay.answered) == 1

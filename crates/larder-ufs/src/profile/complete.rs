@@ -84,4 +84,18 @@ mod tests {
         let set = S3Config { endpoint: Some("http://set".into()), ..named };
         assert_eq!(fill(&set, ("", "")).1.as_deref(), Some("http://set"));
     }
+
+    #[test]
+    fn profile_names_the_authorities_and_the_addressing_style() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let text = "[default]\nca_bundle = /ca.pem\ns3 =\n  addressing_style = virtual\n";
+        std::fs::write(&file, text).expect("written");
+        let environment =
+            Environment::fixed([("AWS_CONFIG_FILE", file.path().to_str().expect("UTF-8"))]);
+        let filled = S3Config::default().completed_from(&environment);
+        assert_eq!(
+            (filled.ca_file, filled.addressing),
+            (Some("/ca.pem".into()), Addressing::Virtual)
+        );
+    }
 }

@@ -70,6 +70,21 @@ async fn instance_metadata_gives_credentials() {
     assert!(!format!("{store:?}").contains("hidden"));
 }
 
+#[tokio::test]
+async fn a_slow_metadata_service_is_asked_as_often_as_configured() {
+    let metadata = Server::start(vec![Reply::raw("", AfterReply::Stall)]).await;
+    let mut config = config(&metadata);
+    config.s3.anonymous = false;
+    let environment = Environment::fixed([
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", metadata.address()),
+        ("AWS_EC2_METADATA_V1_DISABLED", "true"),
+        ("AWS_METADATA_SERVICE_NUM_ATTEMPTS", "2"),
+    ]);
+    let store = mount::open_in(&environment, &config, &lake(), store_context()).expect("a store");
+    store.foreground().stat(&key("k")).await.expect_err("no credentials");
+    until(|| metadata.heads().len() == 2).await;
+}
+
 /// Returns the signed request head when the metadata service sends these replies in order.
 async fn signed_by(replies: Vec<Reply>) -> Result<String, String> {
     let metadata = Server::start(replies).await;

@@ -137,3 +137,22 @@ impl PrefixTable {
         (has_room && !self.find(key).is_some_and(is_known)).then(|| prefix.to_owned())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use larder_core::UnixMillis;
+
+    use super::*;
+
+    #[test]
+    fn throttling_limits_only_its_own_kind_of_request_and_is_forgotten() {
+        let (clock, throttle) = (Clock::manual(UnixMillis(0)), Error::exhausted("SlowDown"));
+        let prefixes = ThrottledPrefixes::new(clock.clone(), RateGauge::default());
+        (0..12).for_each(|_| prefixes.record(Access::Write("a/x"), Some(&throttle)));
+        assert!(prefixes.limiter(Access::Write("a/y")).is_some());
+        assert!(prefixes.limiter(Access::Read("a/y")).is_none());
+        clock.advance(2 * LIFT_AFTER);
+        prefixes.record(Access::Write("b/x"), Some(&throttle));
+        assert!(prefixes.limiter(Access::Write("c/x")).is_none());
+    }
+}
