@@ -15,6 +15,7 @@ use std::{
 
 use larder_async_trait::async_trait;
 use larder_core::{Clock, Random, RangeSpec, Result};
+use larder_doubles::MemoryStore;
 use larder_protocol::{
     member::{Member, WorkerId},
     ring::{Ring, Slot},
@@ -22,7 +23,6 @@ use larder_protocol::{
         NodeReport, PeerRequest, PeerResponse, PeerService, Peers, PieceReply, PieceRequest,
     },
 };
-use larder_ufs::memory::MemoryStore;
 use tokio::{runtime::Builder, sync::Notify};
 
 use crate::{

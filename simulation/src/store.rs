@@ -13,9 +13,10 @@ use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Clock, Error, FileStatus, Key, Random, RangeSpec, Result, UnixMillis, Version,
 };
+use larder_doubles::MemoryStore;
 use larder_ufs::{
     Condition, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
-    WritePrecondition, memory::MemoryStore,
+    WritePrecondition,
 };
 use tokio::sync::oneshot;
 

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use futures::{FutureExt, TryStreamExt};
 use larder_core::{Clock, ErrorKind, FileStatus, Key, Result, UnixMillis};
-use larder_ufs::{ListRequest, ListStart, UnderStorage, memory::MemoryStore};
+use larder_doubles::MemoryStore;
+use larder_ufs::{ListRequest, ListStart, UnderStorage};
 use serde_json::Value;
 
 use crate::{

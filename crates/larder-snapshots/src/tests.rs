@@ -7,9 +7,8 @@ use futures::TryStreamExt;
 use larder_core::{
     Clock, ErrorKind, Key, RangeSpec, Result, StoreKind, UnixMillis, path::SNAPSHOTS,
 };
-use larder_ufs::{
-    Condition, ListRequest, ReadOutcome, UnderStorage, memory::MemoryStore, mount::MountedStore,
-};
+use larder_doubles::MemoryStore;
+use larder_ufs::{Condition, ListRequest, ReadOutcome, UnderStorage, mount::MountedStore};
 use tokio::sync::mpsc;
 
 use crate::{

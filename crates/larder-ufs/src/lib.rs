@@ -2,12 +2,11 @@
 //! Backing stores: the source of truth for the data that Larder caches.
 //!
 //! Every store implements one narrow trait ([`under_storage`]) through an adapter, and is wrapped
-//! in layers that each add one concern ([`layer`]: retries, budgets, metrics, fault injection).
+//! in layers that each add one concern ([`layer`]: retries, budgets, metrics).
 //! [`location`] parses mount URIs and [`mount`] opens them. [`capabilities`] tracks the features
-//! that a store is missing, and [`skipped`] the names that cannot be exposed. For tests, [`memory`]
-//! is an in-memory store and [`conformance`] is the suite that every implementation and wrapper
-//! must pass. SDK types and HTTP status codes do not leave this crate; its API uses the types of
-//! `larder_core`.
+//! that a store is missing, and [`skipped`] the names that cannot be exposed. [`conformance`] is
+//! the suite that every implementation and wrapper must pass. SDK types and HTTP status codes do
+//! not leave this crate; its API uses the types of `larder_core`.
 
 // Builds without some optional adapters allow dead code, so that their helpers need no `cfg`
 // attributes of their own.
@@ -35,7 +34,6 @@ pub mod layer;
 mod limits;
 mod local;
 pub mod location;
-pub mod memory;
 pub mod metadata;
 pub mod mount;
 pub mod priority;

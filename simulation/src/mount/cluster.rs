@@ -18,7 +18,7 @@ use std::{
 };
 
 use larder_core::{Clock, UnixMillis};
-use larder_ufs::memory::MemoryStore;
+use larder_doubles::MemoryStore;
 use tempfile::TempDir;
 
 use crate::{disk::Disk, peers::Network, server::Server, step::Settings, store::Store};

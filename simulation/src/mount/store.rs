@@ -10,9 +10,10 @@ use std::sync::{
 use futures::{FutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version};
+use larder_doubles::MemoryStore;
 use larder_ufs::{
     Condition, ListPage, ListRequest, ListStart, NewFile, PartInfo, ReadOutcome, UnderStorage,
-    WritePrecondition, memory::MemoryStore,
+    WritePrecondition,
 };
 use tokio::sync::SetOnce;
 

@@ -10,7 +10,7 @@ use toml::Table;
 use super::{Finding, tree::Tree};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 38] = [
+const ALLOWED: [(&str, &[&str]); 39] = [
     ("larder-core", &[]),
     ("larder-async-trait", &[]),
     ("larder-atomic-file", &[]),
@@ -127,6 +127,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ),
     ("larder-cluster", &["larder-core", "larder-protocol", "larder-client", "larder-replication"]),
     ("larder", LIBRARIES),
+    (DOUBLES, &["larder-core", "larder-ufs"]),
     ("larder-bench", LIBRARIES),
     ("larder-fuzz", LIBRARIES),
     ("xtask", &[]),
@@ -175,6 +176,9 @@ const LIBRARIES: &[&str] = &[
 const FRONT_END_TESTS: (&[&str], &str) =
     (&["larder-fuse", "larder-s3", "larder-http"], "larder-protocol");
 
+/// The crate that the tests of any other may use.
+const DOUBLES: &str = "larder-doubles";
+
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
 
 /// Checks every manifest against the table.
@@ -200,7 +204,7 @@ pub(super) fn check(tree: &Tree, findings: &mut Vec<Finding>) -> Result<()> {
         };
         for used in workspace_dependencies(&manifest) {
             let is_mechanism = !allowed.is_empty() && MECHANISMS.contains(&used.as_str());
-            if !is_mechanism && !allowed.contains(&used.as_str()) {
+            if !is_mechanism && used != DOUBLES && !allowed.contains(&used.as_str()) {
                 let message = format!("'{name}' may not depend on '{used}'");
                 findings.push(Finding::new(&file.path, "crate-graph", message));
             }

@@ -5,7 +5,6 @@
 //! store it wraps. Layers implement [`Layer`].
 
 pub mod budget;
-pub mod fault;
 pub mod meter;
 mod middleware;
 pub mod retry;

@@ -14,6 +14,10 @@ use larder_core::{
     Clock, ErrorKind, Key, Metrics, MountName, RangeSpec, Result, UnixMillis,
     metric::{MountLabels, StoreAddressLabels, WaitingLabels},
 };
+use larder_doubles::{
+    MemoryStore,
+    fault::{Faults, Faulty, Rule, Toxic},
+};
 use larder_ufs::{
     Condition, ReadOutcome, UnderStorage,
     layer::{
@@ -22,9 +26,7 @@ use larder_ufs::{
             BULK_WAIT_MAX, BudgetShare, Budgeted, Budgets, FOREGROUND_WAIT_MAX, MOVING_WAITS_MAX,
             MountLimits, ShareSpec,
         },
-        fault::{Faults, Faulty, Rule, Toxic},
     },
-    memory::MemoryStore,
     priority::{Priority, Urgency},
 };
 use tokio::task::JoinHandle;

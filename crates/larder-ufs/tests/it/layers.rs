@@ -8,15 +8,17 @@ use larder_core::{
     Attributes, Clock, ErrorKind, Key, Metrics, Random, RangeSpec, UnixMillis, Version,
     metric::StoreOutcomeLabels,
 };
+use larder_doubles::{
+    MemoryStore,
+    fault::{Faults, Faulty, Rule, Toxic},
+};
 use larder_ufs::{
     Condition, NewFile, ReadOutcome, UnderStorage,
     layer::{
         Operation,
-        fault::{Faults, Faulty, Rule, Toxic},
         meter::{Meter, Metered},
         retry::{Retried, RetryLimits},
     },
-    memory::MemoryStore,
     priority::{Priority, Urgency},
 };
 

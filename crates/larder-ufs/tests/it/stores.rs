@@ -12,17 +12,19 @@ use futures::{StreamExt, stream};
 use larder_core::{
     Attributes, Clock, Error, ErrorKind, Key, MemoryBudget, Metrics, MountName, Random, RangeSpec,
 };
+use larder_doubles::{
+    MemoryStore,
+    fault::{Faults, Faulty},
+};
 use larder_ufs::{
     Condition, NewFile, ReadOutcome, UnderStorage,
     capabilities::CapabilityTable,
     conformance::{self, Capabilities, KeyHandling},
     layer::{
         budget::{Budgeted, Budgets, MountLimits, ShareSpec},
-        fault::{Faults, Faulty},
         meter::{Meter, Metered},
         retry::{Retried, RetryLimits},
     },
-    memory::MemoryStore,
     mount::{self, StoreConfig, StoreContext},
     priority::{Priority, Urgency},
 };

@@ -96,8 +96,9 @@ mod tests {
     use std::sync::Arc;
 
     use larder_core::{Clock, Freshness, Key, Metrics, MountName, StoreKind};
+    use larder_doubles::MemoryStore;
     use larder_protocol::mounts::MountRecord;
-    use larder_ufs::{memory::MemoryStore, mount::MountedStore};
+    use larder_ufs::mount::MountedStore;
 
     use super::*;
     use crate::mount::{Mount, OpenedMount, WorkerMounts};

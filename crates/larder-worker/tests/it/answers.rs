@@ -4,12 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_core::{ByteRange, ErrorKind, FileStatus};
+use larder_doubles::MemoryStore;
 use larder_protocol::wire::{
     message::{CacheOutcome, ListRequest, ListStart, LoadRequest, StatRequest},
     peer::PeerOperation,
     service::{LoadService, MetadataService},
 };
-use larder_ufs::{memory::MemoryStore, mount::MountedStore};
+use larder_ufs::mount::MountedStore;
 
 use crate::{
     fixture::{FixtureOptions, WorkerFixture, path},

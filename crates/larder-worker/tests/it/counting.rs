@@ -13,12 +13,10 @@ use std::{
 use futures::StreamExt;
 use larder_async_trait::async_trait;
 use larder_core::{Attributes, Clock, Error, FileStatus, Key, RangeSpec, Result};
-use larder_ufs::{
-    memory::MemoryStore,
-    under_storage::{
-        ByteStream, Condition, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
-        WritePrecondition,
-    },
+use larder_doubles::MemoryStore;
+use larder_ufs::under_storage::{
+    ByteStream, Condition, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
+    WritePrecondition,
 };
 
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use std::{
 use larder_core::{
     ByteSize, Clock, Freshness, MemoryBudget, Metrics, Random, RangeSpec, UnixMillis, Version,
 };
+use larder_doubles::fault::{Faults, Faulty, Rule, Toxic};
 use larder_pages::DirectoryOptions;
 use larder_protocol::{
     member::WorkerId,
@@ -23,11 +24,7 @@ use larder_protocol::{
 };
 use larder_ufs::{
     capabilities::CapabilityTable,
-    layer::{
-        Operation,
-        budget::Budgets,
-        fault::{Faults, Faulty, Rule, Toxic},
-    },
+    layer::{Operation, budget::Budgets},
     mount::{self, MountedStore, StoreConfig, StoreContext},
 };
 use larder_worker::{OpenedMount, Worker, WorkerParts};

@@ -6,16 +6,13 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::Filesystem;
 use larder_core::{ByteSize, Clock, Freshness, Key, MemoryBudget, Metrics, MountName, Path};
+use larder_doubles::{
+    MemoryStore,
+    fault::{self, Faults, Faulty, Toxic},
+};
 use larder_pages::DirectoryOptions;
 use larder_protocol::{member::WorkerId, mounts::MountRecord};
-use larder_ufs::{
-    layer::{
-        Operation,
-        fault::{self, Faults, Faulty, Toxic},
-    },
-    memory::MemoryStore,
-    mount::MountedStore,
-};
+use larder_ufs::{layer::Operation, mount::MountedStore};
 use larder_worker::{OpenedMount, Rule, Worker, WorkerParts};
 
 /// The simulated latency of the store.

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use larder_client::{Caller, Node};
 use larder_core::{Clock, Freshness, Random, UnixMillis};
-use larder_ufs::layer::{
-    Operation,
-    fault::{self, Toxic},
-};
+use larder_doubles::fault::{self, Toxic};
+use larder_ufs::layer::Operation;
 
 use crate::fixture::{Fixture, path};
 

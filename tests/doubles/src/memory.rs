@@ -3,7 +3,7 @@
 //!
 //! It accepts any raw key, stores attributes, and assigns a new version on every write, even of
 //! identical bytes, so that tests can distinguish writes. It never fails or delays; wrap it in
-//! [`crate::layer::fault`] to inject faults.
+//! [`crate::fault`] to inject faults.
 
 use std::{
     collections::BTreeMap,
@@ -17,12 +17,11 @@ use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, ByteRange, Clock, Error, FileStatus, Key, RangeSpec, Result, UnixMillis, Version,
 };
-use parking_lot::Mutex;
-
-use crate::{
+use larder_ufs::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, PartInfo,
     ReadOutcome, UnderStorage, WritePrecondition,
 };
+use parking_lot::Mutex;
 
 /// Size of a body chunk, small enough that tests see several.
 const CHUNK: usize = 64 * 1024;

@@ -12,10 +12,11 @@ use futures::{StreamExt, stream};
 use larder_core::{
     Attributes, Clock, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, Version,
 };
+use larder_ufs::{
+    ByteStream, Condition, NewFile, ReadOutcome, UnderStorage, WritePrecondition,
+    layer::{Layer, Operation},
+};
 use parking_lot::Mutex;
-
-use super::{Layer, Operation};
-use crate::{ByteStream, Condition, NewFile, ReadOutcome, UnderStorage, WritePrecondition};
 
 /// A fault to inject.
 #[derive(Debug, Clone, PartialEq, Eq)]
