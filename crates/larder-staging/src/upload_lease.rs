@@ -12,7 +12,7 @@
 use std::{collections::HashMap, path::Path as Directory, time::Duration};
 
 use larder_core::{Clock, Error, Path, Result, Version};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::fs;
 
@@ -134,7 +134,7 @@ impl Uploads {
         request: &LeaseRequest,
     ) -> Result<LeaseReply> {
         if let LeaseRequest::Fail { token, .. } = request
-            && self.leases.lock().get(id).is_some_and(|lease| lease.holder.token == *token)
+            && self.leases.leases.lock().get(id).is_some_and(|lease| lease.holder.token == *token)
             && let Some(upload) = self.find(id, path).await
         {
             // Ignore errors: a leftover lease file only delays the first completion after a
@@ -205,7 +205,7 @@ impl LeaseTable {
                 (*token, Some(LeasePhase::Failed(reason.clone())))
             }
         };
-        let mut leases = self.lock();
+        let mut leases = self.leases.lock();
         let held = leases.get_mut(id).filter(|it| it.holder.token == token && it.is_completing());
         let Some(lease) = held else { return LeaseReply::Open };
         lease.renewed = self.clock.elapsed();
@@ -218,7 +218,7 @@ impl LeaseTable {
     /// Blocks completions of the upload until [`LeaseTable::remove`] is called, and revokes an
     /// expired lease. Fails if a completion holds a valid lease.
     pub(crate) fn begin_abort(&self, id: &str) -> Result<()> {
-        let (mut leases, now) = (self.lock(), self.clock.elapsed());
+        let (mut leases, now) = (self.leases.lock(), self.clock.elapsed());
         if leases.get(id).is_some_and(|lease| lease.is_completing() && lease.is_valid(now)) {
             return Err(Error::already_exists(
                 "the upload can't be aborted while it is being completed; repeat \
@@ -235,11 +235,11 @@ impl LeaseTable {
     }
 
     pub(crate) fn remove(&self, id: &str) {
-        self.lock().remove(id);
+        self.leases.lock().remove(id);
     }
 
     fn acquire(&self, id: &str, holder: &LeaseHolder, has_waited: bool) -> LeaseReply {
-        let (mut leases, now) = (self.lock(), self.clock.elapsed());
+        let (mut leases, now) = (self.leases.lock(), self.clock.elapsed());
         if let Some(lease) = leases.get(id) {
             if lease.is_valid(now) {
                 return LeaseReply::Held;
@@ -256,10 +256,6 @@ impl LeaseTable {
             LeaseRecord { holder: holder.clone(), phase: LeasePhase::Writing, renewed: now };
         leases.insert(id.to_owned(), lease);
         LeaseReply::Granted
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, LeaseRecord>> {
-        self.leases.lock()
     }
 }
 

@@ -19,7 +19,7 @@ use std::{
 
 use larder_core::{Error, Result, Version};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// `FUSE_UNIQUE_RESEND` in the kernel's `linux/fuse.h`.
 const RESENT: u64 = 1 << 63;
@@ -88,19 +88,19 @@ impl PendingRequests {
             })?;
             let (slot, is_repeat) = (record.slot, subject.is_some());
             let request = PendingRequest { slot, subject, moved, is_repeat, is_unclaimed: true };
-            self.lock().insert(record.key, request);
+            self.pending.lock().insert(record.key, request);
         }
         Ok(())
     }
 
     /// Drops the inherited records of requests that had been answered after all.
     pub(crate) fn drop_unclaimed(&self) {
-        self.lock().retain(|_, request| !request.is_unclaimed);
+        self.pending.lock().retain(|_, request| !request.is_unclaimed);
     }
 
     /// Journals that `id` is about to change the store. `subject` is the inode that it applies to.
     pub(crate) fn begin(&self, id: RequestId, subject: u64) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         let request = pending.entry(id.number()).or_default();
         if request.subject.is_none() {
             request.subject = Some(subject);
@@ -110,14 +110,14 @@ impl PendingRequests {
 
     /// If a previous process began the change that `id` asks for, returns its subject.
     pub(crate) fn repeated(&self, id: RequestId) -> Option<u64> {
-        let pending = id.is_resent().then(|| self.lock())?;
+        let pending = id.is_resent().then(|| self.pending.lock())?;
         pending.get(&id.number()).filter(|request| request.is_repeat)?.subject
     }
 
     /// Journals the version that the rename `id` may remove, before the file takes its new name.
     /// A request that was answered because its program was killed needs no record.
     pub(crate) fn record_moved(&self, id: RequestId, version: Option<Version>) {
-        if let Some(request) = self.lock().get_mut(&id.number()) {
+        if let Some(request) = self.pending.lock().get_mut(&id.number()) {
             request.moved = version;
             self.write(id, request);
         }
@@ -125,13 +125,13 @@ impl PendingRequests {
 
     /// Returns the version that was journaled for the rename `id`.
     pub(crate) fn moved(&self, id: RequestId) -> Option<Version> {
-        self.lock().get(&id.number())?.moved.clone()
+        self.pending.lock().get(&id.number())?.moved.clone()
     }
 
     /// Removes the record of a request that has been answered.
     pub(crate) fn end(&self, id: RequestId) {
         if !self.is_handed_over.load(Ordering::SeqCst) {
-            self.lock().remove(&id.number());
+            self.pending.lock().remove(&id.number());
         }
     }
 
@@ -154,7 +154,7 @@ impl PendingRequests {
             ));
         }
         let set_counter = |value| {
-            if let Some(request) = self.lock().get(&id.number()) {
+            if let Some(request) = self.pending.lock().get(&id.number()) {
                 request.slot.set_counter(value);
             }
         };
@@ -170,7 +170,7 @@ impl PendingRequests {
 
     /// Counts a resend, and a crash if the request was executing. Returns the new counter.
     fn count_resend(&self, id: RequestId) -> u64 {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         let request = pending.entry(id.number()).or_default();
         let before = request.slot.counter();
         let counter = (before & !EXECUTING) + (before & EXECUTING) * CRASH + RESEND;
@@ -187,10 +187,6 @@ impl PendingRequests {
             request.moved.iter().for_each(|version| version.encode(out));
         });
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, PendingRequest>> {
-        self.pending.lock()
-    }
 }
 
 /// Removes the record of a resent request when its work ends, unless it has begun a change.
@@ -198,7 +194,7 @@ struct Claim<'a>(&'a PendingRequests, RequestId);
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut pending = self.0.lock();
+        let mut pending = self.0.pending.lock();
         if pending.get(&self.1.number()).is_some_and(|request| request.subject.is_none()) {
             pending.remove(&self.1.number());
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use larder_core::Path;
 use larder_staging::DirectoryRename;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// What a call does at its paths.
@@ -68,7 +68,7 @@ impl RenameLocks {
 
     /// Keeps new calls with at least `intent` out of both directories of a rename.
     pub(crate) fn begin(self: &Arc<Self>, rename: &DirectoryRename, intent: Intent) -> LockGuard {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let lock = state.new_lock(intent, vec![rename.from.clone(), rename.to.clone()]);
         let guard = LockGuard(Arc::clone(self), lock.id);
         state.renames.push(lock);
@@ -93,15 +93,11 @@ impl RenameLocks {
     async fn wait_for<T>(&self, attempt: impl Fn(&mut LockState) -> Option<T>) -> T {
         loop {
             let changed = self.has_changed.notified();
-            if let Some(done) = attempt(&mut self.lock()) {
+            if let Some(done) = attempt(&mut self.state.lock()) {
                 return done;
             }
             changed.await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LockState> {
-        self.state.lock()
     }
 }
 
@@ -121,7 +117,7 @@ impl Lock {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let has_waiters = !state.renames.is_empty();
         state.calls.retain(|it| it.id != self.1);
         state.renames.retain(|it| it.id != self.1);

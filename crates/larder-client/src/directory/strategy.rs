@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 use larder_core::Path;
 use larder_protocol::wire::message::ListStart;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Maximum number of tracked directories. When the table is full it is cleared: lookups spread over
 /// this many directories mean that none of them is hot.
@@ -66,7 +66,7 @@ impl LookupHistory {
         key: &str,
         is_listed: bool,
     ) -> LookupStrategy {
-        let mut names = self.lock();
+        let mut names = self.directories.lock();
         if names.len() >= DIRECTORIES_MAX && !names.contains_key(directory) {
             names.clear();
         }
@@ -87,12 +87,12 @@ impl LookupHistory {
 
     /// Returns whether a lookup has been recorded for `directory`.
     pub(crate) fn contains(&self, directory: &Path) -> bool {
-        self.lock().contains_key(directory)
+        self.directories.lock().contains_key(directory)
     }
 
     /// Records that the store was queried for a single name.
     pub(crate) fn record_single_request(&self, directory: &Path) {
-        if let Some(lookups) = self.lock().get_mut(directory) {
+        if let Some(lookups) = self.directories.lock().get_mut(directory) {
             lookups.single_requests = lookups.single_requests.saturating_add(1);
         }
     }
@@ -100,7 +100,7 @@ impl LookupHistory {
     /// Records an individual lookup in a large directory. Returns the next page to list, if one is
     /// due.
     pub(crate) fn record_unlisted(&self, directory: &Path) -> Option<ListStart> {
-        let mut names = self.lock();
+        let mut names = self.directories.lock();
         let lookups = names.get_mut(directory)?;
         lookups.unlisted = (lookups.unlisted + 1) % UNLISTED_MAX;
         (lookups.unlisted == 0).then(|| lookups.next.clone())
@@ -108,20 +108,16 @@ impl LookupHistory {
 
     /// Sets the continuation token of the next page to list.
     pub(crate) fn set_next_page(&self, directory: &Path, token: Option<String>) {
-        if let Some(lookups) = self.lock().get_mut(directory) {
+        if let Some(lookups) = self.directories.lock().get_mut(directory) {
             lookups.next = token.map_or(ListStart::Beginning, ListStart::Token);
         }
     }
 
     /// Records that the directory was listed.
     pub(crate) fn record_listing(&self, directory: &Path) {
-        if let Some(lookups) = self.lock().get_mut(directory) {
+        if let Some(lookups) = self.directories.lock().get_mut(directory) {
             lookups.single_requests = 0;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Path, DirectoryLookups>> {
-        self.directories.lock()
     }
 }
 
@@ -170,6 +166,6 @@ mod tests {
         (0..2 * DIRECTORIES_MAX).for_each(|at| {
             names.choose_strategy(&directory(at), "a", false);
         });
-        assert!(names.lock().len() <= DIRECTORIES_MAX);
+        assert!(names.directories.lock().len() <= DIRECTORIES_MAX);
     }
 }

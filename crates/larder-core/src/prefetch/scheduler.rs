@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::{Registry, Unit},
@@ -135,7 +135,8 @@ impl PrefetchScheduler {
 
     /// Moves on to the monotonic time `now`. Call this on misses, so that warm reads need no clock.
     pub fn advance(&self, now: Duration) {
-        let ((period, accounts), now) = (&mut *self.lock(), now.as_secs() / PERIOD.as_secs());
+        let ((period, accounts), now) =
+            (&mut *self.accounts.lock(), now.as_secs() / PERIOD.as_secs());
         // No evidence is left after 64 halvings.
         for _ in (*period..now).take(64) {
             for (account, lane) in accounts.iter_mut().zip(&self.lanes) {
@@ -156,7 +157,7 @@ impl PrefetchScheduler {
     }
 
     fn take_room(self: &Arc<Self>, predictor: Predictor) -> Option<PrefetchPermit> {
-        let _admitting = self.lock();
+        let _admitting = self.accounts.lock();
         (self.room(predictor) > 0).then(|| {
             self.lanes[predictor as usize].in_flight.fetch_add(1, SeqCst);
             PrefetchPermit(Arc::clone(self), predictor)
@@ -164,13 +165,9 @@ impl PrefetchScheduler {
     }
 
     fn update(&self, predictor: Predictor, change: impl FnOnce(&mut WasteAccount)) {
-        let account = &mut self.lock().1[predictor as usize];
+        let account = &mut self.accounts.lock().1[predictor as usize];
         change(account);
         self.lanes[predictor as usize].withheld.store(u64::MAX - account.allowance(), SeqCst);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (u64, [WasteAccount; PREDICTORS])> {
-        self.accounts.lock()
     }
 }
 

@@ -26,7 +26,7 @@ use larder_core::{Error, Result};
 use larder_fuse::{FuseFrontEnd, MountDescriptors, Settings};
 use larder_keeper::{Holdings, KeeperLink};
 use larder_staging::{StagingBacklog, key_directory_name, key_staging, keys_with_leftovers};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime;
 
 use crate::mount_table::{detach_key_mounts, key_mounts_directory};
@@ -105,13 +105,13 @@ impl KeyMounts {
                 }
             }
         }
-        *this.lock() = Some(mounts);
+        *this.mounts.lock() = Some(mounts);
         this
     }
 
     /// Returns the mount with this name, which is made if necessary.
     pub(super) fn provide(&self, name: &Arc<str>) -> Result<VolumeSource> {
-        let mut mounts = self.lock();
+        let mut mounts = self.mounts.lock();
         let mounts = mounts.as_mut().ok_or_else(|| Error::unavailable("the server is stopping"))?;
         if mounts.get(name).is_none_or(|it| it.front_end.device_number().is_none()) {
             drop(mounts.remove(name));
@@ -143,7 +143,7 @@ impl KeyMounts {
                 && mount.front_end.device_number().is_none_or(|it| !devices_in_use.contains(&it))
                 && mount.front_end.drafts().is_none_or(|drafts| drafts.is_idle())
         };
-        let mut mounts = self.lock();
+        let mut mounts = self.mounts.lock();
         for (name, mount) in mounts.iter_mut().flat_map(|it| it.extract_if(.., is_unused)) {
             self.parts.keeper.change(|holdings| holdings.set_mount(Some(&name), None));
             mount.unmount();
@@ -152,7 +152,7 @@ impl KeyMounts {
 
     /// Call this after each change of the mount table.
     pub fn refresh(&self) {
-        for mount in self.lock().iter().flat_map(BTreeMap::values) {
+        for mount in self.mounts.lock().iter().flat_map(BTreeMap::values) {
             // These mounts are always writable, so there is no remount that could fail.
             let _ = mount.front_end.updater().update(false);
         }
@@ -170,7 +170,7 @@ impl KeyMounts {
 
     /// Ends the mounts concurrently, because each may wait for its programs.
     fn end(&self, end: fn(KeyMount)) {
-        let mounts = self.lock().take().unwrap_or_default();
+        let mounts = self.mounts.lock().take().unwrap_or_default();
         thread::scope(|scope| {
             for mount in mounts.into_values() {
                 scope.spawn(move || end(mount));
@@ -217,10 +217,6 @@ impl KeyMounts {
         let descriptors = front_end.descriptors()?;
         let (is_kept, provided_at) = (descriptors.is_some(), filesystem.clock().elapsed());
         Ok((KeyMount { front_end, is_kept, provided_at }, descriptors))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<Arc<str>, KeyMount>>> {
-        self.mounts.lock()
     }
 }
 

@@ -12,7 +12,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::job::{Job, JobReport, JobState, JobUpdate, StateChange},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::state::{
@@ -53,13 +53,9 @@ impl JobRegistry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, TrackedJob>> {
-        self.jobs.lock()
-    }
-
     /// Permanently drops a purged job. Returns `false` if the job has not finished.
     pub(crate) fn remove_purged(&self, id: &str) -> bool {
-        let mut jobs = self.lock();
+        let mut jobs = self.jobs.lock();
         if jobs.get(id).is_some_and(|tracked| !tracked.last_change.state.has_ended()) {
             return false;
         }
@@ -80,7 +76,7 @@ impl JobRegistry {
         if let Some(end) = self.tombstones.end_of(&update.job, &update.state_change) {
             update.state_change = end;
         }
-        let mut jobs = self.lock();
+        let mut jobs = self.jobs.lock();
         let is_new = match jobs.get_mut(&update.job.id) {
             Some(tracked) => tracked.merge(update),
             None if update.state_change.state.has_ended()
@@ -109,7 +105,7 @@ impl JobRegistry {
 
     /// Merges an update from a peer, unless its job is unknown and older than all tombstones.
     pub(crate) fn merge_remote(&self, update: JobUpdate) {
-        let is_known = self.lock().contains_key(&update.job.id);
+        let is_known = self.jobs.lock().contains_key(&update.job.id);
         if is_known || !self.tombstones.may_have_dropped(&update.job) {
             self.merge(update);
         }
@@ -119,7 +115,7 @@ impl JobRegistry {
     /// tombstones have come from other nodes.
     pub(crate) fn sync_tombstones(&self, needs_one: impl Fn(&Job) -> bool) {
         let mut has_changed = false;
-        for tracked in self.lock().values_mut().filter(|tracked| needs_one(&tracked.job)) {
+        for tracked in self.jobs.lock().values_mut().filter(|tracked| needs_one(&tracked.job)) {
             match self.tombstones.end_of(&tracked.job, &tracked.last_change) {
                 Some(end) => has_changed |= tracked.merge_state(end),
                 None => self.tombstones.record(&tracked.job, &tracked.last_change),
@@ -133,19 +129,19 @@ impl JobRegistry {
 
     /// Takes the updates not yet sent to peers.
     pub(crate) fn take_unsent(&self) -> Vec<JobUpdate> {
-        let mut jobs = self.lock();
+        let mut jobs = self.jobs.lock();
         let tracked = jobs.values_mut().filter(|tracked| tracked.has_unsent());
         tracked.map(TrackedJob::take_unsent).collect()
     }
 
     /// Calls the closure with each job's state, and collects its results.
     pub(crate) fn filter_map<T>(&self, read: impl Fn(&TrackedJob) -> Option<T>) -> Vec<T> {
-        self.lock().values().filter_map(read).collect()
+        self.jobs.lock().values().filter_map(read).collect()
     }
 
     /// Calls the closure with a job's state. Returns `None` for an unknown job.
     pub(crate) fn with_job<T>(&self, id: &str, read: impl FnOnce(&TrackedJob) -> T) -> Option<T> {
-        self.lock().get(id).map(read)
+        self.jobs.lock().get(id).map(read)
     }
 
     /// Modifies what no subscriber waits for.
@@ -154,7 +150,7 @@ impl JobRegistry {
         id: &str,
         change: impl FnOnce(&mut TrackedJob) -> T,
     ) -> Option<T> {
-        self.lock().get_mut(id).map(change)
+        self.jobs.lock().get_mut(id).map(change)
     }
 
     /// Modifies a job's state and notifies subscribers.
@@ -170,7 +166,7 @@ impl JobRegistry {
 
     /// Resolves an id prefix to the one job id that starts with it.
     pub(crate) fn find(&self, prefix: &str) -> Result<String> {
-        let jobs = self.lock();
+        let jobs = self.jobs.lock();
         let mut found = jobs.keys().filter(|id| !prefix.is_empty() && id.starts_with(prefix));
         match (found.next(), found.next()) {
             (Some(id), None) => Ok(id.clone()),
@@ -185,14 +181,14 @@ impl JobRegistry {
 
     /// Returns the ids of all unfinished jobs.
     pub(crate) fn active_ids(&self) -> Vec<String> {
-        let jobs = self.lock();
+        let jobs = self.jobs.lock();
         let open = jobs.iter().filter(|(_, tracked)| !tracked.last_change.state.has_ended());
         open.map(|(id, _)| id.clone()).collect()
     }
 
     /// Returns the report of each job, oldest first.
     pub(crate) fn reports(&self, report: impl Fn(&TrackedJob) -> JobReport) -> Vec<JobReport> {
-        let mut reports: Vec<JobReport> = self.lock().values().map(report).collect();
+        let mut reports: Vec<JobReport> = self.jobs.lock().values().map(report).collect();
         reports.sort_by(|one, other| {
             (one.job.began, &one.job.id).cmp(&(other.job.began, &other.job.id))
         });
@@ -201,7 +197,7 @@ impl JobRegistry {
 
     /// Samples the progress of each job for its rate estimate.
     pub(crate) fn sample_progress(&self, now: Duration) {
-        for tracked in self.lock().values_mut() {
+        for tracked in self.jobs.lock().values_mut() {
             match tracked.last_change.state {
                 JobState::Running => tracked.rate_estimator.record(now, &tracked.table.totals(0).2),
                 _ => tracked.rate_estimator = RateEstimator::default(),
@@ -212,7 +208,9 @@ impl JobRegistry {
     /// Returns, for each mount, the nodes running jobs on it.
     pub(crate) fn active_nodes(&self) -> BTreeMap<MountName, BTreeSet<WorkerId>> {
         let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
-        for tracked in self.lock().values().filter(|it| it.last_change.state == JobState::Running) {
+        for tracked in
+            self.jobs.lock().values().filter(|it| it.last_change.state == JobState::Running)
+        {
             for mount in tracked.job.places.keys() {
                 let open = tracked.table.all().filter(|range| !range.is_done);
                 nodes.entry(mount.clone()).or_default().extend(open.filter_map(|it| it.by));
@@ -223,7 +221,7 @@ impl JobRegistry {
 
     /// Returns when a schedule started its last job, and whether all its jobs have finished.
     pub(crate) fn last_run(&self, schedule: &str) -> (Option<UnixMillis>, bool) {
-        let jobs = self.lock();
+        let jobs = self.jobs.lock();
         let mut own = jobs.values().filter(|it| it.job.schedule.as_deref() == Some(schedule));
         (own.clone().map(|it| it.job.began).max(), own.all(|it| it.last_change.state.has_ended()))
     }
@@ -231,7 +229,7 @@ impl JobRegistry {
     /// Returns the jobs that have finished since the last call.
     pub(crate) fn newly_ended(&self, report: impl Fn(&TrackedJob) -> JobReport) -> Vec<JobReport> {
         let mut ended = Vec::new();
-        for tracked in self.lock().values_mut() {
+        for tracked in self.jobs.lock().values_mut() {
             let StateChange { number, state, .. } = tracked.last_change;
             // Log the job again only if it was resumed and has ended again, which takes at least
             // two more state changes.
@@ -245,7 +243,7 @@ impl JobRegistry {
 
     /// Takes the full state of every job with unpersisted changes.
     pub(crate) fn take_dirty(&self) -> Vec<JobUpdate> {
-        let mut jobs = self.lock();
+        let mut jobs = self.jobs.lock();
         let dirty = jobs.values_mut().filter(|tracked| tracked.is_dirty);
         dirty
             .map(|tracked| {
@@ -258,7 +256,7 @@ impl JobRegistry {
     /// Drops the oldest finished jobs beyond the retention limits and returns their ids. Jobs
     /// that are `is_frequent` are counted separately, so that they cannot evict the others.
     pub(crate) fn evict_old(&self, is_frequent: impl Fn(&Job) -> bool) -> Vec<String> {
-        let mut jobs = self.lock();
+        let mut jobs = self.jobs.lock();
         let ended = jobs.iter().filter(|(_, tracked)| tracked.last_change.state.has_ended());
         let mut ended: Vec<&TrackedJob> = ended.map(|(_, tracked)| tracked).collect();
         ended.sort_by_key(|tracked| std::cmp::Reverse(tracked.last_change.at));

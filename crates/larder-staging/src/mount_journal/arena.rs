@@ -21,7 +21,7 @@ use std::{
 };
 
 use larder_core::crc32c;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 /// The size of a chunk, which is also the limit for one record. Untouched pages use no memory.
@@ -73,7 +73,7 @@ impl Arena {
     pub(super) fn create(file: File) -> io::Result<Self> {
         let arena = Self::new(file);
         arena.map(0)?;
-        arena.lock().end = HEADER_WORDS;
+        arena.allocator.lock().end = HEADER_WORDS;
         Ok(arena)
     }
 
@@ -81,7 +81,7 @@ impl Arena {
     pub(super) fn open(file: File) -> io::Result<(Self, Vec<UsedSlot>)> {
         let count = usize::try_from(file.metadata()?.len()).unwrap_or(0) / CHUNK_BYTES;
         let (arena, mut used) = (Self::create(file)?, Vec::new());
-        let mut allocator = arena.lock();
+        let mut allocator = arena.allocator.lock();
         for chunk in 0..count {
             arena.map(chunk)?;
             let (mut position, end) =
@@ -166,13 +166,13 @@ impl Arena {
         let word = &self.words(position)[TAG];
         let tag = word.load(Ordering::Relaxed);
         word.store(tag & LENGTH_MASK, Ordering::Release);
-        self.lock().free.entry(slot_words(length_of(tag))).or_default().push(position);
+        self.allocator.lock().free.entry(slot_words(length_of(tag))).or_default().push(position);
     }
 
     /// Takes a free slot for `length` bytes. Returns its position and the next sequence number.
     fn allocate(&self, length: usize) -> io::Result<(usize, u64)> {
         let size = slot_words(length);
-        let mut allocator = self.lock();
+        let mut allocator = self.allocator.lock();
         allocator.sequence += 1;
         if let Some(position) = allocator.free.get_mut(&size).and_then(Vec::pop) {
             return Ok((position, allocator.sequence));
@@ -212,10 +212,6 @@ impl Arena {
     fn words(&self, position: usize) -> &[AtomicU64] {
         let chunk = self.chunks[position / CHUNK_WORDS].get();
         &chunk.expect("positions lie in mapped chunks").words()[position % CHUNK_WORDS..]
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Allocator> {
-        self.allocator.lock()
     }
 }
 

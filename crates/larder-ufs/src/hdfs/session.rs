@@ -27,7 +27,7 @@ use http::{
     request::Parts,
 };
 use larder_core::{Error, Random, Result, UnixMillis};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
@@ -106,7 +106,7 @@ impl HdfsSession {
         let url = format!("{endpoint}{target}");
         let mut head =
             rest::request_head(method.clone(), &(url.clone() + &query(&[("user.name", user)])))?;
-        if let Some(cookie) = lock(&self.cookies).get(endpoint) {
+        if let Some(cookie) = self.cookies.lock().get(endpoint) {
             rest::set_header(&mut head, "cookie", cookie)?;
         }
         let reply = self.rest.send(head, OutgoingBody::empty()).await?;
@@ -149,7 +149,7 @@ impl HdfsSession {
         let token = url::form_urlencoded::parse(query.as_bytes())
             .find_map(|(name, value)| (name == "delegation").then(|| value.into_owned()));
         let Some(token) = token else { return self.negotiate(head).await };
-        let mut issued = lock(&self.issued_token);
+        let mut issued = self.issued_token.lock();
         if issued.as_ref().is_none_or(|(known, _)| *known != token) {
             *issued = Some((token, self.rest.0.clock().now()));
         }
@@ -158,12 +158,12 @@ impl HdfsSession {
 
     /// Returns the token from an earlier redirect, if it is recent enough to reuse.
     pub(super) fn issued_token(&self) -> Option<String> {
-        let (token, issued) = lock(&self.issued_token).clone()?;
+        let (token, issued) = self.issued_token.lock().clone()?;
         (self.rest.0.clock().now().since(issued) < TOKEN_REUSE_MAX).then_some(token)
     }
 
     pub(super) fn clear_issued_token(&self) {
-        *lock(&self.issued_token) = None;
+        *self.issued_token.lock() = None;
     }
 
     fn configured_token(&self) -> Result<Option<String>> {
@@ -196,7 +196,7 @@ impl HdfsSession {
                 it.strip_prefix("hadoop.auth=").is_some_and(|it| !matches!(it, "" | "\"\""))
             });
         if let Some(cookie) = cookie.filter(|_| self.is_secured.load(Relaxed)) {
-            lock(&self.cookies).insert(endpoint.to_owned(), cookie.to_owned());
+            self.cookies.lock().insert(endpoint.to_owned(), cookie.to_owned());
         }
     }
 
@@ -252,8 +252,4 @@ impl HdfsSession {
 fn offers_negotiate(headers: &HeaderMap) -> bool {
     let values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|it| it.to_str().ok());
     values.flat_map(|it| it.split([',', ' '])).any(|it| it.eq_ignore_ascii_case("negotiate"))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

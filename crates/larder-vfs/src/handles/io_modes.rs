@@ -27,7 +27,7 @@ use larder_staging::{
     Draft, StagedFile,
     mount_journal::{MountJournal, Record, RecordKind, Slot},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::kernel::Kernel;
 
@@ -117,7 +117,7 @@ impl IoModes {
         };
         let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
         for (inode, id) in opens {
-            self.lock().acquire(inode, || backings.get(&id?).cloned());
+            self.open.lock().acquire(inode, || backings.get(&id?).cloned());
         }
         // The kernel hands out consecutive ids. The process may have died just after getting one.
         if let Some(last) = self.journal.last_backing_id()
@@ -133,24 +133,24 @@ impl IoModes {
 
     /// Returns whether the next open of `inode` would decide its I/O mode.
     pub(crate) fn is_undecided(&self, inode: u64) -> bool {
-        !self.lock().contains(inode)
+        !self.open.lock().contains(inode)
     }
 
     /// Returns the backing file of `inode`, if it is open in passthrough mode.
     pub(crate) fn backing(&self, inode: u64) -> Option<Arc<BackingFile>> {
-        self.lock().modes.get(&inode)?.1.clone()
+        self.open.lock().modes.get(&inode)?.1.clone()
     }
 
     /// Registers an open of `inode` and returns its backing file, if any. An inode that is already
     /// open keeps its mode. Otherwise `local` becomes the backing file if the kernel accepts it.
     pub(crate) fn acquire(&self, inode: u64, local: Option<LocalFile>) -> IoMode {
-        self.lock().acquire(inode, || self.register(local?))
+        self.open.lock().acquire(inode, || self.register(local?))
     }
 
     /// Registers an open of `draft` and returns its backing id, if the kernel is reading its staged
     /// file directly. That file may be one of those that were just `restored`.
     pub(crate) fn join(&self, draft: &Draft, restored: &[Arc<BackingFile>]) -> Option<u32> {
-        let (on_disk, mut open) = (draft.backing_number()?, self.lock());
+        let (on_disk, mut open) = (draft.backing_number()?, self.open.lock());
         let current = open.modes.get(&draft.number).and_then(|it| it.1.clone());
         let backing = current.iter().chain(restored).find(|it| it.on_disk == on_disk)?;
         open.acquire(draft.number, || Some(Arc::clone(backing))).map(|it| it.id)
@@ -163,7 +163,7 @@ impl IoModes {
 
     /// Returns whether the file `on_disk` backs no other inode, and `inode` has no other.
     pub(crate) fn is_exclusive(&self, inode: u64, on_disk: u64) -> bool {
-        self.lock().modes.iter().all(|(number, (_, backing))| match backing {
+        self.open.lock().modes.iter().all(|(number, (_, backing))| match backing {
             Some(backing) if *number == inode => backing.on_disk == on_disk,
             Some(backing) => backing.on_disk != on_disk,
             None => true,
@@ -190,19 +190,15 @@ impl IoModes {
         taken: Option<u64>,
         work: impl FnOnce() -> T,
     ) -> Option<T> {
-        let open = self.lock();
+        let open = self.open.lock();
         let backing = open.modes.get(&inode).and_then(|it| it.1.as_ref());
         backing.is_none_or(|it| Some(it.on_disk) == taken).then(work)
     }
 
     /// Unregisters one open of `inode`. The last one releases the backing file.
     pub(crate) fn release(&self, inode: u64) {
-        let unused = self.lock().release(inode);
+        let unused = self.open.lock().release(inode);
         drop(unused);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OpenInodes<Arc<BackingFile>>> {
-        self.open.lock()
     }
 }
 

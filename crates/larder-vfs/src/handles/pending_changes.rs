@@ -11,7 +11,7 @@ use std::{
 };
 
 use larder_core::Path;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// How many changed paths are remembered for the opens that overlap with their change.
@@ -45,12 +45,12 @@ pub(crate) struct ChangeGuard<'a>(&'a PendingChanges, Path);
 impl PendingChanges {
     /// Registers a change to `path`.
     pub(crate) fn begin(&self, path: Path) -> ChangeGuard<'_> {
-        self.lock().paths.push(path.clone());
+        self.state.lock().paths.push(path.clone());
         ChangeGuard(self, path)
     }
 
     pub(crate) fn affects(&self, path: &Path) -> bool {
-        self.lock().paths.iter().any(|changing| covers(changing, path))
+        self.state.lock().paths.iter().any(|changing| covers(changing, path))
     }
 
     pub(crate) fn count(&self) -> ChangeCount {
@@ -59,14 +59,14 @@ impl PendingChanges {
 
     /// Returns whether a change to `path` may have finished since `start`.
     pub(crate) fn may_have_changed(&self, path: &Path, start: ChangeCount) -> bool {
-        self.count().0 != start.0 && self.is_recent(&self.lock(), path, start)
+        self.count().0 != start.0 && self.is_recent(&self.state.lock(), path, start)
     }
 
     /// Waits until no change to the file `path` itself is pending.
     pub(crate) async fn settled(&self, path: &Path) -> ChangeCount {
         loop {
             let (finished, count) = (self.has_finished.notified(), self.count());
-            if !self.lock().paths.contains(path) {
+            if !self.state.lock().paths.contains(path) {
                 return count;
             }
             finished.await;
@@ -92,17 +92,13 @@ impl PendingChanges {
         start: ChangeCount,
         work: impl FnOnce() -> T,
     ) -> Option<T> {
-        let state = self.lock();
+        let state = self.state.lock();
         (!state.paths.contains(path) && !self.is_recent(&state, path, start)).then(work)
     }
 
     fn is_recent(&self, state: &PendingState, path: &Path, start: ChangeCount) -> bool {
         let since = usize::try_from(self.count().0 - start.0).unwrap_or(usize::MAX);
         since > RECENT_MAX || state.recent.iter().take(since).any(|changed| covers(changed, path))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingState> {
-        self.state.lock()
     }
 }
 
@@ -114,7 +110,7 @@ impl ChangeGuard<'_> {
 
 impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         let at = state.paths.iter().position(|other| *other == self.1);
         let path =
             state.paths.swap_remove(at.expect("each registered path is removed exactly once"));

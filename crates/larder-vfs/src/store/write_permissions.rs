@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_core::{MountName, Path};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::inodes::parent_directory;
 
@@ -30,31 +30,31 @@ pub(crate) struct WritePermissionCache {
 impl WritePermissionCache {
     /// Returns whether `mount` has been probed without a denial.
     pub(crate) fn is_probed(&self, mount: &MountName) -> bool {
-        lock(&self.probed).contains(mount)
+        self.probed.lock().contains(mount)
     }
 
     pub(crate) fn mark_probed(&self, mount: &MountName) {
-        lock(&self.probed).insert(mount.clone());
+        self.probed.lock().insert(mount.clone());
     }
 
     /// Forgets what is known about `mount`, whose store or credentials have changed.
     pub(crate) fn forget(&self, mount: &MountName) {
-        lock(&self.probed).remove(mount);
-        lock(&self.denied).retain(|directory, _| directory.mount != *mount);
+        self.probed.lock().remove(mount);
+        self.denied.lock().retain(|directory, _| directory.mount != *mount);
     }
 
     /// Returns whether the store recently denied a write in the directory of `file`.
     pub(crate) fn is_denied(&self, file: &Path, now: Duration) -> bool {
-        lock(&self.denied).get(&directory_of(file)).is_some_and(|until| *until > now)
+        self.denied.lock().get(&directory_of(file)).is_some_and(|until| *until > now)
     }
 
     /// Forgets a denial, because the store has accepted a write in the directory of `file`.
     pub(crate) fn allow(&self, file: &Path) {
-        lock(&self.denied).remove(&directory_of(file));
+        self.denied.lock().remove(&directory_of(file));
     }
 
     pub(crate) fn deny(&self, file: &Path, now: Duration) {
-        let mut denied = lock(&self.denied);
+        let mut denied = self.denied.lock();
         if denied.len() >= DENIED_MAX {
             denied.clear();
         }
@@ -64,8 +64,4 @@ impl WritePermissionCache {
 
 fn directory_of(file: &Path) -> Path {
     parent_directory(file).unwrap_or_else(|| file.clone())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

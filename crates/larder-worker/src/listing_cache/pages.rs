@@ -17,7 +17,7 @@ use std::{
 use larder_core::{FileStatus, Key, MountName, Path, Timestamp};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{ListEntry, ListPage, ListRequest, ListStart};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
 
 /// Maximum total number of keys and prefixes in all cached pages.
@@ -236,7 +236,7 @@ impl ListingCache {
         if listed.coverage.is_start_unknown {
             return;
         }
-        let mut by_prefix = self.lock();
+        let mut by_prefix = self.by_prefix.lock();
         let cached = by_prefix.cached.entry(index_key(&key.1.mount, &key.1.prefix)).or_default();
         if !cached.contains(&key) {
             // Nobody asks for the page of an earlier generation again.
@@ -273,7 +273,7 @@ impl ListingCache {
 
     /// Returns whether a page may be served whose prefix is directly in `directory`.
     pub(crate) fn has_pages(&self, mount: &MountName, directory: &str) -> bool {
-        let (by_prefix, first) = (self.lock(), index_key(mount, directory));
+        let (by_prefix, first) = (self.by_prefix.lock(), index_key(mount, directory));
         let mut from = first.clone();
         while let Some((prefix, keys)) = by_prefix.cached.range(from..).next()
             && let Some(rest) = prefix.strip_prefix(&*first)
@@ -320,7 +320,8 @@ impl ListingCache {
         let mut found = HashSet::new();
         let names = entries.iter().map(|entry| entry.key.as_str());
         let Some((first, last)) = names.clone().min().zip(names.max()) else { return found };
-        let (by_prefix, from, to) = (self.lock(), index_key(mount, first), index_key(mount, last));
+        let (by_prefix, from, to) =
+            (self.by_prefix.lock(), index_key(mount, first), index_key(mount, last));
         let above = by_prefix.prefixes_of(&from);
         let within = by_prefix.cached.range(from..=to).map(|(_, keys)| keys);
         for key in above.iter().map(|prefix| &by_prefix.cached[prefix]).chain(within).flatten() {
@@ -362,7 +363,7 @@ impl ListingCache {
         path: &Path,
         mut update: impl FnMut(&ListRequest, CachedListing) -> Option<CachedListing>,
     ) {
-        let by_prefix = self.lock();
+        let by_prefix = self.by_prefix.lock();
         for prefix in by_prefix.prefixes_of(&index_key(&path.mount, path.key.as_str())) {
             for key in &by_prefix.cached[&prefix] {
                 if let Some(listed) = self.pages.peek(key).and_then(|it| update(&key.1, it)) {
@@ -370,10 +371,6 @@ impl ListingCache {
                 }
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PagesByPrefix> {
-        self.by_prefix.lock()
     }
 }
 
@@ -609,6 +606,6 @@ mod tests {
             let key = (0, request(&format!("{number}/"), None));
             listings.insert(key, listed(&[], &[], ("", None)));
         }
-        assert!(listings.lock().count <= 2 * listings.pages.len() + 1_025);
+        assert!(listings.by_prefix.lock().count <= 2 * listings.pages.len() + 1_025);
     }
 }

@@ -21,7 +21,7 @@ use larder_protocol::{
         peer::{PeerRequest, PeerResponse, Peers, PiecePart, PieceReply, PieceRequest},
     },
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Calls are sent once no other has joined them for this long.
@@ -90,7 +90,7 @@ impl CallBatcher {
         (peers, node): (&Arc<dyn Peers>, WorkerId),
         request: PeerRequest,
     ) -> Result<PeerResponse> {
-        let in_flight = Arc::clone(lock(&self.telling).entry(node).or_default());
+        let in_flight = Arc::clone(self.telling.lock().entry(node).or_default());
         if Arc::strong_count(&in_flight) > 1 + ALONE_MAX
             && peers.serves_batches(node)
             && let Some(answer) = self.call(peers, node, PeerCall::Ask(request.clone())).await
@@ -132,7 +132,7 @@ impl CallBatcher {
         peers.address(node).inspect(|address| note_peer(address));
         let (sender, answer) = oneshot::channel();
         let is_first = {
-            let mut all = lock(&self.waiting);
+            let mut all = self.waiting.lock();
             let calls = all.entry(node).or_default();
             calls.push((call, sender));
             calls.len() == 1
@@ -145,7 +145,7 @@ impl CallBatcher {
 
     /// Waits for more calls to `node`, then sends them all.
     async fn flush(self: Arc<Self>, peers: Arc<dyn Peers>, node: WorkerId) {
-        let count = || lock(&self.waiting).get(&node).map_or(0, Vec::len);
+        let count = || self.waiting.lock().get(&node).map_or(0, Vec::len);
         for _ in 0..LINGERS_MAX {
             let before = count();
             self.clock.sleep(LINGER).await;
@@ -153,7 +153,7 @@ impl CallBatcher {
                 break;
             }
         }
-        let mut calls = lock(&self.waiting).remove(&node).unwrap_or_default();
+        let mut calls = self.waiting.lock().remove(&node).unwrap_or_default();
         while !calls.is_empty() {
             let group: Vec<_> = calls.drain(..calls.len().min(CALLS_MAX)).collect();
             let (peers, clock) = (Arc::clone(&peers), self.clock.clone());
@@ -167,10 +167,6 @@ impl CallBatcher {
             });
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 /// Sends one request, and passes each answer to its caller as it arrives.

@@ -11,7 +11,7 @@ use larder_protocol::{
     member::WorkerId,
     wire::peer::{PeerOperation, Peers},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::change_log::{Backlog, ChangeLog, root};
 use crate::{
@@ -85,28 +85,28 @@ impl Notifier {
             }
         });
         current.extend(join_all(sent).await.into_iter().flatten());
-        lock(&self.log).record_missed(&current, time);
+        self.log.lock().record_missed(&current, time);
     }
 
     /// Tells a peer again of the changes within the last `age`, which may have been withheld.
     pub(crate) fn repeat(&self, node: WorkerId, age: Duration) {
         let since = self.clock.timestamp().before(age.saturating_add(TELL_WAIT_MAX));
         let since = Some(since).filter(|it| *it > self.router.last_clock_step());
-        lock(&self.log).requeue(node, since.unwrap_or_default());
+        self.log.lock().requeue(node, since.unwrap_or_default());
     }
 
     /// Has every peer revalidate a mount whose notifications an earlier process may have lost.
     pub(crate) fn notify_of_lost_changes(&self, mount: &Mount) {
         if let Some(peers) = self.router.peers(mount) {
             let time = self.append(peers, mount, &[root(&mount.record.name).key]);
-            lock(&self.log).record_missed(&HashSet::new(), time);
+            self.log.lock().record_missed(&HashSet::new(), time);
         }
     }
 
     /// Returns what has changed within the last `age`, for a peer that was frozen.
     pub(crate) fn recent_changes(&self, age: Duration) -> Vec<Path> {
         let since = self.clock.timestamp().before(age);
-        lock(&self.log).since(since, BATCH_SIZE).into_iter().collect()
+        self.log.lock().since(since, BATCH_SIZE).into_iter().collect()
     }
 
     /// Returns whether a member still has to be told of a change, however long it has been away.
@@ -117,17 +117,17 @@ impl Notifier {
     }
 
     fn is_behind(&self, peer: WorkerId) -> bool {
-        let log = lock(&self.log);
-        log.has_missed(peer) || lock(&self.redelivering).contains(&peer)
+        let log = self.log.lock();
+        log.has_missed(peer) || self.redelivering.lock().contains(&peer)
     }
 
     /// Starts to deliver the changes that reachable peers have missed.
     pub(super) fn start_redelivery(self: &Arc<Self>, peers: &Arc<dyn Peers>) {
         let reachable = peers.reachable();
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         log.add_peers(&reachable);
         for node in reachable {
-            if log.has_missed(node) && lock(&self.redelivering).insert(node) {
+            if log.has_missed(node) && self.redelivering.lock().insert(node) {
                 let (this, peers) = (Arc::clone(self), Arc::clone(peers));
                 tokio::spawn(async move { this.redeliver(&peers, node).await });
             }
@@ -139,7 +139,7 @@ impl Notifier {
     async fn redeliver(&self, peers: &Arc<dyn Peers>, node: WorkerId) {
         let mut backlog = Backlog::default();
         loop {
-            lock(&self.log).take_missed(node, &mut backlog);
+            self.log.lock().take_missed(node, &mut backlog);
             // A mount that the peer refuses must not hold up the others.
             for name in backlog.mounts() {
                 while let Some(keys) = backlog.first(&name, BATCH_SIZE) {
@@ -154,16 +154,16 @@ impl Notifier {
             let Some(since) = backlog.since() else { break };
             self.clock.sleep(RETRY_INTERVAL).await;
             if !peers.reachable().contains(&node) {
-                lock(&self.log).requeue(node, since);
+                self.log.lock().requeue(node, since);
                 break;
             }
         }
-        lock(&self.redelivering).remove(&node);
+        self.redelivering.lock().remove(&node);
     }
 
     fn append(&self, peers: &Arc<dyn Peers>, mount: &Mount, keys: &[Key]) -> Timestamp {
         let others = peers.others();
-        let mut log = lock(&self.log);
+        let mut log = self.log.lock();
         let now = self.clock.timestamp();
         log.add_peers(&others);
         log.append(&mount.record.name, keys, now);
@@ -177,8 +177,4 @@ impl Notifier {
             .inspect_err(|error| tracing::debug!(%node, %error, "failed to notify a peer"))
             .is_ok()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

@@ -13,7 +13,7 @@ use larder_core::{
     ByteRange, Clock, ContentId, FileContent, FileId, PAGE_SIZE, Version, page::SMALL_FILE_MAX,
 };
 use larder_protocol::wire::write::ByteStream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{
     miss::{CompletePage, PageAssembler, ReceivedChunk},
@@ -131,7 +131,7 @@ impl BodyCacher {
             if content.length > SMALL_FILE_MAX {
                 provisional.assign(whole.from.id, &[whole], content).await;
             }
-            let waiting = std::mem::take(&mut self.lock().waiting);
+            let waiting = std::mem::take(&mut self.state.lock().waiting);
             for CompletePage { index, bytes, leases } in waiting {
                 provisional.sink.put(content, (index, bytes), leases, &writes);
             }
@@ -143,19 +143,15 @@ impl BodyCacher {
     /// Returns where the body is stored, or nothing if it has not passed completely.
     pub(super) fn pieces(&self) -> &[Piece] {
         let length = self.pieces.last().map_or(0, Piece::end);
-        if self.lock().position == length { &self.pieces } else { &[] }
+        if self.state.lock().position == length { &self.pieces } else { &[] }
     }
 
     /// Stops caching the body, and waits until its queued pages are written.
     pub(super) async fn seal(&self) {
-        let writes = self.lock().writes.take();
+        let writes = self.state.lock().writes.take();
         if let Some(writes) = writes {
             writes.wait().await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CacherState> {
-        self.state.lock()
     }
 
     /// Stores a page of the temporary content `content`, or holds it until the commit.
@@ -181,7 +177,7 @@ impl BodyCacher {
 impl BodyGuard {
     fn add_chunk(&self, mut chunk: Bytes) {
         let (cacher, length) = (&self.0, chunk.len() as u64);
-        let mut state = cacher.lock();
+        let mut state = cacher.state.lock();
         let mut position = state.position;
         state.position += length;
         let is_declared = state.position <= cacher.pieces.last().map_or(0, Piece::end);
@@ -213,7 +209,7 @@ impl BodyGuard {
 
 impl Drop for BodyGuard {
     fn drop(&mut self) {
-        self.0.lock().pages = None;
+        self.0.state.lock().pages = None;
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// With this many declined bytes, dropping the kernel's cache is cheaper for a later reader than
 /// reading them page by page.
@@ -39,7 +39,7 @@ impl DeclinedInodes {
     /// Records a declined request. If the table is full, the inode with the fewest bytes is
     /// forgotten.
     pub(crate) fn record(&self, number: u64, bytes: u64, now: Duration) {
-        let mut inodes = self.lock();
+        let mut inodes = self.inodes.lock();
         if inodes.len() >= INODES_MAX
             && !inodes.contains_key(&number)
             && let Some((&least, _)) = inodes.iter().min_by_key(|(_, pages)| pages.bytes)
@@ -56,7 +56,7 @@ impl DeclinedInodes {
         if !self.has_full.load(Ordering::Relaxed) {
             return false;
         }
-        let mut inodes = self.lock();
+        let mut inodes = self.inodes.lock();
         let is_due = inodes.get(&number).is_some_and(|pages| {
             pages.bytes >= DECLINED_MAX && now().saturating_sub(pages.last_at) >= QUIET_MIN
         });
@@ -66,10 +66,6 @@ impl DeclinedInodes {
             self.has_full.store(has_full, Ordering::Relaxed);
         }
         is_due
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, DeclinedPages>> {
-        self.inodes.lock()
     }
 }
 
