@@ -24,19 +24,16 @@ pub struct Grant(Caller);
 impl Grant {
     /// Creates a grant without permissions, which defers authorization: each call is checked under
     /// its default action when it is made.
-    #[must_use]
     pub fn deferred(caller: Caller) -> Self {
         Self(Caller { permissions: Permissions::default(), ..caller })
     }
 
     /// Returns the grant for Larder's internal operations.
-    #[must_use]
     pub fn internal() -> Self {
         Self(Caller::larder())
     }
 
     /// Returns whether this grant allows only metadata lookups.
-    #[must_use]
     pub fn is_lookup_only(&self) -> bool {
         self.permissions.is_lookup_only()
     }

@@ -134,7 +134,6 @@ impl Namespace {
 
 /// Returns a continuation token that resumes a listing after the last name in `page`, or `None` if
 /// the page is empty.
-#[must_use]
 pub fn token_after(page: &ListPage) -> Option<String> {
     let after_prefix = page.prefixes.last().map(|prefix| format!("{prefix}{}", char::MAX));
     let last = after_prefix.max(page.entries.last().map(|it| it.key.as_str().to_owned()))?;

@@ -37,7 +37,6 @@ impl Writer {
 
 impl PartUpload {
     /// Returns how many parts should be in flight. The number follows the measured throughput.
-    #[must_use]
     pub fn concurrency(&self) -> usize {
         self.upload.concurrency()
     }

@@ -49,14 +49,12 @@ pub struct TimedUpload<B> {
 pub struct UploadEnd(Option<Arc<AtomicBool>>);
 
 /// Returns the span that the client sent, unless the header is malformed or repeated.
-#[must_use]
 pub fn trace_parent(headers: &HeaderMap) -> Option<TraceContext> {
     let mut values = headers.get_all(TraceContext::HEADER).iter();
     TraceContext::parse(values.next().filter(|_| values.next().is_none())?.as_bytes())
 }
 
 /// Returns how a request ends whose reply has this status.
-#[must_use]
 pub fn ending_of(status: StatusCode) -> Ending {
     match status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
         true => Ending::Failed,

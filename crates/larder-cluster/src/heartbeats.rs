@@ -164,7 +164,6 @@ impl Cluster {
 
     /// Watches whether another process runs with this node's ID. This node then misses change
     /// notifications.
-    #[must_use]
     pub fn watch_twin(&self) -> watch::Receiver<bool> {
         self.has_twin.subscribe()
     }

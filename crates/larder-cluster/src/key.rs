@@ -45,19 +45,16 @@ impl ClusterKey {
     }
 
     /// Returns the well-known key used when none is configured. Such nodes only listen locally.
-    #[must_use]
     pub fn none() -> Self {
         Self(b"this machine only".to_vec())
     }
 
     /// Returns whether this is a real secret, rather than [`ClusterKey::none`].
-    #[must_use]
     pub fn is_secret(&self) -> bool {
         self.0 != Self::none().0
     }
 
     /// Derives a shared secret for `purpose`. The cluster key cannot be recovered from it.
-    #[must_use]
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         let code = self.mac("derive", purpose.as_bytes()).sign();
         code.as_ref().try_into().expect("32 bytes")

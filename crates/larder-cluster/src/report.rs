@@ -25,7 +25,6 @@ const CLOCK_MAX_S: u64 = 30;
 
 impl Cluster {
     /// Returns the S3 URLs of the peers that are reachable and not leaving.
-    #[must_use]
     pub fn s3_urls(&self) -> Vec<String> {
         let members = self.members();
         let serving = members.current().filter(|peer| !peer.is_away && !peer.member.leaves);

@@ -29,7 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Cluster {
     /// Returns the id of this node.
-    #[must_use]
     pub fn local_node(&self) -> WorkerId {
         self.settings.me.id
     }

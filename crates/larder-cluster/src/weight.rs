@@ -9,7 +9,6 @@
 const SETTLE_ROUNDS: u32 = 5;
 
 /// Returns the weight of a node with this capacity: its GiB, and at least 1.
-#[must_use]
 pub fn weight_of(capacity_bytes: u64) -> u32 {
     u32::try_from(capacity_bytes >> 30).unwrap_or(u32::MAX).max(1)
 }

@@ -82,7 +82,6 @@ pub enum Verdict {
 
 impl Check {
     /// Creates the result of a check.
-    #[must_use]
     pub fn new(verdict: Verdict, subject: &str, finding: impl Into<String>) -> Self {
         Self { verdict, subject: subject.to_owned(), finding: finding.into() }
     }

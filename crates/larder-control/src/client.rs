@@ -47,7 +47,6 @@ const LINE_LENGTH_MAX: usize = 16 << 20;
 const REPLY_LENGTH_MAX: usize = 64 << 20;
 
 /// Returns the path of the control socket in a state directory.
-#[must_use]
 pub fn socket_path(state: &Path) -> PathBuf {
     state.join("larder.sock")
 }
@@ -209,7 +208,6 @@ pub struct ControlResponse {
 
 impl ControlResponse {
     /// Reads the body as JSON Lines.
-    #[must_use]
     pub fn lines<T>(self) -> JsonLines<T> {
         JsonLines { reply: self, buffer: Vec::new(), line: PhantomData }
     }

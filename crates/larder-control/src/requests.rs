@@ -63,7 +63,6 @@ pub struct ExplainResponse {
 
 impl WaitingRequest {
     /// Describes a request in progress.
-    #[must_use]
     pub fn new(report: &RequestReport, slow_threshold: Duration) -> Self {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let phases = Phase::ALL.map(|it| (it.as_str().to_owned(), millis(report.time_in(it))));

@@ -30,21 +30,18 @@ pub struct UnixMillis(pub i64);
 impl UnixMillis {
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later (clocks can step
     /// back).
-    #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         let passed = self.0.saturating_sub(earlier.0);
         Duration::from_millis(passed.try_into().unwrap_or_default())
     }
 
     /// Converts to a [`SystemTime`].
-    #[must_use]
     pub fn to_system_time(self) -> SystemTime {
         let distance = Duration::from_millis(self.0.unsigned_abs());
         if self.0 < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
     }
 
     /// Converts from a [`SystemTime`].
-    #[must_use]
     pub fn from_system_time(time: SystemTime) -> Self {
         let millis = |distance: Duration| i64::try_from(distance.as_millis()).unwrap_or(i64::MAX);
         Self(match time.duration_since(UNIX_EPOCH) {
@@ -61,13 +58,11 @@ pub struct Timestamp(pub i64);
 
 impl Timestamp {
     /// Rounds down to milliseconds.
-    #[must_use]
     pub fn millis(self) -> UnixMillis {
         UnixMillis(self.0.div_euclid(NANOS_PER_MILLI))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
-    #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0).try_into().unwrap_or_default())
     }
@@ -111,7 +106,6 @@ impl Clock {
     }
 
     /// Returns a clock that stays at `now` until [`Clock::advance`] is called.
-    #[must_use]
     pub fn manual(now: UnixMillis) -> Self {
         Self::new(TimeSource::Manual {
             now_ms: AtomicU64::new(now.0.cast_unsigned()),
@@ -138,13 +132,11 @@ impl Clock {
     }
 
     /// Returns the wall-clock time as if it had never been set back, for the age of cached data.
-    #[must_use]
     pub fn steady(&self) -> UnixMillis {
         Timestamp(self.steady_nanos()).millis()
     }
 
     /// Returns the steady time. Each result is later than all before it.
-    #[must_use]
     pub fn timestamp(&self) -> Timestamp {
         let now = self.steady_nanos();
         let next = |last: i64| last.saturating_add(1).max(now);
@@ -162,7 +154,6 @@ impl Clock {
     }
 
     /// Returns monotonic time since an arbitrary origin, for measurements and deadlines.
-    #[must_use]
     pub fn elapsed(&self) -> Duration {
         match &self.0.source {
             TimeSource::System { start } => start.elapsed(),
@@ -174,7 +165,6 @@ impl Clock {
 
     /// Returns monotonic time that, unlike [`Clock::elapsed`], includes the time for which the
     /// machine was suspended. Leases are measured with it.
-    #[must_use]
     pub fn since_boot(&self) -> Duration {
         match &self.0.source {
             TimeSource::System { .. } => Duration::try_from(clock_gettime(ClockId::Boottime))

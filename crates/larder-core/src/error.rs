@@ -46,7 +46,6 @@ pub enum ErrorKind {
 impl ErrorKind {
     /// Returns the snake-case name used in metric labels and machine-readable output, such as
     /// `not_found`.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotFound => "not_found",
@@ -133,38 +132,32 @@ impl Error {
     }
 
     /// Returns the error's kind.
-    #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
     /// Returns the human-readable message, without the causes.
-    #[must_use]
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
     /// Returns the retry delay that the remote side requested, if any.
-    #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after
     }
 
     /// Returns whether the same request may succeed later: `Unavailable` or `Exhausted`.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::Exhausted)
     }
 
     /// Returns whether the error was marked with [`Error::permanent`]. The mark is not serialized.
-    #[must_use]
     pub fn is_marked_permanent(&self) -> bool {
         self.0.is_permanent
     }
 
     /// Returns whether the error was marked with [`Error::by_store_policy`]. The mark is not
     /// serialized.
-    #[must_use]
     pub fn is_by_store_policy(&self) -> bool {
         self.0.is_store_policy
     }

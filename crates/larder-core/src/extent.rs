@@ -29,7 +29,6 @@ pub struct Extent {
 
 impl Extent {
     /// Returns whether `range` starts at a page boundary and has exactly one checksum per page.
-    #[must_use]
     pub fn is_consistent(&self) -> bool {
         self.range.start.is_multiple_of(PAGE_SIZE)
             && self.range.length().div_ceil(PAGE_SIZE) == self.checksums.len() as u64

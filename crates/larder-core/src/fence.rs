@@ -48,13 +48,11 @@ struct State {
 
 impl Fence {
     /// Creates a fence that is valid until `expiry` on [`Clock::since_boot`].
-    #[must_use]
     pub fn new(clock: Clock, expiry: Duration) -> Self {
         Self(Arc::new(State { clock, expiry: Mutex::new(expiry), revoked: Notify::new() }))
     }
 
     /// Returns the fence of the enclosing scope, if there is one.
-    #[must_use]
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Option::clone).ok().flatten()
     }
@@ -65,7 +63,6 @@ impl Fence {
     }
 
     /// Returns whether changes are still allowed.
-    #[must_use]
     pub fn is_valid(&self) -> bool {
         let expiry = self.0.expiry.lock();
         self.0.clock.since_boot() < *expiry
@@ -86,7 +83,6 @@ impl Fence {
     }
 
     /// Returns a reference that does not count as work in progress.
-    #[must_use]
     pub fn downgrade(&self) -> WeakFence {
         WeakFence(Arc::downgrade(&self.0))
     }
@@ -94,13 +90,11 @@ impl Fence {
 
 impl WeakFence {
     /// Returns the fence, unless all work under it has ended.
-    #[must_use]
     pub fn upgrade(&self) -> Option<Fence> {
         self.0.upgrade().map(Fence)
     }
 
     /// Returns whether this refers to `fence`.
-    #[must_use]
     pub fn is(&self, fence: &Fence) -> bool {
         std::ptr::eq(self.0.as_ptr(), Arc::as_ptr(&fence.0))
     }

@@ -17,7 +17,6 @@ pub struct FileId(pub u128);
 
 impl FileId {
     /// Returns the id for a canonical URI (`s3://bucket/key`, with the raw key bytes).
-    #[must_use]
     pub fn of_uri(uri: &str) -> Self {
         Self(xxh3_128(uri.as_bytes()))
     }
@@ -33,7 +32,6 @@ pub struct ContentId(pub u128);
 
 impl ContentId {
     /// Returns the id of the given version of `file`.
-    #[must_use]
     pub fn new(file: FileId, version: &Version) -> Self {
         let mut hash = Xxh3::new();
         hash.update(&file.0.to_be_bytes());

@@ -28,13 +28,11 @@ impl Default for Freshness {
 
 impl Freshness {
     /// Returns whether metadata of this age may be used without revalidation.
-    #[must_use]
     pub fn allows(self, age: Duration) -> bool {
         self.lifetime(age).is_some()
     }
 
     /// Returns for how much longer metadata of this age may be used, if at all.
-    #[must_use]
     pub fn lifetime(self, age: Duration) -> Option<Duration> {
         match self {
             Self::Immutable => Some(Duration::MAX),
@@ -46,7 +44,6 @@ impl Freshness {
     /// Returns whether a listing or a cached "not found" of this age may be used without
     /// revalidation. New files can appear even if existing ones never change, so `Immutable` uses
     /// the default maximum age here.
-    #[must_use]
     pub fn allows_negative(self, age: Duration) -> bool {
         match self {
             Self::Immutable => age <= DEFAULT_MAX_AGE,

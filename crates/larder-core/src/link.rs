@@ -51,7 +51,6 @@ pub struct SymlinkEntry {
 
 impl EntryOperation {
     /// Returns whether the operation requires a writable mount.
-    #[must_use]
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::ReadLink | Self::ListLinks | Self::StatDirectory)
     }

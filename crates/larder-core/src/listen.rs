@@ -9,7 +9,6 @@ use crate::Error;
 /// Returns the error for a front end (such as `S3`, configured by `--s3`) that failed to bind
 /// `address`: `AlreadyExists` if the address is in use, `Denied` if permission is missing, and
 /// `Invalid` otherwise.
-#[must_use]
 pub fn bind_error(front_end: &str, flag: &str, address: SocketAddr, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::AddrInUse => Error::already_exists(format!(

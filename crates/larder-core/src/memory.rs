@@ -37,7 +37,6 @@ pub struct Lease {
 
 impl MemoryBudget {
     /// Creates a budget of `bytes`, with a minimum of 1 MiB.
-    #[must_use]
     pub fn new(bytes: u64) -> Self {
         let units = (bytes.max(1 << 20) / UNIT).min(u64::from(u32::MAX >> 4));
         let total_units = u32::try_from(units).expect("clamped to 32 bits");
@@ -85,13 +84,11 @@ impl MemoryBudget {
     }
 
     /// Returns the size of the budget in bytes.
-    #[must_use]
     pub fn total(&self) -> u64 {
         u64::from(self.total_units) * UNIT
     }
 
     /// Returns the number of bytes currently leased.
-    #[must_use]
     pub fn used(&self) -> u64 {
         self.total() - self.units.available_permits() as u64 * UNIT
     }

@@ -262,13 +262,11 @@ fn store_seconds() -> Histogram {
 
 impl Metrics {
     /// Creates a set of metrics, all zero.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Returns the totals for one mount's store, summed over all operations and outcomes.
-    #[must_use]
     pub fn store_totals(&self, mount: &str) -> StoreTotals {
         let mut totals = StoreTotals::default();
         for operation in STORE_OPERATIONS {

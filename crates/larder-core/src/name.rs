@@ -61,7 +61,6 @@ impl MountName {
     }
 
     /// Returns the name as a string.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -100,25 +99,21 @@ impl SnapshotName {
     }
 
     /// Returns the error for a mount name that was given where a snapshot is required.
-    #[must_use]
     pub fn invalid(mount_name: &MountName) -> Error {
         Error::invalid(format!("invalid snapshot name '{mount_name}'; expected MOUNT@NAME"))
     }
 
     /// Returns the mount that the snapshot was taken of.
-    #[must_use]
     pub fn origin(&self) -> &MountName {
         &self.origin
     }
 
     /// Returns the snapshot's name within its origin.
-    #[must_use]
     pub fn label(&self) -> &str {
         &self.mount_name.0[self.origin.0.len() + SEPARATOR.len()..]
     }
 
     /// Returns the name under which the snapshot is mounted.
-    #[must_use]
     pub fn mount_name(&self) -> &MountName {
         &self.mount_name
     }
@@ -132,14 +127,12 @@ impl SnapshotName {
     }
 
     /// Returns the prefix shared by the mount names of all snapshots of `origin`.
-    #[must_use]
     pub fn prefix(origin: &str) -> String {
         [origin, SEPARATOR].concat()
     }
 
     /// Rewrites `ORIGIN@LABEL` as a mount name, and leaves other text unchanged. Does not validate,
     /// so `text` may be a pattern.
-    #[must_use]
     pub fn encode_user_input(text: &str) -> String {
         text.replacen(USER_SEPARATOR, SEPARATOR, 1)
     }

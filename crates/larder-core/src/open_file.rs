@@ -24,7 +24,6 @@ pub struct OpenFile {
 
 impl OpenFile {
     /// Wraps an open file for sharing.
-    #[must_use]
     pub fn new(file: File) -> Self {
         Self { companion: OnceLock::new(), file }
     }

@@ -43,7 +43,6 @@ pub struct Ownership {
 
 impl Ownership {
     /// Extracts the fields that `owners` selects, ignoring malformed values.
-    #[must_use]
     pub fn of(attributes: &Attributes, owners: Owners) -> Self {
         let own = attributes.user_value(OWN_FIELDS).filter(|_| owners != Owners::Off);
         let value = |name| {
@@ -59,7 +58,6 @@ impl Ownership {
     }
 
     /// Returns whether no field is set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -31,7 +31,6 @@ pub struct SegmentIndex(pub u32);
 
 impl PageIndex {
     /// Returns the page that contains `offset`, which must be less than [`FILE_LENGTH_MAX`].
-    #[must_use]
     pub fn at(offset: u64) -> Self {
         Self(u32::try_from(offset / PAGE_SIZE).expect("offsets are below FILE_LENGTH_MAX"))
     }
@@ -44,20 +43,17 @@ impl PageIndex {
 
     /// Returns the page's byte range in a file of `length` bytes; empty if the page is past the
     /// end.
-    #[must_use]
     pub fn range(self, length: u64) -> ByteRange {
         let start = self.start().min(length);
         ByteRange { start, end: (self.start() + PAGE_SIZE).min(length) }
     }
 
     /// Returns the segment that contains this page.
-    #[must_use]
     pub fn segment(self) -> SegmentIndex {
         SegmentIndex(self.0 / SEGMENT_PAGES)
     }
 
     /// Returns the index of this page within its segment.
-    #[must_use]
     pub fn in_segment(self) -> u32 {
         self.0 % SEGMENT_PAGES
     }
@@ -71,14 +67,12 @@ impl PageIndex {
 
 impl SegmentIndex {
     /// Returns the first page of the segment.
-    #[must_use]
     pub fn first_page(self) -> PageIndex {
         PageIndex(self.0 * SEGMENT_PAGES)
     }
 }
 
 /// Returns the half-open range of page indexes that `range` overlaps; empty if `range` is empty.
-#[must_use]
 pub fn pages_of(range: ByteRange) -> std::ops::Range<u32> {
     if range.is_empty() {
         return 0..0;
@@ -87,7 +81,6 @@ pub fn pages_of(range: ByteRange) -> std::ops::Range<u32> {
 }
 
 /// Expands `range` to page boundaries within a file of `length` bytes.
-#[must_use]
 pub fn align(range: ByteRange, length: u64) -> ByteRange {
     let pages = pages_of(range);
     if pages.is_empty() {

@@ -23,7 +23,6 @@ pub const SNAPSHOTS: &str = ".snapshots-of-larder/";
 
 /// Returns the snapshot directory that contains `key`, at any depth: the prefix of `key` up to and
 /// including [`SNAPSHOTS`].
-#[must_use]
 pub fn snapshot_folder(key: &str) -> Option<&str> {
     let mut starts = key.match_indices(SNAPSHOTS).map(|(start, _)| start);
     let start = starts.find(|start| *start == 0 || key[..*start].ends_with('/'))?;
@@ -61,7 +60,6 @@ impl Key {
     }
 
     /// Returns the key as a string.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -89,19 +87,16 @@ impl Key {
     }
 
     /// Returns the key without its version id.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.0.split_once('\0').map_or(&self.0, |(name, _)| name)
     }
 
     /// Returns the store's version id, if the key refers to a specific version.
-    #[must_use]
     pub fn version_id(&self) -> Option<&str> {
         self.0.split_once('\0').map(|(_, id)| id)
     }
 
     /// Returns whether this is the mount's root.
-    #[must_use]
     pub fn is_root(&self) -> bool {
         self.0.is_empty()
     }
@@ -121,13 +116,11 @@ pub struct Path {
 
 impl Path {
     /// Creates a path from validated parts.
-    #[must_use]
     pub fn new(mount: MountName, key: Key) -> Self {
         Self { mount, key }
     }
 
     /// Returns whether `other` is this file, a version of it, or a descendant of this directory.
-    #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         let own = self.key.as_str();
         let is_directory = own.is_empty() || own.ends_with('/');

@@ -34,7 +34,6 @@ pub struct PosixMetadata {
 
 impl PosixMetadata {
     /// Extracts the POSIX attributes from `attributes`, ignoring malformed values.
-    #[must_use]
     pub fn from_attributes(attributes: &Attributes) -> Self {
         Self {
             permissions: attributes.user_value(MODE).and_then(permissions),
@@ -43,7 +42,6 @@ impl PosixMetadata {
     }
 
     /// Returns the attributes of an object that represents a symbolic link.
-    #[must_use]
     pub fn link(modified: SystemTime) -> Attributes {
         let mode = (MODE.to_owned(), (LINK | PERMISSIONS).to_string());
         Attributes {
@@ -53,7 +51,6 @@ impl PosixMetadata {
     }
 
     /// Returns whether an object with these attributes represents a symbolic link.
-    #[must_use]
     pub fn is_link(attributes: &Attributes) -> bool {
         attributes.user_value(MODE).and_then(mode).is_some_and(|mode| mode & TYPE_MASK == LINK)
     }

@@ -34,7 +34,6 @@ impl TransferProgress {
     }
 
     /// Returns the progress of the enclosing scope. Outside a scope, nobody reads the result.
-    #[must_use]
     pub fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()
     }
@@ -79,13 +78,11 @@ impl TransferProgress {
     }
 
     /// Returns the bytes that wait in upload buffers.
-    #[must_use]
     pub fn buffered_bytes(&self) -> u64 {
         self.0.lock().buffered
     }
 
     /// Returns the bytes that were read and wait in no buffer: the progress of an upload.
-    #[must_use]
     pub fn sent_bytes(&self) -> u64 {
         let state = self.0.lock();
         state.read_bytes().saturating_sub(state.buffered)
@@ -93,7 +90,6 @@ impl TransferProgress {
 
     /// Returns the progress of a copy. A buffered byte counts half, so that the result advances
     /// whichever of the two stores is the slow one.
-    #[must_use]
     pub fn moved_bytes(&self) -> u64 {
         let mut state = self.0.lock();
         state.moved = state.moved.max(state.read_bytes().saturating_sub(state.buffered / 2));

@@ -10,13 +10,11 @@ pub struct Random(AtomicU64);
 
 impl Random {
     /// Creates a generator whose sequence is determined by `seed`.
-    #[must_use]
     pub fn seeded(seed: u64) -> Self {
         Self(AtomicU64::new(seed))
     }
 
     /// Creates a generator with a different seed in each process.
-    #[must_use]
     pub fn new() -> Self {
         use std::hash::{BuildHasher, RandomState};
         Self::seeded(RandomState::new().hash_one(()))
@@ -32,7 +30,6 @@ impl Random {
     }
 
     /// Returns `length` random bytes.
-    #[must_use]
     pub fn bytes(&self, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length.next_multiple_of(8)];
         bytes.as_chunks_mut().0.fill_with(|| self.next().to_le_bytes());

@@ -16,19 +16,16 @@ pub struct ByteRange {
 
 impl ByteRange {
     /// Creates `start..end`. An inverted range becomes the empty range at `start`.
-    #[must_use]
     pub fn new(start: u64, end: u64) -> Self {
         Self { start, end: end.max(start) }
     }
 
     /// Returns the length in bytes.
-    #[must_use]
     pub fn length(self) -> u64 {
         self.end - self.start
     }
 
     /// Returns whether the range is empty.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.start >= self.end
     }
@@ -41,7 +38,6 @@ impl ByteRange {
     }
 
     /// Returns whether this range fully contains `other`.
-    #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.start <= other.start && other.end <= self.end
     }
@@ -78,7 +74,6 @@ pub enum RangeSpec {
 impl RangeSpec {
     /// Resolves the range for a file of `length` bytes. Returns `None` if it is unsatisfiable, such
     /// as entirely past the end (HTTP 416). `All` resolves to the empty range for an empty file.
-    #[must_use]
     pub fn resolve(self, length: u64) -> Option<ByteRange> {
         match self {
             Self::All => Some(ByteRange { start: 0, end: length }),

@@ -5,7 +5,6 @@ use crate::{ByteRange, RangeSpec};
 
 impl RangeSpec {
     /// Parses a `Range` header. Returns `None` if the header should be ignored.
-    #[must_use]
     pub fn from_header(line: &str) -> Option<RangeSpec> {
         let (unit, range) = line.split_once('=')?;
         if !unit.trim().eq_ignore_ascii_case("bytes") {

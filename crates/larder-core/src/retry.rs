@@ -131,7 +131,6 @@ impl RetryPolicy {
 
     /// Returns a `Backoff` that tracks the retries of one operation. The deadline is measured from
     /// the operation's first failure.
-    #[must_use]
     pub fn backoff(&self) -> Backoff<'_> {
         Backoff { policy: self, retries: 0, first_failure: None }
     }
@@ -160,13 +159,11 @@ impl RetryPolicy {
     }
 
     /// Returns whether `error` may be retried after `retries` retries, disregarding the deadline.
-    #[must_use]
     pub fn allows(&self, error: &Error, retries: u32) -> bool {
         (self.is_retryable)(error) && self.retries_max.is_none_or(|max| retries < max)
     }
 
     /// Returns the scheduled delay after `retries` retries, without jitter or limits.
-    #[must_use]
     pub fn base_delay(&self, retries: u32) -> Duration {
         match self.schedule {
             Schedule::Exponential { first, max } => {

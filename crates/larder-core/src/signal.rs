@@ -22,7 +22,6 @@ pub struct ChainedHandler {
 
 impl ChainedHandler {
     /// Creates an entry for `signal`. It has no effect until [`ChainedHandler::install`] is called.
-    #[must_use]
     pub const fn new(signal: c_int) -> Self {
         Self { signal, previous: OnceLock::new() }
     }

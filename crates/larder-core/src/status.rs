@@ -63,13 +63,11 @@ pub struct Attributes {
 
 impl FileStatus {
     /// Returns whether the attributes are known and mark the file as a symbolic link.
-    #[must_use]
     pub fn is_link(&self) -> bool {
         self.attributes.as_deref().is_some_and(PosixMetadata::is_link)
     }
 
     /// Returns whether this is the response to a write; see [`MissingAttributes::All`].
-    #[must_use]
     pub fn is_from_write(&self) -> bool {
         self.attributes.as_ref().is_some_and(|it| it.missing == MissingAttributes::All)
     }
@@ -77,7 +75,6 @@ impl FileStatus {
 
 impl Attributes {
     /// Returns the user metadata `name`, in whichever case the store spells it.
-    #[must_use]
     pub fn user_value(&self, name: &str) -> Option<&str> {
         self.user.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
     }

@@ -24,7 +24,6 @@ pub enum StoreKind {
 
 impl StoreKind {
     /// Describes the store's limitations, as a phrase that follows "the store".
-    #[must_use]
     pub fn limitations(self) -> Option<&'static str> {
         match self {
             Self::Directory | Self::Objects => None,

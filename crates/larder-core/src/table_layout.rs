@@ -36,7 +36,6 @@ pub enum CommitFile {
 
 impl CommitFile {
     /// Classifies a key. This is cheap for the keys of other files.
-    #[must_use]
     pub fn of(key: &str) -> Option<Self> {
         let (directory, name) = key.rsplit_once('/')?;
         if is_named(directory, DELTA_LOG) && !name.is_empty() && !has_uuid(name) {
@@ -57,7 +56,6 @@ impl CommitFile {
 /// Returns the number of an Iceberg metadata file, such as `v3.metadata.json` or
 /// `00003-UUID.gz.metadata.json`. A commit that has failed may leave `UUID.metadata.json`, which
 /// has none.
-#[must_use]
 pub fn iceberg_version(name: &str) -> Option<u64> {
     let stem = name.strip_suffix(".gz").unwrap_or(name).strip_suffix(".metadata.json")?;
     let number = stem.strip_prefix('v').unwrap_or(stem).split(['-', '.']).next()?;
@@ -65,7 +63,6 @@ pub fn iceberg_version(name: &str) -> Option<u64> {
 }
 
 /// Returns the Delta log that a key or a listing's prefix is in, without a trailing slash.
-#[must_use]
 pub fn delta_log_of(prefix: &str) -> Option<&str> {
     let parent = prefix.rsplit_once('/').map(|(directory, _)| directory);
     [Some(prefix), parent].into_iter().flatten().find(|it| is_named(it, DELTA_LOG))
@@ -73,7 +70,6 @@ pub fn delta_log_of(prefix: &str) -> Option<&str> {
 
 /// Returns whether a key has a name that table writers generate and never write twice. A UUID alone
 /// does not show that: applications also name the files that they update after one.
-#[must_use]
 pub fn is_generated_name(key: &str) -> bool {
     let (directory, name) = key.rsplit_once('/').unwrap_or(("", key));
     if is_named(directory, ICEBERG_METADATA) {
@@ -89,7 +85,6 @@ pub fn is_generated_name(key: &str) -> bool {
 }
 
 /// Returns whether the last component of a key contains a UUID.
-#[must_use]
 pub fn has_uuid(key: &str) -> bool {
     let name = key.rsplit('/').next().unwrap_or(key);
     // The first hyphen follows eight digits.

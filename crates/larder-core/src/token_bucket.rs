@@ -33,7 +33,6 @@ pub struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket.
-    #[must_use]
     pub fn new(limit: RateLimit, now: Duration) -> Self {
         Self { limit, level: limit.burst, filled_at: now }
     }
@@ -46,7 +45,6 @@ impl TokenBucket {
     }
 
     /// Returns the rate in tokens per second.
-    #[must_use]
     pub fn rate(&self) -> f64 {
         self.limit.per_second
     }

@@ -33,7 +33,6 @@ pub enum RemovalCondition {
 impl Validator {
     /// Returns a validator with all that `status` proves. The response to a write shows neither the
     /// stored time nor what the store has added.
-    #[must_use]
     pub fn of(status: &FileStatus) -> Self {
         let version = status.version.clone();
         if status.is_from_write() {
@@ -43,19 +42,16 @@ impl Validator {
     }
 
     /// Returns a validator that ignores attributes.
-    #[must_use]
     pub fn new(version: Version, modified: Option<UnixMillis>) -> Self {
         Self { version, modified, attributes: None }
     }
 
     /// Returns whether attributes are compared, which no precondition of a store does.
-    #[must_use]
     pub fn has_attributes(&self) -> bool {
         self.attributes.is_some()
     }
 
     /// Returns whether a file with the metadata `now` is unchanged.
-    #[must_use]
     pub fn matches(&self, now: &FileStatus) -> bool {
         // Some responses have only whole seconds.
         let second = |time: UnixMillis| time.0.div_euclid(1_000);

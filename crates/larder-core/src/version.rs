@@ -21,7 +21,6 @@ impl Version {
     }
 
     /// Creates a version from an `ETag` header or listing field, stripping the outer quotes.
-    #[must_use]
     pub fn from_etag(etag: &str) -> Self {
         let bare = etag.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         Self(bare.unwrap_or(etag).into())
@@ -29,26 +28,22 @@ impl Version {
 
     /// Returns the placeholder for listings that omit versions. The real version is in the file's
     /// metadata.
-    #[must_use]
     pub fn unknown() -> Self {
         Self("".into())
     }
 
     /// Returns whether this is a real version rather than the [`Version::unknown`] placeholder.
-    #[must_use]
     pub fn is_known(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Returns the version as a string.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// Formats the version for an `ETag` or `If-Match` header: adds quotes, unless it is a weak tag
     /// (`W/"…"`).
-    #[must_use]
     pub fn to_etag(&self) -> String {
         if self.0.starts_with("W/") { self.0.to_string() } else { format!("\"{}\"", self.0) }
     }

@@ -33,7 +33,6 @@ const KERNEL_MIN: KernelVersion = (6, 9);
 pub(crate) const DRAINED: u64 = 1;
 
 /// Returns the reason why a mount cannot survive a crash on this kernel, or `None` if it can.
-#[must_use]
 pub fn resend_unavailable_reason() -> Option<&'static str> {
     let reason = "the kernel cannot resend FUSE requests; this requires Linux 6.9 or later";
     (!kernel_version::is_at_least(KERNEL_MIN)).then_some(reason)

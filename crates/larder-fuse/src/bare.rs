@@ -43,7 +43,6 @@ pub struct BareMountpoint {
 }
 
 /// Returns whether Larder itself put this entry into a mount point.
-#[must_use]
 pub fn is_placeholder(entry: &DirEntry) -> bool {
     entry.file_name() == MARK
         || fs::read_link(entry.path()).is_ok_and(|it| it == Path::new(PLACEHOLDER_TARGET))
@@ -51,7 +50,6 @@ pub fn is_placeholder(entry: &DirEntry) -> bool {
 
 /// Returns the directories beside `mountpoint` to which strays were moved. Never accesses the
 /// mount.
-#[must_use]
 pub fn stray_directories(mountpoint: &Path) -> Vec<PathBuf> {
     let Ok(point) = mountpoint::absolute(mountpoint) else { return Vec::new() };
     let prefix = format!("{}.{UNSAVED}", point.display());
@@ -80,7 +78,6 @@ pub fn detach_mount(mountpoint: &Path) {
 
 impl BareMountpoint {
     /// Returns `None` if `directory` does not exist or has a mount on it, which is not accessed.
-    #[must_use]
     pub fn find(directory: &Path, node: String) -> Option<Self> {
         let path = mountpoint::absolute(directory).ok()?;
         matches!(mountpoint::mounted_at(&path), Ok(None)).then_some(())?;
@@ -90,7 +87,6 @@ impl BareMountpoint {
 
     /// Takes the directory that a previous process opened at the path `kept`. Returns `None` if
     /// `mountpoint` is another place.
-    #[must_use]
     pub fn inherit(
         mountpoint: &Path,
         (kept, directory): (&Path, OwnedFd),

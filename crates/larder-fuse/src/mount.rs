@@ -245,13 +245,11 @@ impl FuseFrontEnd {
     }
 
     /// Returns whether a previous process mounted the file system.
-    #[must_use]
     pub fn is_adopted(&self) -> bool {
         self.server.vfs.is_adopted()
     }
 
     /// Returns the mount's device number, or `None` once it is unmounted or its connection aborted.
-    #[must_use]
     pub fn device_number(&self) -> Option<u64> {
         let is_alive = self.device.is_connected() && self.is_ours().unwrap_or(true);
         self.line.device_number().filter(|_| is_alive)
@@ -312,13 +310,11 @@ impl FuseFrontEnd {
     }
 
     /// Returns the mount point as an absolute path with symlinks resolved.
-    #[must_use]
     pub fn mountpoint(&self) -> &Path {
         &self.mountpoint
     }
 
     /// Returns the handle through which the owner of the mount table reports its changes.
-    #[must_use]
     pub fn updater(&self) -> MountUpdater {
         MountUpdater {
             vfs: Arc::downgrade(&self.server.vfs),
@@ -328,14 +324,12 @@ impl FuseFrontEnd {
     }
 
     /// Returns a handle that tells whether programs still reach the mount.
-    #[must_use]
     pub fn watch(&self) -> MountWatch {
         let (mountpoint, number) = (self.mountpoint.clone(), self.line.device.clone());
         MountWatch { mountpoint, number, device: Arc::downgrade(&self.device) }
     }
 
     /// Returns the files that are being written, or `None` without a staging directory.
-    #[must_use]
     pub fn drafts(&self) -> Option<Arc<Drafts>> {
         self.server.vfs.drafts().cloned()
     }

@@ -33,13 +33,11 @@ pub enum MountLoss {
 
 impl MountWatch {
     /// Returns the mount point as an absolute path with symlinks resolved.
-    #[must_use]
     pub fn mountpoint(&self) -> &Path {
         &self.mountpoint
     }
 
     /// Returns why the mount is lost, or `None` if it is not.
-    #[must_use]
     pub fn loss(&self) -> Option<MountLoss> {
         let is_connected = self.device.upgrade().is_some_and(|device| device.is_connected());
         // This fails only for lack of descriptors or memory, which says nothing about the mount.

@@ -34,14 +34,12 @@ pub struct MountLine {
 
 impl MountLine {
     /// Returns the mount's device number. Bind mounts have that of their source.
-    #[must_use]
     pub fn device_number(&self) -> Option<u64> {
         let (major, minor) = self.device.split_once(':')?;
         Some(rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?))
     }
 
     /// Returns whether the file system is Larder's.
-    #[must_use]
     pub fn is_larder(&self) -> bool {
         self.kind.strip_prefix("fuse.") == Some(SUBTYPE)
     }

@@ -92,13 +92,11 @@ pub fn mark(directory: &Path) -> Result<()> {
 }
 
 /// Returns whether Larder is mounted at `directory`, alive or not. Never accesses the mount.
-#[must_use]
 pub fn is_mounted(directory: &Path) -> bool {
     mount_device(directory).is_some()
 }
 
 /// Returns the device number of the Larder mount at `directory`. Never accesses the mount.
-#[must_use]
 pub fn mount_device(directory: &Path) -> Option<u64> {
     let line = absolute(directory).and_then(|point| mounted_at(&point)).ok()??;
     line.device_number().filter(|_| line.is_larder())

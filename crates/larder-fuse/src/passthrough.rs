@@ -24,7 +24,6 @@ pub enum Passthrough {
 const KERNEL_MIN: KernelVersion = (6, 9);
 
 /// Returns the reason why this process cannot use passthrough, or `None` if it can.
-#[must_use]
 pub fn passthrough_unavailable_reason() -> Option<&'static str> {
     if !kernel_version::is_at_least(KERNEL_MIN) {
         return Some(OLD_KERNEL);

@@ -25,7 +25,6 @@ pub enum FrameError {
 }
 
 /// Returns the body that carries `message`. Receivers reject one of 4 GiB or more.
-#[must_use]
 pub fn encode(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
     [&[0][..], &length, message].concat().into()

@@ -60,7 +60,6 @@ impl PublicFrontEnd {
     }
 
     /// Returns the bound address.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }

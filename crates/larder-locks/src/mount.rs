@@ -44,7 +44,6 @@ pub struct MountLocks {
 
 impl MountLocks {
     /// Creates the locks of a mount that has none.
-    #[must_use]
     pub fn new(service: Arc<LockService>, journal: MountJournal, clock: Clock) -> Self {
         let (sessions, unshared, arbiter) = Default::default();
         Self { service, journal, clock, sessions, unshared, arbiter }

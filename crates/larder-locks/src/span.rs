@@ -24,7 +24,6 @@ impl Span {
     pub const WHOLE: Self = Self { is_flock: false, is_exclusive: true, start: 0, end: 1 << 63 };
 
     /// Returns whether both spans are of one kind and have a byte in common.
-    #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.is_flock == other.is_flock && self.start < other.end && other.start < self.end
     }

@@ -68,7 +68,6 @@ pub(crate) struct FileClaims {
 
 impl Lock {
     /// Returns a lock of `span` that belongs to no known program.
-    #[must_use]
     pub fn of(span: Span) -> Self {
         Self {
             span,
@@ -83,7 +82,6 @@ impl Lock {
     }
 
     /// Returns whether setting or releasing `other` changes this lock.
-    #[must_use]
     pub fn is_changed_by(&self, other: &Self) -> bool {
         (self.owner, self.inode) == (other.owner, other.inode) && self.span.overlaps(other.span)
     }

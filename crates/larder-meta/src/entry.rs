@@ -28,7 +28,6 @@ pub enum PathState {
 
 impl PathState {
     /// Returns the file's metadata, if there is a file.
-    #[must_use]
     pub fn status(&self) -> Option<&FileStatus> {
         match self {
             Self::Present(status) => Some(status),
@@ -39,20 +38,17 @@ impl PathState {
 
 impl MetadataEntry {
     /// Creates an entry. Only a file can be a leaf.
-    #[must_use]
     pub fn new(state: PathState, checked_at: UnixMillis, is_leaf: bool) -> Self {
         let is_leaf = is_leaf && state != PathState::Absent;
         Self { state, checked_at, is_leaf, needs_revalidation: false }
     }
 
     /// Returns when the store was queried, unless the entry has expired.
-    #[must_use]
     pub fn trusted_at(&self) -> Option<UnixMillis> {
         (!self.is_expired()).then_some(self.checked_at)
     }
 
     /// Returns whether the entry must be revalidated, whatever its age.
-    #[must_use]
     pub fn is_expired(&self) -> bool {
         self.needs_revalidation || self.checked_at == UnixMillis(0)
     }

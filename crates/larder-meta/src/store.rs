@@ -71,7 +71,6 @@ pub struct SweepCursor(Option<Vec<u8>>);
 
 impl SweepCursor {
     /// Returns whether the sweep has not started or has just wrapped around.
-    #[must_use]
     pub fn is_at_start(&self) -> bool {
         self.0.is_none()
     }
@@ -209,7 +208,6 @@ impl MetaStore {
     }
 
     /// Returns the approximate number of entries. Every unwritten put counts as a new entry.
-    #[must_use]
     pub fn count(&self) -> u64 {
         let balance = self.shared.in_overlay(|overlay| overlay.status_count_delta()).unwrap_or(0);
         let on_disk = self.shared.database.len(MetaTable::Statuses).unwrap_or(0);
@@ -217,7 +215,6 @@ impl MetaStore {
     }
 
     /// Returns whether the records use more than half of the store's maximum size.
-    #[must_use]
     pub fn is_half_full(&self) -> bool {
         self.shared.database.usage().is_ok_and(|(used, total)| used > total / 2)
     }
@@ -336,13 +333,11 @@ impl MetaStore {
     }
 
     /// Returns whether the previous run closed the store cleanly, or the store is new.
-    #[must_use]
     pub fn opened_clean(&self) -> bool {
         self.last_run == LastRun::Closed
     }
 
     /// Returns whether the previous run changed `mount` and did not close the store.
-    #[must_use]
     pub fn was_interrupted(&self, mount: &MountName) -> bool {
         self.shared.database.runs.interrupted.iter().any(|it| it == mount.as_str().as_bytes())
     }

@@ -32,14 +32,12 @@ pub struct Feeds {
 
 impl Feeds {
     /// Creates the feeds from their names and sources.
-    #[must_use]
     pub fn new(filesystem: Arc<Filesystem>, sources: Vec<(String, FeedSource)>) -> Arc<Self> {
         let feeds = sources.into_iter().map(|(name, source)| Feed::new(name, source)).collect();
         Arc::new(Self { filesystem, feeds })
     }
 
     /// Returns the state of each feed.
-    #[must_use]
     pub fn reports(&self) -> Vec<FeedReport> {
         let last_relayed = self.filesystem.last_expired_by_peer();
         self.feeds.iter().map(|feed| FeedReport { last_relayed, ..feed.report().clone() }).collect()

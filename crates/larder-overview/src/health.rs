@@ -57,7 +57,6 @@ pub static CHECKS: [HealthCheck; 13] = [
 
 /// Runs all checks, and returns their problems, the most severe first. `observed` are the checks of
 /// its machine that the server has failed.
-#[must_use]
 pub fn problems(status: &StatusDocument, observed: &[Check]) -> Vec<HealthProblem> {
     let own = status.workers.first().and_then(|worker| worker.nodes.first());
     let mut report = Report::new(own.map_or("", |node| &node.address));
@@ -73,7 +72,6 @@ pub fn problems(status: &StatusDocument, observed: &[Check]) -> Vec<HealthProble
 }
 
 /// Returns whether a node with this problem can't serve.
-#[must_use]
 pub fn stops_serving(problem: &HealthProblem) -> bool {
     problem.verdict == Fail && CHECKS.iter().any(|it| it.name == problem.check && it.stops_serving)
 }

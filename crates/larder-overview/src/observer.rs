@@ -99,7 +99,6 @@ pub struct StatsRecorder {
 
 impl StatsRecorder {
     /// Creates a recorder that stores its history in `directory`. Does no I/O.
-    #[must_use]
     pub fn new(filesystem: &Arc<Filesystem>, directory: PathBuf) -> Arc<Self> {
         let meter = ActivityMeter::new(filesystem.clock().elapsed());
         let state = Recording { history: History::default(), mounts: BTreeMap::new(), meter };

@@ -23,7 +23,6 @@ pub enum Viewer {
 
 impl Viewer {
     /// Returns the viewer for a caller over HTTP or the control socket.
-    #[must_use]
     pub fn of(caller: &Caller) -> Self {
         match &caller.principal {
             Principal::Anonymous => Self::Anonymous,
@@ -35,14 +34,12 @@ impl Viewer {
     }
 
     /// Returns whether the viewer may see everything.
-    #[must_use]
     pub fn is_owner(&self) -> bool {
         matches!(self, Self::Owner)
     }
 
     /// Returns whether the viewer may list `/mount/prefix`. The store is not consulted, so a policy
     /// must allow it.
-    #[must_use]
     pub fn sees(&self, location: &str) -> bool {
         let Self::Named(identity, context) = self else { return self.is_owner() };
         let Ok(path) = location.parse::<Path>() else { return false };

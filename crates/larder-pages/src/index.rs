@@ -25,7 +25,6 @@ pub struct IndexKey {
 impl IndexKey {
     /// Encodes the key so that byte order matches key order: content, then segment, both
     /// big-endian.
-    #[must_use]
     pub fn to_bytes(self) -> [u8; 20] {
         let mut bytes = [0; 20];
         bytes[..16].copy_from_slice(&self.content.0.to_be_bytes());
@@ -34,7 +33,6 @@ impl IndexKey {
     }
 
     /// Decodes a key encoded by [`IndexKey::to_bytes`].
-    #[must_use]
     pub fn from_bytes(bytes: [u8; 20]) -> Self {
         let mut content = [0; 16];
         let mut segment = [0; 4];
@@ -68,7 +66,6 @@ pub struct MemoryIndex(Mutex<BTreeMap<IndexKey, Vec<u8>>>);
 
 impl MemoryIndex {
     /// Creates an empty index.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }

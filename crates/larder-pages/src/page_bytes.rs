@@ -18,7 +18,6 @@ impl PageBytes {
     }
 
     /// Returns the total length in bytes.
-    #[must_use]
     pub fn length(&self) -> u64 {
         self.0.iter().map(|part| part.len() as u64).sum()
     }
@@ -29,7 +28,6 @@ impl PageBytes {
     }
 
     /// Computes the CRC-32C of the page.
-    #[must_use]
     pub fn checksum(&self) -> u32 {
         match &self.0[..] {
             [whole] => crc32c(whole),

@@ -116,13 +116,11 @@ impl PageStore {
 
     /// Returns the cached parts and gaps that exactly cover `range` (clamped to the content
     /// length), in order. May open a file, but never uses the network or waits for fills.
-    #[must_use]
     pub fn get(&self, content: FileContent, range: ByteRange) -> Vec<RangePart> {
         lookup::get(&self.shared, content, range, AccessKind::Read)
     }
 
     /// Like [`PageStore::get`], but does not count as an access for the eviction policy.
-    #[must_use]
     pub fn peek(&self, content: FileContent, range: ByteRange) -> Vec<RangePart> {
         lookup::get(&self.shared, content, range, AccessKind::Peek)
     }
@@ -138,7 +136,6 @@ impl PageStore {
 
     /// Returns the length of the cached prefix of `range` and of the gap after it. Does no disk
     /// I/O.
-    #[must_use]
     pub fn cached_prefix(&self, content: FileContent, range: ByteRange) -> CachedPrefix {
         replicas::cached_prefix(&self.shared, content, range)
     }
@@ -151,7 +148,6 @@ impl PageStore {
     /// Returns the entire content as one extent at offset 0 of a local file that is an exact copy
     /// of it. Returns `None` unless every page is resident, the content is longer than two pages,
     /// and the directory's limit for such extents allows it. Checksums are not verified.
-    #[must_use]
     pub fn whole_file(&self, content: FileContent) -> Option<Extent> {
         whole_file::get(&self.shared, &self.whole_file_usage, content)
     }
@@ -179,7 +175,6 @@ impl PageStore {
     ///
     /// Pass `None` for a new content. The result is then `true` only if every directory that could
     /// take the content is backlogged.
-    #[must_use]
     pub fn is_backlogged(&self, content: Option<ContentId>) -> bool {
         fill::is_backlogged(&self.shared, content)
     }
@@ -206,7 +201,6 @@ impl PageStore {
     }
 
     /// Returns whether any extent refers to a content that has a backing file of its own.
-    #[must_use]
     pub fn is_pinned(&self, content: ContentId) -> bool {
         self.shared.catalogue().is_pinned(content)
     }
@@ -231,7 +225,6 @@ impl PageStore {
 
     /// Returns the directories (failed, draining or being reconciled) that may hold data which
     /// [`PageStore::remove`] cannot delete.
-    #[must_use]
     pub fn unaccounted_directories(&self) -> Vec<UnaccountedDirectory> {
         inventory::unaccounted(&self.shared)
     }
@@ -258,20 +251,17 @@ impl PageStore {
     }
 
     /// Returns when the content's first page was cached; `None` if unknown, as for small files.
-    #[must_use]
     pub fn admitted_at(&self, content: ContentId) -> Option<UnixMillis> {
         let found = self.shared.catalogue().find(content)?;
         Some(UnixMillis(i64::from(found.origin.admitted.0) * 1000))
     }
 
     /// Returns how much of a content is resident.
-    #[must_use]
     pub fn presence(&self, content: FileContent) -> Presence {
         lookup::presence(&self.shared, content)
     }
 
     /// Returns the usage of each directory.
-    #[must_use]
     pub fn usage(&self) -> Vec<DiskUsage> {
         let is_scrubbing = lock(&self.shared.scrub).is_enabled();
         let catalogue = self.shared.catalogue();
@@ -315,7 +305,6 @@ impl PageStore {
     }
 
     /// Returns the usage of each class that has a rule.
-    #[must_use]
     pub fn class_usage(&self) -> Vec<ClassUsage> {
         self.shared.catalogue().classes.usage()
     }

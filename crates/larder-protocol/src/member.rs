@@ -42,7 +42,6 @@ pub struct Member {
 
 impl Member {
     /// Returns whether the node owns no share of the data while its zone has other nodes that do.
-    #[must_use]
     pub fn is_cache_only(&self) -> bool {
         self.weight == 0
     }

@@ -75,13 +75,11 @@ pub struct Prices {
 impl Prices {
     /// Returns the cost of the given read requests and bytes. The arguments may be estimates, and
     /// may be negative to price a difference.
-    #[must_use]
     pub fn cost(&self, requests: f64, bytes: f64) -> f64 {
         self.per_million_requests * requests / 1e6 + self.per_gib * bytes / f64::from(1 << 30)
     }
 
     /// Returns the cost of the given number of list or write requests.
-    #[must_use]
     pub fn cost_of_lists(&self, requests: f64) -> f64 {
         self.per_million_lists * requests / 1e6
     }
@@ -89,7 +87,6 @@ impl Prices {
 
 impl MountRecord {
     /// Returns the user-facing name, which is `mount@name` for a snapshot.
-    #[must_use]
     pub fn display_name(&self) -> String {
         self.snapshot_name().map_or_else(|| self.name.to_string(), |name| name.to_string())
     }
@@ -119,7 +116,6 @@ impl MountRecord {
 
     /// Returns the snapshot's name. Returns `None` for an ordinary mount, even if its name looks
     /// like a snapshot's.
-    #[must_use]
     pub fn snapshot_name(&self) -> Option<SnapshotName> {
         (self.kind == StoreKind::Snapshot).then(|| SnapshotName::parse(&self.name).ok())?
     }
@@ -128,7 +124,6 @@ impl MountRecord {
     /// URI in all mounts of its bucket, and buckets of the same name at different endpoints get
     /// different URIs. One trailing slash on the prefix is implied; additional slashes are part of
     /// the key.
-    #[must_use]
     pub fn file_uri(&self, key: &Key) -> String {
         let base = self.uri.as_str();
         let endpoint = self.endpoint.as_deref().map(|endpoint| endpoint.trim_end_matches('/'));
@@ -148,7 +143,6 @@ impl MountRecord {
     }
 
     /// Returns a file's URI without the endpoint, which is the same at every address of its store.
-    #[must_use]
     pub fn store_uri(&self, key: &Key) -> String {
         let slash = if self.uri.ends_with('/') { "" } else { "/" };
         [&self.uri, slash, key.name()].concat()
@@ -156,7 +150,6 @@ impl MountRecord {
 
     /// Translates `key` to the corresponding key in mount `other`. Returns `None` if `other`
     /// exposes nothing at or below `key`.
-    #[must_use]
     pub fn alias(&self, key: &Key, other: &Self) -> Option<Key> {
         let directory = |uri: &str| format!("{}/", uri.strip_suffix('/').unwrap_or(uri));
         let (location, root) = (directory(&self.uri) + key.as_str(), directory(&other.uri));
@@ -166,21 +159,18 @@ impl MountRecord {
     }
 
     /// Returns whether the store is S3-compatible.
-    #[must_use]
     pub fn is_s3(&self) -> bool {
         self.bucket.is_some()
     }
 
     /// Returns a hash of the mount's URI and endpoint. Nodes that have the same hash for a mount
     /// name see the same files in it.
-    #[must_use]
     pub fn location_id(&self) -> String {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
         FileId::of_uri(&format!("{}@{endpoint}", self.uri)).to_string()
     }
 
     /// Returns the id of a file, which determines its placement and keys its pages.
-    #[must_use]
     pub fn file_id(&self, key: &Key) -> FileId {
         FileId::of_uri(&self.file_uri(key))
     }

@@ -24,7 +24,6 @@ pub struct Confirmation {
 
 impl Confirmation {
     /// Returns one message for each node that has not confirmed the change.
-    #[must_use]
     pub fn unconfirmed(&self) -> Vec<String> {
         let peers = self.peers.iter().filter_map(|(peer, result)| {
             let id = if peer.id.is_empty() { String::new() } else { format!(" ({})", peer.id) };
@@ -41,7 +40,6 @@ impl Confirmation {
 }
 
 /// Formats the nodes that have not confirmed a change, followed by the suggested fix.
-#[must_use]
 pub fn describe_unconfirmed(nodes: &[String]) -> String {
     let named = nodes[..nodes.len().min(NAMED_MAX)].join("; ");
     let more = match nodes.len().saturating_sub(NAMED_MAX) {

@@ -81,7 +81,6 @@ impl ReplicatedMap {
 
     /// Reads the entries in a file without modifying it. Returns `None` if it exists but is
     /// unusable.
-    #[must_use]
     pub fn inspect(file: &Path) -> Option<VersionedMap> {
         match fs::read(file) {
             Ok(bytes) => state_file::decode::<Content>(&bytes)

@@ -45,7 +45,6 @@ pub struct Replicator {
 
 impl Replicator {
     /// Creates a replicator without replicas or peers. `random` chooses the peers.
-    #[must_use]
     pub fn new(clock: Clock, random: Random) -> Arc<Self> {
         let (replicas, registered) = (Mutex::default(), Notify::new());
         Arc::new(Self { clock, random, replicas, registered, transport: OnceLock::new() })

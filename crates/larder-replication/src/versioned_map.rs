@@ -69,13 +69,11 @@ pub struct VersionedMap(BTreeMap<String, Arc<Entry>>);
 
 impl Entry {
     /// Returns the value, unless this is a tombstone or the value is not a `T`.
-    #[must_use]
     pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
         T::deserialize(self.value.as_ref()?).ok()
     }
 
     /// Returns whether this entry wins a merge with `other`.
-    #[must_use]
     pub fn outranks(&self, other: &Self) -> bool {
         let version = |it: &Self| (it.epoch, it.changed, it.id);
         match version(self) == version(other) {
@@ -105,7 +103,6 @@ impl Entry {
 
 impl VersionedMap {
     /// Returns a key's entry, which may be a tombstone.
-    #[must_use]
     pub fn get(&self, key: &str) -> Option<&Arc<Entry>> {
         self.0.get(key)
     }

@@ -90,7 +90,6 @@ type Interpretation = (&'static str, Option<String>);
 
 impl Transport {
     /// Returns the transport of a listener, depending on whether it uses TLS.
-    #[must_use]
     pub fn for_listener(has_tls: bool) -> Self {
         if has_tls { Self::Tls } else { Self::Plain }
     }
@@ -175,7 +174,6 @@ impl RequestHeaders {
     }
 
     /// Returns whether absent headers were already authorized by an earlier request.
-    #[must_use]
     pub fn continues_upload(&self) -> bool {
         self.continues_upload
     }

@@ -54,7 +54,6 @@ pub fn seal(secret: &[u8], value: &impl Serialize) -> Result<String> {
 }
 
 /// Reverses [`seal`]. Returns `None` if the text is not authentic or not a `T`.
-#[must_use]
 pub fn unseal<T: DeserializeOwned>(secret: &[u8], text: &str) -> Option<T> {
     let mut bytes = BASE64.decode(text).ok()?;
     let (salt, sealed) = bytes.split_first_chunk_mut()?;

@@ -46,13 +46,11 @@ pub struct Session {
 }
 
 /// Returns the parent's access key if `access_key` is temporary.
-#[must_use]
 pub fn parent_of(access_key: &str) -> Option<&str> {
     access_key.strip_prefix(PREFIX)?.get(RANDOM..)
 }
 
 /// Derives the credentials for a temporary access key.
-#[must_use]
 pub fn derive_credentials(parent: &Credentials, access_key: &str) -> Credentials {
     Credentials {
         access_key_id: access_key.into(),
@@ -87,7 +85,6 @@ impl Session {
     }
 
     /// Decrypts a token. Returns `None` unless it was issued for this access key.
-    #[must_use]
     pub fn open(parent: &Credentials, access_key: &str, token: &str) -> Option<Self> {
         unseal(secret(parent, "seal", access_key).as_bytes(), token)
     }

@@ -183,13 +183,11 @@ impl<'a, H: Fn(&str) -> Option<&'a str>> Request<'a, H> {
 
 impl Signature<'_> {
     /// The access key and the scope. Signatures with equal credentials share a [`SigningKey`].
-    #[must_use]
     pub fn credential(&self) -> &str {
         &self.credential
     }
 
     /// The access key that claims to have signed.
-    #[must_use]
     pub fn access_key(&self) -> &str {
         self.credential.split('/').next().unwrap_or_default()
     }
@@ -200,7 +198,6 @@ impl Signature<'_> {
     }
 
     /// Derives the key for this signature's scope, which takes four HMACs.
-    #[must_use]
     pub fn signing_key(&self, secret: &str) -> SigningKey {
         let first = [b"AWS4", secret.as_bytes()].concat();
         let scope = self.credential.split('/').skip(1);
@@ -209,14 +206,12 @@ impl Signature<'_> {
     }
 
     /// Whether `key` made this signature. Compares in constant time.
-    #[must_use]
     pub fn is_signed_by(&self, key: &SigningKey) -> bool {
         hmac::verify(&key.0, self.string_to_sign.as_bytes(), &self.value).is_ok()
     }
 }
 
 /// Returns the SHA-256 of a body in hexadecimal, as used in a canonical request.
-#[must_use]
 pub fn payload_hash(body: &[u8]) -> String {
     let mut text = String::with_capacity(64);
     push_sha256(&mut text, body);
@@ -224,7 +219,6 @@ pub fn payload_hash(body: &[u8]) -> String {
 }
 
 /// Converts a query to its canonical encoding, for servers that have no fallback verifier.
-#[must_use]
 pub fn normalize_query(query: &str) -> String {
     let encode = |text: &str| {
         let bytes: Vec<u8> = percent_decode_str(&text.replace('+', " ")).collect();

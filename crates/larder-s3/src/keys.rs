@@ -31,7 +31,6 @@ pub struct AccessKeys {
 
 impl AccessKeys {
     /// Creates an empty set.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -104,7 +103,6 @@ impl AccessKeys {
     }
 
     /// Returns whether there are no owner keys.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rights.owners().is_empty()
     }

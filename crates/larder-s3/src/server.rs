@@ -119,13 +119,11 @@ impl S3FrontEnd {
     }
 
     /// Returns the handle that prepares this front end for the handover of its listener.
-    #[must_use]
     pub fn handover(&self) -> Handover {
         self.handover.clone()
     }
 
     /// Returns the listening address, with the actual port if port 0 was requested.
-    #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }

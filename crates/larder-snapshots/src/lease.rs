@@ -26,7 +26,6 @@ const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 const REFUSAL: &str = "is being created or removed;";
 
 /// Returns whether an error message says that another operation holds the lease.
-#[must_use]
 pub fn is_lease_refusal(message: &str) -> bool {
     message.contains(REFUSAL)
 }

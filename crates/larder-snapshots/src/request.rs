@@ -91,7 +91,6 @@ impl SnapshotInfo {
 
     /// Returns the directory where the file system exposes its native snapshots, if that is inside
     /// the snapshot's directory.
-    #[must_use]
     pub fn native_root(&self) -> Option<&str> {
         self.native_path.split_inclusive('/').next().filter(|_| self.path.is_empty())
     }

@@ -218,14 +218,12 @@ impl Draft {
 
     /// Returns whether this restored draft belongs to a `create` that was not answered. It must
     /// be discarded, because the request is resent. Call this after restoring its opens.
-    #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         let state = self.lock();
         state.phase == Phase::Creating && state.writers == 0 && !state.is_saved()
     }
 
     /// Returns the path and the stored version that took the place of a retired draft.
-    #[must_use]
     pub fn retired_version(&self) -> Option<(Path, FileStatus)> {
         let state = self.lock();
         let status = state.stored.clone().filter(|_| state.phase == Phase::Stored)?;

@@ -27,13 +27,11 @@ type Digest = [u8; 16];
 
 impl Staging {
     /// Returns the staging directory.
-    #[must_use]
     pub fn directory(&self) -> &std::path::Path {
         &self.directory
     }
 
     /// Returns whether `file` is on the same mounted file system, so that it can be linked.
-    #[must_use]
     pub fn can_link(&self, file: &File) -> bool {
         let own = statx(CWD, &self.directory, AtFlags::empty(), StatxFlags::MNT_ID);
         let other = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);

@@ -42,7 +42,6 @@ pub(crate) struct StagingArea {
 
 impl StagingBacklog {
     /// Creates a view of the `staging` and `uploads` directories.
-    #[must_use]
     pub fn new(staging: PathBuf, uploads: PathBuf) -> Self {
         Self { staging, uploads, watched: Arc::default(), scan_lock: Arc::default() }
     }
@@ -67,7 +66,6 @@ impl StagingBacklog {
 
     /// Returns a file that is being written to `mount` or waits for its upload, if there is one.
     /// Blocks on the disk.
-    #[must_use]
     pub fn pending_file(&self, mount: &MountName) -> Option<String> {
         let written = self.areas().into_iter().find_map(|area| match &area.drafts {
             Some(drafts) => {

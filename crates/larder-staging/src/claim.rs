@@ -158,7 +158,6 @@ impl Draft {
 }
 
 /// Returns the `AlreadyExists` error for a name that another client created first.
-#[must_use]
 pub fn name_conflict(path: &Path) -> Error {
     Error::already_exists(format!(
         "{path} already exists: another client created it in the meantime"

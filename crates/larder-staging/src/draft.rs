@@ -259,7 +259,6 @@ impl Draft {
     }
 
     /// Returns whether the draft has been retired, and is now an ordinary stored version.
-    #[must_use]
     pub fn is_retired(&self) -> bool {
         self.lock().phase.is_retired()
     }
@@ -275,19 +274,16 @@ impl Draft {
     }
 
     /// Returns the draft's current path.
-    #[must_use]
     pub fn path(&self) -> Path {
         self.lock().path.clone()
     }
 
     /// Returns the length, permissions and modification time.
-    #[must_use]
     pub fn stat(&self) -> StatFields {
         self.lock().stat
     }
 
     /// Returns where the draft's data is read from.
-    #[must_use]
     pub fn source(&self) -> DataSource {
         self.lock().source.clone()
     }
@@ -311,7 +307,6 @@ impl Draft {
     }
 
     /// Returns the path if the draft has exactly one writer and unsaved changes.
-    #[must_use]
     pub fn unsaved_with_single_writer(&self) -> Option<Path> {
         let state = self.lock();
         (state.writers == 1 && !state.is_saved()).then(|| state.path.clone())
@@ -340,13 +335,11 @@ impl Draft {
     }
 
     /// Returns whether the draft has nothing to upload.
-    #[must_use]
     pub fn is_saved(&self) -> bool {
         self.lock().is_saved()
     }
 
     /// Returns whether any program has the draft open.
-    #[must_use]
     pub(crate) fn is_open(&self) -> bool {
         self.lock().opens > 0
     }

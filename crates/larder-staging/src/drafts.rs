@@ -30,7 +30,6 @@ pub struct Drafts {
 
 impl Drafts {
     /// Returns whether no file is being written or waits for its upload. Blocks on the disk.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.all().iter().all(|draft| !draft.is_active())
             && !self.has_unsaved_metadata()
@@ -38,7 +37,6 @@ impl Drafts {
     }
 
     /// Creates an empty table.
-    #[must_use]
     pub fn new(staging: Staging) -> Self {
         Self { staging: Arc::new(staging), by_path: RwLock::default(), displaced: Mutex::default() }
     }

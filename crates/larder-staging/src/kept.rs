@@ -44,7 +44,6 @@ pub struct KeptOrigin {
 }
 
 /// Returns the kept files in a staging directory.
-#[must_use]
 pub fn list_kept(staging: &LocalPath) -> Vec<KeptFile> {
     let entries_of = |path: PathBuf| fs::read_dir(path).into_iter().flatten().flatten();
     let mut kept: Vec<KeptFile> = entries_of(staging.join(KEPT))

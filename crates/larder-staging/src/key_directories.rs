@@ -15,19 +15,16 @@ const KEYS: &str = "keys";
 const PREFIX: &str = "key-";
 
 /// Returns the name of the directory that belongs to `key`.
-#[must_use]
 pub fn key_directory_name(key: &str) -> String {
     format!("{PREFIX}{key}")
 }
 
 /// Returns the staging directory of `key`.
-#[must_use]
 pub fn key_staging(staging: &Path, key: &str) -> PathBuf {
     staging.join(KEYS).join(key_directory_name(key))
 }
 
 /// Returns the keys whose staging directories hold files that only a mount uploads or removes.
-#[must_use]
 pub fn keys_with_leftovers(staging: &Path) -> Vec<String> {
     let has_leftovers = |key: &String| {
         let entries = fs::read_dir(key_staging(staging, key)).into_iter().flatten().flatten();
@@ -37,7 +34,6 @@ pub fn keys_with_leftovers(staging: &Path) -> Vec<String> {
 }
 
 /// Returns the main staging directory, and those of all keys.
-#[must_use]
 pub fn staging_directories(staging: &Path) -> Vec<PathBuf> {
     let of_keys = keys_in(staging).map(|key| key_staging(staging, &key));
     [staging.to_owned()].into_iter().chain(of_keys).collect()

@@ -64,7 +64,6 @@ pub(crate) struct EditLog {
 
 impl Lineage {
     /// Returns the lineage of a version of the object `uri`.
-    #[must_use]
     pub fn of(uri: &str, status: &FileStatus) -> Self {
         status
             .attributes
@@ -74,7 +73,6 @@ impl Lineage {
     }
 
     /// Returns how the version `later` of the object `uri` came from `earlier`.
-    #[must_use]
     pub fn succession(uri: &str, earlier: &FileStatus, later: &FileStatus) -> Succession {
         let new = Self::of(uri, later);
         let from = |old: Self| match new {

@@ -33,14 +33,12 @@ journal_field!(struct RewriteMarks { truncated, interrupted });
 
 impl Draft {
     /// Returns whether the draft discards stored data and has not been closed or synced since.
-    #[must_use]
     pub fn is_rewrite(&self) -> bool {
         self.lock().is_rewrite()
     }
 
     /// Returns whether the draft is a partly written new file: it has data to upload, and no stored
     /// version.
-    #[must_use]
     pub fn is_new(&self) -> bool {
         let state = self.lock();
         state.stored.is_none() && state.recorded == Some(Completeness::Part)
@@ -59,7 +57,6 @@ impl Draft {
     }
 
     /// Returns whether the writer was killed and the draft has not been written or synced since.
-    #[must_use]
     pub fn is_interrupted(&self) -> bool {
         self.lock().is_interrupted()
     }
@@ -101,7 +98,6 @@ impl Draft {
     }
 
     /// Returns whether the draft was discarded or kept aside.
-    #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.lock().phase.is_abandoned()
     }

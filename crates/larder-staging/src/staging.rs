@@ -312,7 +312,6 @@ impl StagedFile {
     }
 
     /// Returns the file's name in the staging directory.
-    #[must_use]
     pub fn name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }

@@ -95,7 +95,6 @@ impl CompletionLease {
     /// Wraps `body` so that only the lease holder can commit the file. At the end of the stream,
     /// the upload's owner must confirm that the lease is still held. Otherwise the stream fails
     /// before the store commits.
-    #[must_use]
     pub fn fence(&self, body: ByteStream) -> ByteStream {
         let lease = self.clone();
         let failure = stream::once(async move {

@@ -268,7 +268,6 @@ impl UploadHandle {
     }
 
     /// Streams the concatenated data of `parts`.
-    #[must_use]
     pub fn joined(&self, parts: Vec<Part>) -> ByteStream {
         let upload = match &self.0 {
             UploadLocation::Local(upload) => return upload.joined(&parts),

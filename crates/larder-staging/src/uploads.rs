@@ -95,7 +95,6 @@ pub struct NewPart<'a> {
 
 impl Uploads {
     /// Opens the uploads in `directory`, and removes expired ones.
-    #[must_use]
     pub fn open(directory: PathBuf) -> Self {
         remove_expired(&directory);
         let leases = LeaseTable::open(&directory, Clock::system());
@@ -306,7 +305,6 @@ impl Upload {
     }
 
     /// Streams the concatenated data of `parts`.
-    #[must_use]
     pub fn joined(&self, parts: &[Part]) -> ByteStream {
         let files: Vec<PathBuf> =
             parts.iter().map(|part| self.file_of(part.number, &part.tag)).collect();

@@ -32,7 +32,6 @@ impl Draft {
     }
 
     /// Returns whether the user who last modified the draft has lost permission to upload it.
-    #[must_use]
     pub fn is_revoked(&self) -> bool {
         !self.staging.filesystem.evaluate(&self.writer(), &upload_to(&self.path())).allowed
     }

@@ -26,7 +26,6 @@ pub struct TableReader {
 
 impl TableReader {
     /// Creates a reader.
-    #[must_use]
     pub fn new(filesystem: Arc<Filesystem>, caller: Grant) -> Self {
         Self { filesystem, caller }
     }

@@ -82,7 +82,6 @@ pub enum MissingCapability {
 
 impl MissingCapability {
     /// Returns a human-readable description, worded to follow the name of the store.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ResponseChecksums => {
@@ -134,7 +133,6 @@ impl MissingCapability {
 
     /// Returns whether the missing capability is a write precondition, which Larder then has to
     /// check itself.
-    #[must_use]
     pub fn is_precondition(self) -> bool {
         matches!(
             self,
@@ -216,7 +214,6 @@ impl CapabilityTable {
     }
 
     /// Returns the missing capabilities detected so far, by store address.
-    #[must_use]
     pub fn all(&self) -> BTreeMap<String, BTreeSet<MissingCapability>> {
         self.lock().missing.clone()
     }

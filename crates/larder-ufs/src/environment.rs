@@ -14,7 +14,6 @@ pub struct Environment {
 
 impl Environment {
     /// Captures the environment of this process, skipping variables that are not UTF-8.
-    #[must_use]
     pub fn from_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -23,14 +22,12 @@ impl Environment {
     }
 
     /// Creates an environment with only these variables and no home directory, for tests.
-    #[must_use]
     pub fn fixed<const N: usize>(variables: [(&str, &str); N]) -> Self {
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         Self { variables: variables.into_iter().map(owned).collect(), home: None }
     }
 
     /// Returns the value of the first variable in `names` that is set and not empty.
-    #[must_use]
     pub fn first(&self, names: &[&str]) -> Option<&str> {
         let set = |name: &&str| self.variables.get(*name).filter(|value| !value.is_empty());
         names.iter().find_map(set).map(String::as_str)

@@ -62,19 +62,16 @@ pub fn canonical(uri: &str) -> Result<String> {
 pub const ALL_BUCKETS: &str = "s3://";
 
 /// Returns the URI of an entire bucket.
-#[must_use]
 pub fn bucket_uri(name: &str) -> String {
     MountUri::S3 { bucket: name.to_owned(), prefix: String::new() }.to_string()
 }
 
 /// Returns whether `uri` refers to a store that is accessed through the S3 API.
-#[must_use]
 pub fn is_s3(uri: &str) -> bool {
     uri.starts_with(ALL_BUCKETS)
 }
 
 /// Returns the bucket and key prefix of an S3 URI.
-#[must_use]
 pub fn bucket_and_prefix(uri: &str) -> Option<(String, String)> {
     match MountUri::parse(uri).ok()? {
         MountUri::S3 { bucket, prefix } => Some((bucket, prefix)),
@@ -84,7 +81,6 @@ pub fn bucket_and_prefix(uri: &str) -> Option<(String, String)> {
 
 /// Redacts the part of a URL before `@` if it could be an access key or a password. Everything up
 /// to the last `@` is redacted, because a secret may contain slashes.
-#[must_use]
 pub fn redact_credentials(address: &str) -> String {
     let (scheme, rest) = match address.split_once("://") {
         Some((scheme, rest)) => (format!("{scheme}://"), rest),
@@ -186,7 +182,6 @@ impl fmt::Display for MountUri {
 }
 
 /// Strips matching quotes from a key in a credentials file.
-#[must_use]
 pub fn unquoted(key: &str) -> &str {
     ['"', '\''].into_iter().find_map(|it| key.strip_prefix(it)?.strip_suffix(it)).unwrap_or(key)
 }

@@ -22,14 +22,12 @@ const GENERIC_TYPES: [&str; 2] = ["application/octet-stream", "binary/octet-stre
 const DATE_RESOLUTION: Duration = Duration::from_secs(2);
 
 /// Returns whether `status` describes a local file rather than an object.
-#[must_use]
 pub fn is_file(status: &FileStatus) -> bool {
     Fingerprint::parse(&status.version).is_some()
 }
 
 /// Returns the permissions of a local file, or those in an object's metadata. A local file's
 /// metadata includes its mode only if it differs from the default.
-#[must_use]
 pub fn permissions(status: &FileStatus) -> Option<u16> {
     let bit = |who: u8| u16::from((status.execute_bits >> who) & 1) << (3 * who);
     let default_mode = is_file(status).then(|| 0o644 | (0..3).map(bit).sum::<u16>());
@@ -38,7 +36,6 @@ pub fn permissions(status: &FileStatus) -> Option<u16> {
 
 /// Returns the names of the metadata fields of `key` that differ between `old` and `new`. Both must
 /// include their attributes.
-#[must_use]
 pub fn differences(key: &str, old: &FileStatus, new: &FileStatus) -> Vec<String> {
     let are_objects = !is_file(old) && !is_file(new);
     let mut names = Vec::new();
@@ -84,7 +81,6 @@ pub fn differences(key: &str, old: &FileStatus, new: &FileStatus) -> Vec<String>
 
 /// Returns the kinds of header and user metadata of which `copy`, named `key`, lacks a value that
 /// `wanted` has.
-#[must_use]
 pub fn missing_metadata(key: &str, wanted: &Attributes, copy: &Attributes) -> Vec<Attribute> {
     let [mut wanted, mut copy] = [wanted.clone(), copy.clone()];
     // Stores respell media types, and a type that was never chosen cannot be lost.
@@ -121,7 +117,6 @@ pub fn missing_metadata(key: &str, wanted: &Attributes, copy: &Attributes) -> Ve
 
 /// Returns the kinds of header and user metadata of which `copy` has a value that its source has
 /// lost. That shows only where both stores add the same values by themselves.
-#[must_use]
 pub fn surplus_metadata(
     key: &str,
     route: &Route,
@@ -148,7 +143,6 @@ pub(crate) fn encode_tags(root: &larder_xml::Element) -> Option<String> {
 }
 
 /// Returns the mtime of a local file, or the one in an object's metadata.
-#[must_use]
 pub fn mtime(status: &FileStatus) -> Option<SystemTime> {
     match Fingerprint::parse(&status.version) {
         Some(fingerprint) => fingerprint.modified().or(Some(status.modified.to_system_time())),
@@ -157,7 +151,6 @@ pub fn mtime(status: &FileStatus) -> Option<SystemTime> {
 }
 
 /// Returns whether two timestamps are equal, allowing for rounding by tar, zip or FAT.
-#[must_use]
 pub fn is_same_date(one: SystemTime, other: SystemTime) -> bool {
     let is_whole = |date: SystemTime| {
         date.duration_since(UNIX_EPOCH).unwrap_or_else(|it| it.duration()).subsec_nanos() == 0

@@ -26,7 +26,6 @@ impl Urgency {
     pub(crate) const ALL: [Self; 2] = [Self::Foreground, Self::Bulk];
 
     /// Returns the metric label value.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Foreground => "foreground",
@@ -49,7 +48,6 @@ struct PriorityState {
 
 impl Priority {
     /// Creates a priority that starts at `urgency`.
-    #[must_use]
     pub fn new(urgency: Urgency) -> Self {
         let foreground = AtomicBool::new(urgency == Urgency::Foreground);
         Self(Arc::new(PriorityState { foreground, raised: Notify::new(), holds_permit: true }))
@@ -57,7 +55,6 @@ impl Priority {
 
     /// Creates the bulk priority of a read that feeds an upload to the same mount. Its body holds
     /// no permit: such reads could take them all, and each would wait for its upload.
-    #[must_use]
     pub fn feeding_upload() -> Self {
         let (foreground, raised) = (AtomicBool::new(false), Notify::new());
         Self(Arc::new(PriorityState { foreground, raised, holds_permit: false }))
@@ -69,7 +66,6 @@ impl Priority {
     }
 
     /// Returns the current priority class.
-    #[must_use]
     pub fn urgency(&self) -> Urgency {
         if self.0.foreground.load(Ordering::SeqCst) { Urgency::Foreground } else { Urgency::Bulk }
     }

@@ -127,7 +127,6 @@ impl StoreConfig {
     }
 
     /// Creates a configuration for `uri` with default settings.
-    #[must_use]
     pub fn new(uri: impl Into<String>) -> Self {
         Self { uri: uri.into(), ..Self::default() }
     }

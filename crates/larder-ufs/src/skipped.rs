@@ -53,7 +53,6 @@ pub enum SkipReason {
 
 impl SkipReason {
     /// Returns the reason as a plural predicate, as in `3 are not UTF-8`.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotUtf8 => "are not UTF-8",
@@ -126,7 +125,6 @@ impl SkippedNames {
     }
 
     /// Returns one summary for each reason recorded so far.
-    #[must_use]
     pub fn report(&self) -> Vec<SkipSummary> {
         let reasons = self.0.lock();
         let report = reasons.iter().map(|(reason, names)| SkipSummary {

@@ -134,7 +134,6 @@ pub struct NewFile<'a> {
 
 impl<'a> NewFile<'a> {
     /// Creates an unconditional write, which replaces any existing file.
-    #[must_use]
     pub fn new(length: u64, body: ByteStream, attributes: &'a Attributes) -> Self {
         Self { length, body, attributes, precondition: WritePrecondition::None }
     }
@@ -157,7 +156,6 @@ pub enum WritePrecondition<'a> {
 
 /// Converts the error of a request for a whole store, such as a listing. If that is not found, the
 /// store is unavailable: its files must not be taken for deleted.
-#[must_use]
 pub fn missing_as_outage(error: Error) -> Error {
     if error.kind() == ErrorKind::NotFound { Error::unavailable(error.message()) } else { error }
 }

@@ -110,7 +110,6 @@ impl Vfs {
 
 impl StoredRead {
     /// Returns the semaphore of which [`Self::read`] needs a permit.
-    #[must_use]
     pub fn permits(&self) -> &Arc<Semaphore> {
         &self.file.read_permits
     }

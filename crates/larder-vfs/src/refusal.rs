@@ -35,7 +35,6 @@ pub enum Refusal {
 
 impl Refusal {
     /// Returns the cause of `error`, if it is one of these.
-    #[must_use]
     pub fn of(error: &Error) -> Option<Self> {
         let source = error.source()?;
         match source.downcast_ref::<io::Error>().map(io::Error::kind) {

@@ -109,7 +109,6 @@ impl Callers {
 
 /// Returns whether policies alone decide about access on a mount with this `key`, so that the
 /// kernel must ignore the permission bits.
-#[must_use]
 pub fn ignores_modes(filesystem: &Filesystem, key: Option<&str>) -> bool {
     key.is_some() || filesystem.rights().has_per_user_keys()
 }

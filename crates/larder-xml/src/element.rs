@@ -21,19 +21,16 @@ pub struct Element {
 
 impl Element {
     /// Creates an element that contains only text.
-    #[must_use]
     pub fn new(name: &str, text: &str) -> Self {
         Self { name: name.to_owned(), text: text.into(), ..Self::default() }
     }
 
     /// Creates an element that contains only other elements.
-    #[must_use]
     pub fn with_children(name: &str, children: Vec<Self>) -> Self {
         Self { name: name.to_owned(), children, ..Self::default() }
     }
 
     /// Returns this element's own untrimmed text, with invalid characters replaced by U+FFFD.
-    #[must_use]
     pub fn content(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.text)
     }
@@ -44,7 +41,6 @@ impl Element {
     }
 
     /// Returns the value of an attribute.
-    #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -61,25 +57,21 @@ impl Element {
     }
 
     /// Returns the untrimmed text of the first child named `name`, if it is valid UTF-8.
-    #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         str::from_utf8(self.bytes(name)?).ok()
     }
 
     /// Returns the text of the first child named `name`; see [`Element::content`].
-    #[must_use]
     pub fn lossy_text(&self, name: &str) -> Option<Cow<'_, str>> {
         self.child(name).map(Self::content)
     }
 
     /// Returns the raw text of the first child named `name`.
-    #[must_use]
     pub fn bytes(&self, name: &str) -> Option<&[u8]> {
         self.child(name).map(|child| &*child.text)
     }
 
     /// Returns the text of the first element named `name` at any depth below this one.
-    #[must_use]
     pub fn find_text(&self, name: &str) -> Option<String> {
         self.children.iter().find_map(|child| match child.name == name {
             true => Some(child.content().into_owned()),
@@ -89,7 +81,6 @@ impl Element {
 
     /// Serializes this element, without attributes, as the root of an S3 document. As in S3, an
     /// error document has no namespace.
-    #[must_use]
     pub fn to_document(&self) -> String {
         let mut document = match self.name.as_str() {
             "Error" => XmlWriter::document("Error"),

@@ -54,7 +54,6 @@ impl Element {
 
     /// Parses a document up to its first error, for reporting on a reply that may be truncated.
     /// Text that was cut off is dropped. Input that is not XML yields an element without a name.
-    #[must_use]
     pub fn parse_partial(document: &[u8]) -> Self {
         let mut parser = Parser::new();
         // Ignore a parse error, and return the elements that were read before it.

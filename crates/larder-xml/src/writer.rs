@@ -17,7 +17,6 @@ pub struct XmlWriter(String);
 
 impl XmlWriter {
     /// Starts a document in the S3 namespace.
-    #[must_use]
     pub fn new(root: &str) -> Self {
         let mut text = String::with_capacity(1024);
         text.push_str(DECLARATION);
@@ -25,19 +24,16 @@ impl XmlWriter {
     }
 
     /// Starts a document without a namespace.
-    #[must_use]
     pub fn document(root: &str) -> Self {
         Self(DECLARATION.to_owned()).with_root(root, None)
     }
 
     /// Starts a document without a declaration or a namespace.
-    #[must_use]
     pub fn fragment(root: &str) -> Self {
         Self(String::new()).with_root(root, None)
     }
 
     /// Starts a document in `namespace`, without a declaration.
-    #[must_use]
     pub fn fragment_in(root: &str, namespace: &str) -> Self {
         Self(String::new()).with_root(root, Some(namespace))
     }
@@ -78,7 +74,6 @@ impl XmlWriter {
     }
 
     /// Closes the root element and returns the document.
-    #[must_use]
     pub fn finish(mut self, root: &str) -> String {
         self.close(root);
         self.0

@@ -56,7 +56,6 @@ pub enum Principal {
 
 impl Caller {
     /// Creates a caller with no address, headers or permissions.
-    #[must_use]
     pub fn new(front_end: FrontEndKind, principal: Principal) -> Self {
         let transport =
             if front_end == FrontEndKind::Mount { Transport::Local } else { Transport::Plain };
@@ -65,20 +64,17 @@ impl Caller {
     }
 
     /// Returns the context against which policy conditions are evaluated.
-    #[must_use]
     pub fn context(&self) -> RequestContext {
         let (address, transport) = (self.address, self.transport);
         RequestContext { address, transport, headers: self.headers.clone() }
     }
 
     /// Returns the caller for Larder's internal operations.
-    #[must_use]
     pub fn larder() -> Self {
         Self::new(FrontEndKind::Larder, Principal::Anonymous)
     }
 
     /// Returns the caller for requests from a peer.
-    #[must_use]
     pub fn node() -> Self {
         Self::new(FrontEndKind::Node, Principal::Anonymous)
     }

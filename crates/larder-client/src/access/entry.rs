@@ -123,7 +123,6 @@ struct BatchCall {
 
 impl AccessLogEntry {
     /// Starts the entry for a request.
-    #[must_use]
     pub fn new(log: &Arc<AccessLog>, request: &LoggedRequest<'_>) -> Self {
         let mut fields = Vec::with_capacity(FIELDS_CAPACITY);
         let mut line = LineWriter(&mut fields);
@@ -159,7 +158,6 @@ impl AccessLogEntry {
     }
 
     /// Starts the entry for an event that is not a request. It is written when dropped.
-    #[must_use]
     pub fn event(log: &Arc<AccessLog>, operation: &str) -> Self {
         let entry = Self::new(log, &LoggedRequest { operation, ..LoggedRequest::default() });
         entry.set_outcome(FinalStatus::Ok);

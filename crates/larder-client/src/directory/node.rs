@@ -54,7 +54,6 @@ pub fn child(directory: &Path, name: &str, node: &Node) -> Result<Path> {
 }
 
 /// The root directory of a mount.
-#[must_use]
 pub fn root(mount: MountName) -> Path {
     Path::new(mount, Key::new("").expect("the empty key is legal"))
 }

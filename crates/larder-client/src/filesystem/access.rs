@@ -82,7 +82,6 @@ impl Filesystem {
     }
 
     /// Returns the access log, if it is enabled.
-    #[must_use]
     pub fn access_log(&self) -> Option<&Arc<AccessLog>> {
         self.authorizer.access_log()
     }

@@ -89,13 +89,11 @@ impl Filesystem {
     }
 
     /// Returns the names that have been skipped in listings of a mount so far.
-    #[must_use]
     pub fn skipped_names(&self, mount: &MountName) -> Vec<OmittedReport> {
         self.worker.stores.omitted_names(mount)
     }
 
     /// Returns the cache directories, which jobs must not touch.
-    #[must_use]
     pub fn cache_directories(&self) -> Vec<std::path::PathBuf> {
         self.worker.admin.cache_directories()
     }

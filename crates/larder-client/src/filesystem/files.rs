@@ -38,7 +38,6 @@ impl Filesystem {
     }
 
     /// Returns for how much longer a front end may cache metadata that is `age` old.
-    #[must_use]
     pub fn lifetime(&self, path: &Path, age: Duration) -> Duration {
         self.worker.freshness.lifetime(path, age)
     }
@@ -46,7 +45,6 @@ impl Filesystem {
     /// Returns a file's cached metadata, if the mount's `stale_if_error` setting allows serving it.
     /// A caller that has just seen the store fail can pin its next read to this version, and so
     /// avoid waiting for a second timeout.
-    #[must_use]
     pub fn stale_status(&self, path: &Path) -> Option<FileStatus> {
         self.worker.freshness.stale_status(path)
     }
@@ -96,7 +94,6 @@ impl Filesystem {
     }
 
     /// Returns whether recent lookups next to `path` were followed by opens.
-    #[must_use]
     pub fn expects_open(&self, path: &Path) -> bool {
         self.tree.opens.expects_open(path)
     }
@@ -333,7 +330,6 @@ impl Filesystem {
     }
 
     /// Returns the writer, for multipart uploads, forwarded requests, links, buckets and jobs.
-    #[must_use]
     pub fn writer(&self) -> &Arc<Writer> {
         &self.writer
     }

@@ -87,7 +87,6 @@ pub struct Filesystem {
 
 impl Filesystem {
     /// Creates the file system. Does no I/O.
-    #[must_use]
     pub fn new(parts: FilesystemParts) -> Arc<Self> {
         let FilesystemParts { mounts, worker, rights, budget, clock, metrics } = parts;
         let resources = Resources {
@@ -137,13 +136,11 @@ impl Filesystem {
     }
 
     /// Whether files of this mount may be written.
-    #[must_use]
     pub fn is_writable(&self, name: &MountName) -> bool {
         self.mounts.with_mount(name, |mount| mount.is_writable).unwrap_or(false)
     }
 
     /// Whether the store of this mount speaks S3.
-    #[must_use]
     pub fn is_at_s3(&self, name: &MountName) -> bool {
         self.mounts.with_mount(name, MountRecord::is_s3).unwrap_or(false)
     }
@@ -154,25 +151,21 @@ impl Filesystem {
     }
 
     /// The memory budget of this process.
-    #[must_use]
     pub fn budget(&self) -> &MemoryBudget {
         &self.budget
     }
 
     /// Returns the process's metrics, in which front ends count their requests.
-    #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
 
     /// The clock of this process.
-    #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
 
     /// Every mount, ordered by name.
-    #[must_use]
     pub fn mounts(&self) -> Arc<[MountRecord]> {
         self.mounts.mounts()
     }
@@ -190,7 +183,6 @@ impl Filesystem {
 
     /// Returns the caller for a program on a FUSE mount that has the rights of the key `name`.
     /// It is denied everything while no such key exists.
-    #[must_use]
     pub fn key_caller(&self, name: &Arc<str>) -> crate::Caller {
         let principal =
             crate::Principal::Restricted(Arc::clone(name), self.rights().named_identity(name));

@@ -46,7 +46,6 @@ impl Filesystem {
 
     /// Returns the peer address of the owner of each piece of a file of `length` bytes. Returns
     /// nothing if the file is not placed in a cluster, or the caller may not read it.
-    #[must_use]
     pub fn locate(&self, caller: &Caller, path: &Path, length: u64) -> Vec<String> {
         let access = self.authorizer.admit(caller, Action::Stat, path);
         access.map(|_| self.worker.admin.locate(path, length)).unwrap_or_default()
@@ -58,7 +57,6 @@ impl Filesystem {
     }
 
     /// Returns when a peer last passed on a call of [`Filesystem::expire`].
-    #[must_use]
     pub fn last_expired_by_peer(&self) -> Option<UnixMillis> {
         self.worker.freshness.last_expired_by_peer()
     }

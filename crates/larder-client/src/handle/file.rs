@@ -52,26 +52,22 @@ pub(super) struct ReadHistory {
 
 impl FileHandle {
     /// Returns the metadata of the version this handle reads.
-    #[must_use]
     pub fn status(&self) -> &FileStatus {
         &self.status
     }
 
     /// Returns the path of the file.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the id of the data, which depends on the store location, the key and the version.
-    #[must_use]
     pub fn content_id(&self) -> ContentId {
         self.content.id
     }
 
     /// Returns whether a read of `range` fits what is being read: a sequential stream that has
     /// covered at least `stream_min` bytes, or an entire model.
-    #[must_use]
     pub fn is_expected(&self, range: ByteRange, stream_min: u64) -> bool {
         let stream = self.reads().streams.stream_length_near(range);
         stream >= stream_min || self.model.get().is_some_and(|model| model.is_loading())
@@ -79,7 +75,6 @@ impl FileHandle {
 
     /// Returns whether this is a model file, and its last read was in a slice of a tensor that does
     /// not include the tensor's start.
-    #[must_use]
     pub fn is_in_tensor_slice(&self) -> bool {
         self.model.get().is_some_and(|model| model.is_in_slice())
     }

@@ -63,7 +63,6 @@ impl MappedBytes {
     }
 
     /// Returns the number of bytes.
-    #[must_use]
     pub fn length(&self) -> usize {
         self.length
     }

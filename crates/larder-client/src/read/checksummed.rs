@@ -43,7 +43,6 @@ pub enum ChunkChecksumKind {
 
 impl ChecksummedChunk {
     /// Creates a chunk by checksumming `bytes`.
-    #[must_use]
     pub fn of(bytes: Bytes) -> Self {
         Self {
             checksum: crc32c(&bytes),
@@ -56,7 +55,6 @@ impl ChecksummedChunk {
 impl ReadStream {
     /// Converts to a stream that yields exactly the bytes of `head.range`, or ends with an error.
     /// On a checksum mismatch the receiver reports it and requests the range again.
-    #[must_use]
     pub fn into_checksummed(self) -> BoxStream<'static, Result<ChecksummedChunk>> {
         let (first, reader) = self.into_parts();
         let first = first.and_then(|first| match first {

@@ -44,7 +44,6 @@ impl ReadStream {
     }
 
     /// Converts to a stream that yields exactly the bytes of `head.range`, or ends with an error.
-    #[must_use]
     pub fn into_stream(self) -> BoxStream<'static, Result<Bytes>> {
         let Self { first, mut reader, .. } = self;
         reader.to_socket = false;

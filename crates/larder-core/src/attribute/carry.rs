@@ -90,7 +90,6 @@ pub struct Carried {
 
 impl StoreProfile {
     /// Returns the profile of a path on this machine.
-    #[must_use]
     pub fn local() -> Self {
         Self { family: StoreFamily::Directory, endpoint: None, bucket: String::new() }
     }
@@ -108,7 +107,6 @@ impl StoreProfile {
 
 impl Route {
     /// Returns the route between two stores, with the default choices.
-    #[must_use]
     pub fn between(from: &StoreProfile, to: &StoreProfile) -> Self {
         let are_s3 = from.family == StoreFamily::S3 && to.family == StoreFamily::S3;
         let distance = if from == to {
@@ -131,7 +129,6 @@ impl Route {
     }
 
     /// Returns whether a copy on this route is written with an attribute, if its source has it.
-    #[must_use]
     pub fn keeps(&self, kind: Attribute) -> bool {
         use StoreFamily::{Azure, Directory, Plain, S3};
         let (is_same_family, is_near) =
@@ -199,7 +196,6 @@ impl Route {
     }
 
     /// Returns the error for a copy that cannot have the protection of its source.
-    #[must_use]
     pub fn refusal(lost: &[Attribute]) -> Error {
         Error::unsupported(format!(
             "the destination cannot keep the file's {}; choose one that can, or add \
@@ -210,7 +206,6 @@ impl Route {
     }
 
     /// Adds the likely cause to the `error` with which another store refused a protected copy.
-    #[must_use]
     pub fn explain(&self, carried: &Carried, error: Error) -> Error {
         let names_key = self.distance != Distance::SameBucket
             && carried.attributes.field(field::S3_KEY).is_some();
@@ -277,13 +272,11 @@ impl StoreDefaults {
 
 impl Carried {
     /// Returns the attributes of a copy that gets exactly `attributes`, and has lost none.
-    #[must_use]
     pub fn whole(attributes: Attributes) -> Self {
         Self { attributes, ..Self::default() }
     }
 
     /// Returns the store-specific attributes that `copy` should have and lacks.
-    #[must_use]
     pub fn missing_in(&self, copy: &Attributes) -> Vec<Attribute> {
         let is_missing = |kind: &Attribute| {
             self.attributes.is_missing_in(*kind, copy)
@@ -294,7 +287,6 @@ impl Carried {
 
     /// Returns whether a write may succeed without an attribute that matters. Some stores ignore
     /// the headers that they do not implement, and only root may give a file away.
-    #[must_use]
     pub fn needs_check(&self) -> bool {
         let is_native = |kind| self.attributes.has(Attribute::Owner) && self.attributes.has(kind);
         self.has_protection()
@@ -326,7 +318,6 @@ impl Carried {
     }
 
     /// Returns whether the file belongs to another user than the one that runs Larder.
-    #[must_use]
     pub fn has_foreign_owner(&self) -> bool {
         let own = format!("{}:", rustix::process::geteuid().as_raw());
         self.attributes.field(field::OWNER).is_some_and(|owner| !owner.starts_with(&own))

@@ -151,13 +151,11 @@ impl Attribute {
     ];
 
     /// Returns whether the attribute protects a file, so that a copy without it is refused.
-    #[must_use]
     pub fn is_protection(self) -> bool {
         matches!(self, Self::Encryption | Self::Lock)
     }
 
     /// Joins the names of `attributes` for a message.
-    #[must_use]
     pub fn list(attributes: &[Self]) -> String {
         attributes.iter().map(Self::to_string).collect::<Vec<_>>().join(", ")
     }
@@ -198,7 +196,6 @@ impl fmt::Display for Attribute {
 
 impl Attributes {
     /// Returns the value of a store-specific field.
-    #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
         self.passed_on.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
     }
@@ -228,19 +225,16 @@ impl Attributes {
     }
 
     /// Returns the mode of a local directory.
-    #[must_use]
     pub fn directory_mode(&self) -> Option<u16> {
         u16::from_str_radix(self.field(field::DIRECTORY_MODE)?, 8).ok()
     }
 
     /// Returns whether this is a local directory that not everybody may list and enter.
-    #[must_use]
     pub fn is_private_directory(&self) -> bool {
         self.directory_mode().is_some_and(|mode| mode & 0o055 != 0o055)
     }
 
     /// Returns whether the file has an attribute. Its tags may be only counted, and not yet known.
-    #[must_use]
     pub fn has(&self, kind: Attribute) -> bool {
         let is_named = match kind {
             Attribute::ContentHeaders => {
@@ -310,7 +304,6 @@ impl Attributes {
     }
 
     /// Returns how the file is encrypted.
-    #[must_use]
     pub fn encryption(&self) -> Encryption {
         match self.field(field::S3_ENCRYPTION) {
             Some("AES256") => Encryption::StoreKey,
@@ -321,7 +314,6 @@ impl Attributes {
 
     /// Returns whether `copy` lacks the file's store-specific value of one kind. Stronger
     /// encryption and longer retention will do.
-    #[must_use]
     pub fn is_missing_in(&self, kind: Attribute, copy: &Self) -> bool {
         let differs = |name| self.field(name).is_some_and(|it| copy.field(name) != Some(it));
         match kind {
@@ -347,7 +339,6 @@ impl Attributes {
     }
 
     /// Returns the end of an S3 object's retention.
-    #[must_use]
     pub fn retained_until(&self) -> Option<UnixMillis> {
         parse_time(self.field(field::S3_RETAIN_UNTIL)?)
     }

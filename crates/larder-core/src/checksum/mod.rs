@@ -19,14 +19,12 @@ const ONE: u32 = 1 << 31;
 static BLOCK_SHIFT_TABLES: [[u32; 256]; 4] = block_shift_tables();
 
 /// CRC-32C of `bytes`.
-#[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
     low_half(checksum(CrcAlgorithm::Crc32Iscsi, bytes))
 }
 
 /// Extends the CRC-32C `front` (0 for no data) with `block`, which is at most [`BLOCK_SIZE`] bytes.
 /// Meanwhile, prefetches the memory at address `next` into the CPU cache.
-#[must_use]
 pub fn crc32c_with_prefetch(front: u32, block: &[u8], next: usize) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if let Ok(block) = block.try_into()
@@ -39,7 +37,6 @@ pub fn crc32c_with_prefetch(front: u32, block: &[u8], next: usize) -> u32 {
 }
 
 /// CRC-32C of the concatenation of `parts`.
-#[must_use]
 pub fn crc32c_of_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     for part in parts {

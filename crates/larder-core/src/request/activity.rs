@@ -166,7 +166,6 @@ impl Drop for WaitGuard {
 
 impl SharedWork {
     /// Creates the record of new work. Its requests to peers join the current request's trace.
-    #[must_use]
     pub fn for_current_request() -> Self {
         let (trace, state) = (current::trace(), Mutex::default());
         Self(Activity(Arc::new(ActivityRecord { trace, is_shared: true, state })))

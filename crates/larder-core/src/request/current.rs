@@ -197,7 +197,6 @@ pub fn count_bytes(count: u64) {
 }
 
 /// Returns the span of the current request, if it is traced.
-#[must_use]
 pub fn trace_context() -> Option<TraceContext> {
     trace().map(|trace| trace.context)
 }

@@ -18,7 +18,6 @@ macro_rules! labels {
             pub const ALL: [Self; [$($text),*].len()] = [$(Self::$variant),*];
 
             /// Returns the name that metrics, logs and traces use.
-            #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text,)*
@@ -119,7 +118,6 @@ labels! {
 
 impl Wait {
     /// Returns the phase that the wait belongs to.
-    #[must_use]
     pub fn phase(self) -> Phase {
         match self {
             Self::Client => Phase::Client,
@@ -147,7 +145,6 @@ pub struct RequestInfo {
 impl RequestInfo {
     /// Returns whether this is a health check, a scrape or an administrative command. Such requests
     /// are frequent or long by design, so they are never reported as slow or waiting.
-    #[must_use]
     pub fn is_administrative(&self) -> bool {
         self.class == RequestClass::Other && self.front_end != FrontEnd::S3
     }

@@ -45,13 +45,11 @@ pub struct WaitInterval {
 
 impl RequestReport {
     /// Returns the total time of one kind of wait.
-    #[must_use]
     pub fn time_waiting(&self, wait: Wait) -> Duration {
         self.times[wait as usize]
     }
 
     /// Returns the time spent in a phase. The times of all phases add up to `elapsed`.
-    #[must_use]
     pub fn time_in(&self, phase: Phase) -> Duration {
         if phase == Phase::Other {
             return self.elapsed.saturating_sub(self.times.iter().sum());
@@ -61,13 +59,11 @@ impl RequestReport {
     }
 
     /// Returns the phase that the request is in.
-    #[must_use]
     pub fn phase(&self) -> Phase {
         self.waiting_on.map_or(Phase::Other, Wait::phase)
     }
 
     /// Returns the wait that took longest, unless more time was spent outside any wait.
-    #[must_use]
     pub fn longest_wait(&self) -> Option<Wait> {
         let longest = Wait::ALL.into_iter().max_by_key(|wait| self.time_waiting(*wait));
         longest.filter(|wait| self.time_waiting(*wait) > self.time_in(Phase::Other))
@@ -75,7 +71,6 @@ impl RequestReport {
 
     /// Returns whether the request has stalled for `threshold`, or has taken longer than its size
     /// explains. A large transfer that keeps moving is not slow. A zero threshold matches nothing.
-    #[must_use]
     pub fn is_slow(&self, threshold: Duration) -> bool {
         let allowances = u32::try_from(1 + self.bytes / BYTES_PER_THRESHOLD).unwrap_or(u32::MAX);
         !threshold.is_zero()

@@ -29,7 +29,6 @@ impl TraceContext {
 
     /// Parses a header value. Returns `None` if it is malformed, in which case the standard
     /// requires that it be ignored.
-    #[must_use]
     pub fn parse(value: &[u8]) -> Option<Self> {
         let mut fields = value.trim_ascii().split(|&byte| byte == b'-');
         let mut field = |digits| hexadecimal(fields.next().filter(|it| it.len() == digits)?);

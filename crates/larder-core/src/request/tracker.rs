@@ -57,14 +57,12 @@ struct WaitingTable {
 
 impl RequestTracker {
     /// Returns the latency histograms that have at least one request.
-    #[must_use]
     pub fn latencies(&self) -> Vec<LatencySeries> {
         self.histograms.series()
     }
 
     /// Returns the requests in progress that have had to wait, oldest first. Each has a number that
     /// identifies it across calls.
-    #[must_use]
     pub fn waiting(&self) -> Vec<(u64, RequestReport)> {
         let requests = self.waiting.lock().requests.clone();
         let mut reports: Vec<_> = requests
@@ -76,7 +74,6 @@ impl RequestTracker {
     }
 
     /// Returns the threshold of [`RequestReport::is_slow`].
-    #[must_use]
     pub fn slow_threshold(&self) -> Duration {
         Duration::from_millis(self.slow_threshold_ms.load(Ordering::Relaxed))
     }

@@ -104,7 +104,6 @@ impl ControlFrontEnd {
     }
 
     /// Returns the path of the socket.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.file.0
     }

@@ -21,7 +21,6 @@ const EXPIRY: Duration = Duration::from_secs(24 * 3_600);
 
 impl Jobs {
     /// Returns the job and schedule failures that still need attention.
-    #[must_use]
     pub fn failures(&self) -> Vec<JobFailure> {
         let (mut reports, now) = (self.reports(), self.0.clock().now());
         reports.retain(|report| !kinds::of(&report.job.work).properties().is_frequent);

@@ -119,7 +119,6 @@ impl Jobs {
     }
 
     /// Returns reports for all jobs, oldest first.
-    #[must_use]
     pub fn reports(&self) -> Vec<JobReport> {
         self.0.registry.reports(report_of)
     }

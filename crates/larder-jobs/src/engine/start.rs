@@ -37,7 +37,6 @@ pub struct JobSpec {
 
 impl JobSpec {
     /// Creates a spec with default options.
-    #[must_use]
     pub fn new(work: JobKind) -> Self {
         Self { work, options: JobOptions::default(), files: None, reports_files: false }
     }

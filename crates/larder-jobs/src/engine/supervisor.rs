@@ -28,7 +28,6 @@ const ORPHAN_INTERVAL: Duration = Duration::from_secs(1);
 impl Jobs {
     /// Spawns the tasks that run, persist and push jobs. They stop when the returned set is
     /// dropped.
-    #[must_use]
     pub fn spawn(&self) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(self.clone().run());

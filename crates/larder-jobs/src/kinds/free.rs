@@ -22,7 +22,6 @@ pub(super) struct Free {
 }
 
 /// Returns the result of a `free` job that ran to completion.
-#[must_use]
 pub fn free_reply(report: JobReport) -> FreeReply {
     let JobCounters { files, bytes, errors, .. } = report.counters;
     FreeReply { files, bytes, unconfirmed: errors.into_iter().map(|error| error.path).collect() }

@@ -50,7 +50,6 @@ struct JobObserver<'a> {
 }
 
 /// Returns the finding that a line in the per-file report of a snapshot job stands for.
-#[must_use]
 pub fn snapshot_finding(line: FileResult) -> Finding {
     let what = FINDINGS.iter().find(|(_, mark)| *mark == line.mark).map_or(UNREADABLE, |it| it.0);
     // Strip the mount: report lines use `/mount/key`, but findings use only the key.

@@ -51,7 +51,6 @@ pub struct SegmentRead {
 impl SegmentRead {
     /// Describes a read of `range`, which must be non-empty and within one segment. On a miss,
     /// `ahead` more bytes would be fetched.
-    #[must_use]
     pub fn new(content: FileContent, range: ByteRange, ahead: u64) -> Self {
         let FileContent { id, length } = content;
         let pages = pages_of(range);
@@ -71,7 +70,6 @@ impl SegmentRead {
     }
 
     /// Describes a read of `pages`, of `page_bytes` each, in the segment with the hash `name`.
-    #[must_use]
     pub fn of_pages(name: u64, pages: Range<u32>, page_bytes: u64) -> Self {
         Self {
             name,
@@ -142,14 +140,12 @@ impl MissRatioSampler {
     /// Creates a sampler for a page store of `capacity` bytes. An *account* is a group of reads,
     /// such as those of one mount, that gets its own curve. `accounts` is the number of such
     /// groups.
-    #[must_use]
     pub fn new(capacity: u64, accounts: usize) -> Self {
         Self::with_segments_max(capacity, accounts, SEGMENTS_MAX)
     }
 
     /// Creates a sampler with a custom sample size. More segments are more accurate but use more
     /// memory.
-    #[must_use]
     pub fn with_segments_max(capacity: u64, accounts: usize, segments_max: usize) -> Self {
         let sample = CurveSample::new(capacity, accounts, segments_max);
         Self {
@@ -193,7 +189,6 @@ impl MissRatioSampler {
     }
 
     /// Returns the curve for all reads so far.
-    #[must_use]
     pub fn curve(&self) -> MissRatioCurve {
         let sample = self.sample();
         let accounts = self.totals.iter().zip(&sample.strata);

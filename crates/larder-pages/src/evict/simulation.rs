@@ -83,7 +83,6 @@ pub struct CacheSimulation {
 
 impl CacheSimulation {
     /// Creates an empty store of `capacity` bytes.
-    #[must_use]
     pub fn new(capacity: u64) -> Self {
         Self {
             policy: EvictionPolicy::new(&[capacity]),
@@ -137,7 +136,6 @@ impl CacheSimulation {
     }
 
     /// Returns the number of resident segments.
-    #[must_use]
     pub fn segments(&self) -> usize {
         self.by_name.len()
     }

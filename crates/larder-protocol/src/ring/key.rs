@@ -14,7 +14,6 @@ pub struct Slot(pub(super) u16);
 impl Slot {
     /// Returns the slot of a segment. Hashes the file id (16 bytes) and the segment index (4
     /// bytes), both big-endian. The file's metadata is placed with segment 0.
-    #[must_use]
     pub fn of_segment(file: FileId, segment: SegmentIndex) -> Self {
         let mut key = [0; 20];
         key[..16].copy_from_slice(&file.0.to_be_bytes());
@@ -24,7 +23,6 @@ impl Slot {
 
     /// Returns the slot of a directory's listing. Hashes the mount name, a zero byte and the raw
     /// key prefix, which is empty or ends with `/`.
-    #[must_use]
     pub fn of_directory(mount: &MountName, directory: &str) -> Self {
         let mut hash = Xxh3::new();
         hash.update(mount.as_str().as_bytes());

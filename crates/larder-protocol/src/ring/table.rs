@@ -32,7 +32,6 @@ impl Ring {
     /// Computes the owners of every slot, ignoring duplicate ids. This takes milliseconds for a few
     /// members and seconds for 10,000, so call it once per membership change and never on the
     /// request path.
-    #[must_use]
     pub fn new<'a>(members: impl IntoIterator<Item = &'a Member>) -> Self {
         Self::default().with_members(members.into_iter().collect())
     }
@@ -67,13 +66,11 @@ impl Ring {
     }
 
     /// Returns the owners of a slot in order of preference. Empty only if there are no members.
-    #[must_use]
     pub fn owners(&self, slot: Slot) -> &[WorkerId] {
         self.at(usize::from(slot.0))
     }
 
     /// Returns the number of slots for which each member is the primary owner.
-    #[must_use]
     pub fn shares(&self) -> BTreeMap<WorkerId, u32> {
         let mut shares = BTreeMap::new();
         for first in self.slots().filter_map(|owners| owners.first()) {

@@ -88,7 +88,6 @@ impl BatchScope {
     }
 
     /// Returns the scope of the calling task.
-    #[must_use]
     pub fn current() -> Option<Self> {
         SCOPE.try_with(Self::clone).ok()
     }

@@ -31,7 +31,6 @@ pub struct StreamedBytes {
 
 impl Chunk {
     /// Returns the number of response bytes in this chunk.
-    #[must_use]
     pub fn length(&self) -> u64 {
         match self {
             Self::Bytes(streamed) => streamed.bytes.len() as u64,

@@ -38,7 +38,6 @@ pub struct Topic(pub u64);
 
 impl Topic {
     /// Returns the topic of a file, or of the directory that `name` is in or ends with.
-    #[must_use]
     pub fn new(mount: &MountName, kind: TopicKind, name: &str) -> Self {
         let (directory, file) = name.split_at(name.rfind('/').map_or(0, |slash| slash + 1));
         let mut hasher = Xxh3::new();
@@ -52,13 +51,11 @@ impl Topic {
     }
 
     /// Returns whether the topic is of this kind.
-    #[must_use]
     pub fn is(self, kind: TopicKind) -> bool {
         self.0 & KIND_MASK == kind as u64
     }
 
     /// Returns the topic's registrar among `members`, which are sorted and not empty.
-    #[must_use]
     pub fn registrar(self, members: &[WorkerId]) -> WorkerId {
         // The result is below the length, so the cast is lossless.
         members[((self.0 >> DIRECTORY_SHIFT) % members.len() as u64) as usize]
@@ -124,7 +121,6 @@ pub struct InterestReply {
 }
 
 /// Returns a hash of `numbers` that is the same on every node.
-#[must_use]
 pub fn digest(numbers: impl IntoIterator<Item = u64>) -> u64 {
     let mut hasher = Xxh3::new();
     numbers.into_iter().for_each(|number| hasher.update(&number.to_le_bytes()));

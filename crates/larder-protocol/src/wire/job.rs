@@ -400,14 +400,12 @@ impl JobCounters {
     }
 
     /// Returns how many of the files found have been processed.
-    #[must_use]
     pub fn files_done(&self) -> u64 {
         (self.files + self.same_files + self.failed_files + self.vanished_files)
             .saturating_sub(self.removed_files)
     }
 
     /// Returns how many of the bytes found have been processed.
-    #[must_use]
     pub fn bytes_done(&self) -> u64 {
         (self.bytes + self.same_bytes + self.moving_bytes).saturating_sub(self.removed_bytes)
     }
@@ -432,7 +430,6 @@ impl JobCounters {
 
 impl JobError {
     /// Creates an error for the file at `path`, or for the entire job if `path` is empty.
-    #[must_use]
     pub fn new(path: impl Into<String>, error: &larder_core::Error) -> Self {
         Self { path: path.into(), kind: error.kind(), why: error.to_string() }
     }
@@ -440,7 +437,6 @@ impl JobError {
 
 impl StateChange {
     /// Returns the state that the job is in, or is ending in.
-    #[must_use]
     pub fn target(&self) -> JobState {
         self.ending.unwrap_or(self.state)
     }
@@ -448,7 +444,6 @@ impl StateChange {
 
 impl JobState {
     /// Returns whether this is a terminal state.
-    #[must_use]
     pub fn has_ended(self) -> bool {
         matches!(self, Self::Stopped | Self::Done)
     }

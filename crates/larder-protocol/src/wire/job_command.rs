@@ -7,7 +7,6 @@ use super::job::{CompareSpec, CopySpec, JobKind};
 
 impl JobKind {
     /// Returns the subcommand and its path arguments.
-    #[must_use]
     pub fn command_line(&self) -> (&'static str, Vec<&str>) {
         match self {
             Self::Load { path } => ("load", vec![path]),

@@ -42,7 +42,6 @@ pub struct JobFailure {
 
 impl JobOutcome {
     /// Derives the outcome from a report's state and failures.
-    #[must_use]
     pub fn from_report(report: &JobReport) -> Self {
         match report.state {
             JobState::Running => Self::Running,

@@ -111,7 +111,6 @@ impl PatternHits {
     }
 
     /// Returns whether `hit` was recorded for the pattern with this index.
-    #[must_use]
     pub fn contains(&self, pattern: usize, hit: Hit) -> bool {
         let bit = 2 * pattern + hit as usize;
         self.0.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
@@ -124,7 +123,6 @@ impl PatternHits {
     }
 
     /// Returns whether no hits were recorded.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -45,7 +45,6 @@ pub struct ListRequest {
 impl ListRequest {
     /// Creates a request for a directory's entries. The directory's key is empty or ends with a
     /// slash.
-    #[must_use]
     pub fn for_directory(directory: &Path, start: ListStart) -> Self {
         Self {
             mount: directory.mount.clone(),
@@ -60,7 +59,6 @@ impl ListRequest {
 
     /// Creates a request for the first key below `name/`, to test whether that directory exists.
     /// `name` has no trailing slash.
-    #[must_use]
     pub fn probe_directory(name: &Path) -> Self {
         Self {
             mount: name.mount.clone(),
@@ -98,7 +96,6 @@ pub struct ListPage {
 
 impl ListPage {
     /// Returns the first key or prefix.
-    #[must_use]
     pub fn first(&self) -> Option<&str> {
         let prefix = self.prefixes.first().map(String::as_str);
         let entry = self.entries.first().map(|entry| entry.key.as_str());
@@ -106,7 +103,6 @@ impl ListPage {
     }
 
     /// Returns the last key or prefix.
-    #[must_use]
     pub fn last(&self) -> Option<&str> {
         let prefix = self.prefixes.last().map(String::as_str);
         prefix.max(self.entries.last().map(|entry| entry.key.as_str()))
@@ -114,14 +110,12 @@ impl ListPage {
 
     /// Returns whether the page extends far enough to show if `prefix` exists: it is the last page,
     /// or continues past `prefix`.
-    #[must_use]
     pub fn reaches(&self, prefix: &str) -> bool {
         self.next.is_none() || self.last().is_some_and(|last| last > prefix)
     }
 
     /// Returns whether no keys exist below `key/`. Returns `None` if the answer is on a later page.
     /// That can happen because other keys sort between `x` and `x/`, such as `x-1 … x-999`.
-    #[must_use]
     pub fn is_leaf(&self, key: &str) -> Option<bool> {
         let below = format!("{key}/");
         let entry = self.entries.partition_point(|entry| entry.key.as_str() < below.as_str());

@@ -41,7 +41,6 @@ pub struct ReadRequest {
 
 impl ReadRequest {
     /// Creates a request for a range of one version, without read-ahead or an observer.
-    #[must_use]
     pub fn pinned(path: &Path, status: &FileStatus, range: ByteRange) -> Self {
         Self {
             path: path.clone(),
@@ -142,7 +141,6 @@ pub struct LoadRequest {
 
 impl LoadRequest {
     /// Creates a request to load an entire file.
-    #[must_use]
     pub fn whole(path: Path) -> Self {
         let (at_owners, is_handover, revalidates) = Default::default();
         Self { path, part: None, at_owners, is_handover, predictor: None, revalidates }
@@ -364,7 +362,6 @@ pub enum DiskState {
 
 impl DiskState {
     /// Returns a human-readable description of the state.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Serving => "ok",
@@ -431,20 +428,17 @@ pub struct OmittedReport {
 
 impl MountReport {
     /// Returns the fraction of reads served entirely from the cache; `None` before the first read.
-    #[must_use]
     pub fn hit_ratio_by_requests(&self) -> Option<f64> {
         ratio(self.reads_hit, self.reads)
     }
 
     /// Returns the fraction of served bytes that came from the cache.
-    #[must_use]
     pub fn hit_ratio_by_bytes(&self) -> Option<f64> {
         ratio(self.cache_read_bytes, self.cache_read_bytes + self.streamed_read_bytes)
     }
 
     /// Returns the bytes fetched from the store per uncached byte that a reader or a load
     /// requested.
-    #[must_use]
     pub fn read_amplification(&self) -> Option<f64> {
         ratio(self.store_read_bytes, self.streamed_read_bytes + self.loaded_bytes)
     }

@@ -69,7 +69,6 @@ impl MoveGuard {
     }
 
     /// Returns whether the caller runs in a [`MoveGuard::scope`].
-    #[must_use]
     pub fn is_in_scope() -> bool {
         IS_RENAMING.try_with(|()| ()).is_ok()
     }

@@ -42,7 +42,6 @@ pub struct Piece {
 
 impl Piece {
     /// Returns the piece that contains `offset` in a file of `length` bytes.
-    #[must_use]
     pub fn at(offset: u64, length: u64) -> Self {
         let first = SegmentIndex(0);
         if length <= PIECE_SIZE {
@@ -97,7 +96,6 @@ pub struct PieceRequest {
 
 impl PieceRequest {
     /// Returns metadata that pins a read to the requested version.
-    #[must_use]
     pub fn status(&self) -> FileStatus {
         let (length, version) = (self.length, self.version.clone());
         FileStatus { length, version, modified: UnixMillis(0), attributes: None, execute_bits: 0 }
@@ -417,7 +415,6 @@ pub struct NodeReport {
 
 impl NodeReport {
     /// Returns a warning, without a final period, if any of `nodes` is unreachable.
-    #[must_use]
     pub fn partition_warning<'a>(nodes: impl ExactSizeIterator<Item = &'a Self>) -> Option<String> {
         let known = nodes.len();
         let reached = nodes.filter(|node| node.state != "away").count();

@@ -23,20 +23,17 @@ pub struct StatRequest {
 
 impl StatRequest {
     /// Creates a request for basic metadata, subject to the mount's freshness rule.
-    #[must_use]
     pub fn new(path: Path) -> Self {
         Self { path, attributes: None, now: false, expects_read: false }
     }
 
     /// Creates a request that includes the attributes set by the writer, such as content headers
     /// and user metadata.
-    #[must_use]
     pub fn with_user_metadata(path: Path) -> Self {
         Self { attributes: Some(MissingAttributes::All), ..Self::new(path) }
     }
 
     /// Creates a request that includes all attributes except checksums.
-    #[must_use]
     pub fn with_attributes(path: Path) -> Self {
         Self { attributes: Some(MissingAttributes::Checksums), ..Self::new(path) }
     }
@@ -96,7 +93,6 @@ impl CacheOutcome {
         [Self::Hit, Self::Revalidated, Self::Part, Self::Miss, Self::StaleIfError];
 
     /// Returns the name used in headers, metric labels and output.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Hit => "hit",

@@ -103,7 +103,6 @@ impl WaitingReport {
 
 impl WaitingFile {
     /// Creates an entry with only a size, a time and a state.
-    #[must_use]
     pub fn new(bytes: u64, since: Option<SystemTime>, state: WaitingState) -> Self {
         let since = since.map_or(UnixMillis(0), UnixMillis::from_system_time);
         let (path, why, place) = (None, None, None);

@@ -142,7 +142,6 @@ pub struct CopyRequest {
 
 impl CopyRequest {
     /// Creates an unconditional request to copy the current version with its attributes.
-    #[must_use]
     pub fn new(from: Path, to: Path) -> Self {
         Self { from, to, attributes: None, only_if: None, source: None, is_bulk: false }
     }

@@ -100,7 +100,6 @@ impl ReplicatedKeyStore {
 
     /// Returns the key names in a key store file, without modifying the file. Returns `None` if it
     /// exists but can't be read.
-    #[must_use]
     pub fn key_names(file: &std::path::Path) -> Option<Vec<String>> {
         let map = ReplicatedMap::inspect(file)?;
         Some(map.iter().filter(|(_, it)| it.value.is_some()).map(|it| it.0.clone()).collect())

@@ -68,7 +68,6 @@ pub struct NodeReceipt {
 
 impl PurgeReceipt {
     /// Returns whether every node confirmed the purge and retains no data.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         let is_clean = |it: &PurgeResult| it.unsaved.is_empty() && it.remaining.is_empty();
         self.nodes.iter().all(|node| node.purged.as_ref().is_some_and(is_clean))

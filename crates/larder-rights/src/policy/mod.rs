@@ -107,13 +107,11 @@ pub struct PolicyDecision {
 
 impl PolicyDecision {
     /// Returns a decision that allows the request for `reason`.
-    #[must_use]
     pub fn allow(reason: &str) -> Self {
         Self { allowed: true, statement: Some(reason.into()) }
     }
 
     /// Returns whether the request was denied explicitly, rather than for lack of an Allow.
-    #[must_use]
     pub fn is_explicit_deny(&self) -> bool {
         !self.allowed && self.statement.is_some()
     }
@@ -121,7 +119,6 @@ impl PolicyDecision {
 
 impl<'a> Scope<'a> {
     /// Returns the key or prefix; empty if there is none.
-    #[must_use]
     pub fn key(self) -> &'a str {
         match self {
             Self::Mount | Self::Listing(None, _) => "",
@@ -132,7 +129,6 @@ impl<'a> Scope<'a> {
 
 impl Policy {
     /// Authorizes a request made at `now` with long-term credentials.
-    #[must_use]
     pub fn authorize(
         &self,
         request: &AccessRequest<'_>,

@@ -39,7 +39,6 @@ impl Policy {
     }
 
     /// Returns whether the policy allows something, but only in buckets other than `mounts`.
-    #[must_use]
     pub fn matches_no_mount(&self, mounts: &[&str]) -> bool {
         let names = |pattern: &Pattern| {
             mounts

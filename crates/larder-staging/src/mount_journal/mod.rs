@@ -114,7 +114,6 @@ impl MountJournal {
     }
 
     /// Returns the device number of the mount that a journal of any version belongs to.
-    #[must_use]
     pub fn device_of(journal: &File) -> Option<u64> {
         header_word(journal, MAGIC_WORD).filter(|magic| *magic == MAGIC)?;
         header_word(journal, DEVICE_WORD)
@@ -151,7 +150,6 @@ impl MountJournal {
     }
 
     /// Returns the memfd, or `None` if the journal is disabled.
-    #[must_use]
     pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         self.0.as_ref().map(|arena| arena.file.as_fd())
     }
@@ -188,7 +186,6 @@ impl MountJournal {
     }
 
     /// Returns the word that holds the last passthrough backing id that the kernel handed out.
-    #[must_use]
     pub fn last_backing_id(&self) -> Option<&AtomicU64> {
         self.0.as_ref().map(|arena| arena.header(BACKING_WORD))
     }
@@ -196,7 +193,6 @@ impl MountJournal {
 
 impl Slot {
     /// Returns the record's counter, or zero if there is no record.
-    #[must_use]
     pub fn counter(&self) -> u64 {
         self.0.as_ref().map_or(0, |(arena, at)| arena.counter(*at).load(Ordering::Acquire))
     }

@@ -64,7 +64,6 @@ pub struct LfsInfo {
 
 impl Commit {
     /// Returns the file at `path`, or `None` if it is missing or a directory.
-    #[must_use]
     pub fn file(&self, path: &str) -> Option<&RepositoryEntry> {
         Some(&self.tree[self.tree.binary_search_by(|it| it.path.as_str().cmp(path)).ok()?])
             .filter(|it| it.is_file())
@@ -73,21 +72,18 @@ impl Commit {
 
 impl RepositoryEntry {
     /// Returns whether this is a file rather than a directory.
-    #[must_use]
     pub fn is_file(&self) -> bool {
         self.kind == "file"
     }
 
     /// Returns the content hash. Using it as the version keeps unchanged files cached across
     /// commits.
-    #[must_use]
     pub fn version(&self) -> &str {
         self.lfs.as_ref().map_or(&self.oid, |lfs| &lfs.oid)
     }
 }
 
 /// Returns whether `revision` is a full commit hash, and therefore immutable.
-#[must_use]
 pub fn is_hash(revision: &str) -> bool {
     revision.len() == 40 && revision.bytes().all(|c| c.is_ascii_hexdigit())
 }

@@ -28,7 +28,6 @@ pub struct Meter {
 
 impl Meter {
     /// Creates a meter for the requests of `mount`.
-    #[must_use]
     pub fn new(mount: &MountName, metrics: Arc<Metrics>, clock: Clock) -> Self {
         Self { mount: mount.as_str().into(), metrics, clock }
     }

@@ -67,7 +67,6 @@ impl Default for RetryLimits {
 
 impl RetryLimits {
     /// Returns the limits for background jobs, which can wait out long periods of throttling.
-    #[must_use]
     pub fn bulk() -> Self {
         let throttled_total_max = Duration::from_secs(600);
         Self { throttled_attempts_max: 1000, throttled_total_max, ..Self::default() }

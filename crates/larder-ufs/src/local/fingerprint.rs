@@ -71,7 +71,6 @@ impl Fingerprint {
     }
 
     /// Parses the version of a local file; returns `None` for any other version.
-    #[must_use]
     pub fn parse(version: &Version) -> Option<Self> {
         let mut parts = version.as_str().split('-');
         let mut next = || parts.next().map(|part| u128::from_str_radix(part, 16));
@@ -93,21 +92,18 @@ impl Fingerprint {
     }
 
     /// Returns the mtime at full file system precision, or `None` if it is before 1970.
-    #[must_use]
     pub fn modified(&self) -> Option<SystemTime> {
         Some(UNIX_EPOCH + Duration::from_nanos(self.modified_ns.try_into().ok()?))
     }
 
     /// Returns the time of the last change (the ctime, if known), which a backdated mtime does not
     /// affect.
-    #[must_use]
     pub fn changed(&self) -> UnixMillis {
         let millis = self.changed_ns.unwrap_or(self.modified_ns) / 1_000_000;
         UnixMillis(millis.try_into().unwrap_or(i64::MAX))
     }
 
     /// Returns the inode number, or `None` if the file system has no stable ones.
-    #[must_use]
     pub fn inode(&self) -> Option<u64> {
         Some(self.inode).filter(|inode| *inode != 0)
     }
@@ -140,7 +136,6 @@ impl Fingerprint {
 
     /// Returns whether a read that started at `before` may continue: everything matches except the
     /// ctime, which `chmod` also changes.
-    #[must_use]
     pub fn is_continuation_of(&self, before: &Self) -> bool {
         let inodes = [self.inode, before.inode];
         self.may_equal(before) && (inodes[0] == inodes[1] || inodes.contains(&0))
@@ -153,21 +148,18 @@ impl Fingerprint {
 
     /// Returns whether the content may be identical despite different versions, because mtime and
     /// length match.
-    #[must_use]
     pub fn may_equal(&self, other: &Self) -> bool {
         (self.modified_ns, self.length) == (other.modified_ns, other.length)
     }
 
     /// Returns whether the two fingerprints have the same inode number; `false` if inode numbers
     /// are not stable.
-    #[must_use]
     pub fn has_same_inode(&self, other: &Self) -> bool {
         self.inode != 0 && self.inode == other.inode
     }
 
     /// Returns a time after which the file has certainly not been written, or `None` if that cannot
     /// be determined. `before` must be an earlier fingerprint of the same file that has no ctime.
-    #[must_use]
     pub fn unchanged_since(&self, before: &Self) -> Option<UnixMillis> {
         let is_same = self.inode != 0 && self.inode == before.inode && self.may_equal(before);
         let is_same = is_same && before.changed_ns.is_none();

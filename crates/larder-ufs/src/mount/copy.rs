@@ -56,7 +56,6 @@ impl MountedStore {
 
     /// Returns whether the store is known to enforce `x-amz-copy-source-if-match`.
     /// [`MountedStore::copy_from`] then returns the version that the copy created.
-    #[must_use]
     pub fn enforces_copy_source(&self) -> bool {
         self.s3.as_ref().is_some_and(|s3| s3.enforces_copy_source())
     }

@@ -42,7 +42,6 @@ pub struct StoreContext {
 
 impl StoreContext {
     /// Creates a context with its own budgets, shared only by the stores that are opened with it.
-    #[must_use]
     pub fn new(clock: Clock, metrics: Arc<Metrics>, memory: MemoryBudget) -> Self {
         let (random, budgets) = (Arc::new(Random::new()), Budgets::default());
         let capabilities = CapabilityTable::default();

@@ -48,7 +48,6 @@ impl MountedStore {
 
     /// Returns whether the precondition of the request covers all of `expected`. Only in S3 can a
     /// version return, so only there the time adds anything.
-    #[must_use]
     pub fn validates(&self, expected: &Validator) -> bool {
         let is_enforced = match &self.s3 {
             Some(s3) => {

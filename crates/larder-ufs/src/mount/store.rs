@@ -115,19 +115,16 @@ impl MountedStore {
     }
 
     /// Returns whether the store is a local directory.
-    #[must_use]
     pub fn is_directory(&self) -> bool {
         self.local.is_some()
     }
 
     /// Returns the `Date` header of an S3 store's last successful response, or else zero.
-    #[must_use]
     pub fn latest_date(&self) -> UnixMillis {
         self.s3.as_ref().map(|s3| s3.latest_date()).unwrap_or_default()
     }
 
     /// Returns whether S3 requests can be forwarded to the store.
-    #[must_use]
     pub fn is_s3(&self) -> bool {
         self.s3.is_some()
     }
@@ -167,7 +164,6 @@ impl MountedStore {
     }
 
     /// Returns whether the mount is limited to one request at a time.
-    #[must_use]
     pub fn is_serial(&self) -> bool {
         self.is_serial
     }
@@ -323,13 +319,11 @@ impl MountedStore {
     }
 
     /// Returns the names in the store that could not be exposed.
-    #[must_use]
     pub fn skipped(&self) -> &SkippedNames {
         &self.skipped
     }
 
     /// Returns a handle to the store whose requests run at `priority`.
-    #[must_use]
     pub fn with_priority(&self, priority: &Priority) -> Arc<dyn UnderStorage> {
         let store: Arc<dyn UnderStorage> = match &self.layers {
             Layers::None(store) => Arc::clone(store),
@@ -343,14 +337,12 @@ impl MountedStore {
     }
 
     /// Returns a handle to the store for foreground requests.
-    #[must_use]
     pub fn foreground(&self) -> Arc<dyn UnderStorage> {
         self.with_priority(&Priority::new(Urgency::Foreground))
     }
 
     /// Returns the address that requests go to, if any. Stores with the same address share a
     /// budget.
-    #[must_use]
     pub fn address(&self) -> Option<&str> {
         match &self.layers {
             Layers::Budgeted { share, .. } => Some(share.address()),
@@ -361,7 +353,6 @@ impl MountedStore {
     /// Returns whether there is spare capacity for `more` opportunistic requests for `key`: no
     /// request is queued, the next would be admitted immediately, its prefix is not throttled, and
     /// at most half of the mount's permits would then be in use.
-    #[must_use]
     pub fn has_spare_capacity(&self, key: &Key, more: u32, urgency: Urgency) -> bool {
         match &self.layers {
             Layers::Budgeted { share, .. } => {
@@ -373,7 +364,6 @@ impl MountedStore {
 
     /// Returns whether requests are waiting for one of this mount's permits. Holders that can pause
     /// should then release theirs.
-    #[must_use]
     pub fn has_permit_waiters(&self) -> bool {
         match &self.layers {
             Layers::Budgeted { share, .. } => share.has_permit_waiters(),
@@ -382,7 +372,6 @@ impl MountedStore {
     }
 
     /// Returns the URI of `key`; see [`UnderStorage::uri`].
-    #[must_use]
     pub fn uri(&self, key: &Key) -> String {
         let (Layers::Budgeted { store, .. } | Layers::None(store)) = &self.layers;
         store.uri(key)

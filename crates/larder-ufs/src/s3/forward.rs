@@ -95,7 +95,6 @@ impl PassthroughResponse {
 
 /// Parses a CompleteMultipartUpload response and returns the new version. Returns `None` if the
 /// upload did not complete, and `Some(None)` if the store omits the ETag, as radosgw does.
-#[must_use]
 pub fn parse_completion(document: &[u8]) -> Option<Option<Version>> {
     let root = xml::parse(document).ok()?;
     let is_done = root.name == "CompleteMultipartUploadResult";
@@ -103,7 +102,6 @@ pub fn parse_completion(document: &[u8]) -> Option<Option<Version>> {
 }
 
 /// Returns the ETag in a successful CopyObject or UploadPartCopy response.
-#[must_use]
 pub fn parse_copy(document: &[u8]) -> Option<Version> {
     let root = xml::parse(document).ok()?;
     let is_done = root.name == "CopyObjectResult" || root.name == "CopyPartResult";

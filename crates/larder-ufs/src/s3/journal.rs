@@ -74,7 +74,6 @@ impl UploadJournal {
 }
 
 /// Returns the full object keys of all uploads recorded in `directory`.
-#[must_use]
 pub fn journaled_uploads(directory: &Path) -> Vec<String> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let texts = files.filter_map(|entry| std::fs::read_to_string(entry.path()).ok());

@@ -72,13 +72,11 @@ impl OpenS3Upload {
     }
 
     /// Returns the store's upload id.
-    #[must_use]
     pub fn id(&self) -> &str {
         self.unfinished.id()
     }
 
     /// Returns how many parts should be in flight.
-    #[must_use]
     pub fn concurrency(&self) -> usize {
         self.flow.window().size()
     }

@@ -73,7 +73,6 @@ impl PreconditionKind {
 
     /// Returns the precondition that stops an upload of `length` bytes from overwriting the object
     /// `name`.
-    #[must_use]
     pub fn for_create(name: &str, length: u64) -> Self {
         match (super::needs_multipart(length), name.ends_with('/')) {
             (true, _) => Self::CompleteAbsent,

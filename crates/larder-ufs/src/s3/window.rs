@@ -24,7 +24,6 @@ const WINDOW_MAX: usize = 48;
 const PROBED_RATES: Range<u64> = 1 << 20..64 << 20;
 
 /// Returns whether an object of `length` bytes is written with a multipart upload.
-#[must_use]
 pub fn needs_multipart(length: u64) -> bool {
     length > SINGLE_PUT_MAX
 }

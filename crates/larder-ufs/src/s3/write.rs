@@ -42,7 +42,6 @@ const BUFFERED_MAX: u64 = PART_SIZE;
 pub(super) const CLASS: HeaderName = HeaderName::from_static("x-amz-storage-class");
 
 /// Returns the number of requests needed to write an object of `length` bytes, without retries.
-#[must_use]
 pub fn requests_to_write(length: u64) -> u64 {
     // A multipart upload adds three requests: create, complete and HEAD.
     if needs_multipart(length) { PartLayout::new(length, PART_SIZE).count() + 3 } else { 1 }

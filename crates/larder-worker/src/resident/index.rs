@@ -14,7 +14,6 @@ pub struct ResidencyIndex(Arc<MetaStore>);
 
 impl ResidencyIndex {
     /// Creates an index that stores segment records in `meta`.
-    #[must_use]
     pub fn new(meta: Arc<MetaStore>) -> Self {
         Self(meta)
     }

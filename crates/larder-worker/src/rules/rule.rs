@@ -47,7 +47,6 @@ impl RulePath {
     }
 
     /// Returns the path's mount, or `None` if the rule is not limited to one mount.
-    #[must_use]
     pub fn mount(&self) -> Option<&MountName> {
         match &self.0 {
             RuleScope::All | RuleScope::Share(_) | RuleScope::PinnedTables => None,
@@ -143,7 +142,6 @@ pub struct Rule {
 
 impl Rule {
     /// Creates a rule with default settings.
-    #[must_use]
     pub fn new(path: RulePath) -> Self {
         Self {
             path,

@@ -10,13 +10,11 @@ use super::Worker;
 
 impl Worker {
     /// Returns the state of every cache directory.
-    #[must_use]
     pub fn cache_directories(&self) -> Vec<DiskUsage> {
         self.pages.usage()
     }
 
     /// Returns the total capacity, in bytes, of the directories that accept pages.
-    #[must_use]
     pub fn serving_capacity(&self) -> u64 {
         let is_serving =
             |disk: &DiskUsage| disk.fault.is_none() && disk.drain_state == DrainState::Serving;

@@ -283,7 +283,6 @@ impl Worker {
     }
 
     /// Returns whether the handover is complete.
-    #[must_use]
     pub fn has_left(&self) -> bool {
         self.handover.has_left()
     }
@@ -307,7 +306,6 @@ impl Worker {
 
     /// Returns `path` and its aliases: the paths in this node's other mounts that refer to data at
     /// or below it.
-    #[must_use]
     pub fn aliases(&self, path: &Path) -> Vec<Path> {
         self.mounts.aliases(path)
     }

@@ -55,7 +55,6 @@ pub struct Budgets {
 
 impl Budgets {
     /// Adds a mount to the budget of the store at `address`, creating the budget on first use.
-    #[must_use]
     pub fn share(
         &self,
         address: &str,
