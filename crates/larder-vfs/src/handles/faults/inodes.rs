@@ -93,7 +93,7 @@ mod tests {
         let inodes = DeclinedInodes::default();
         inodes.record(0, DECLINED_MAX, Duration::ZERO);
         (1..INODES_MAX as u64 + 10).for_each(|number| inodes.record(number, 1, Duration::ZERO));
-        assert_eq!(inodes.lock().len(), INODES_MAX);
+        assert_eq!(inodes.inodes.lock().len(), INODES_MAX);
         assert!(inodes.take(0, || QUIET_MIN));
     }
 }
