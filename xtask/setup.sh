@@ -39,9 +39,9 @@ have_cross_compiler() {
     have_packages "gcc-$machine-linux-gnu" "libc6-dev-$1-cross" qemu-user
 }
 
-# have_python NAME: .tools/NAME as tests/system/requirements-NAME.txt says; made anew when that changes.
+# have_python NAME: .tools/NAME as tests/system/requirements/NAME.txt says; made anew when that changes.
 have_python() {
-    local place=.tools/$1 wish=tests/system/requirements-$1.txt python=/usr/bin/python3
+    local place=.tools/$1 wish=tests/system/requirements/$1.txt python=/usr/bin/python3
     cmp -s "$wish" "$place/requirements.txt" && [ -x "$place/bin/python" ] && return 0
     echo "making the Python environment $place (once)"
     [ -x "$python" ] || python=python3
@@ -83,9 +83,9 @@ have_maven() {
 # compiler.
 maven=(env "MAVEN_OPTS=-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn -B -q -gs hadoop/settings.xml)
 
-# have_jars FOLDER PLACE: .tools/PLACE as tests/system/FOLDER/pom.xml says.
+# have_jars FOLDER PLACE: .tools/PLACE as tests/system/programs/FOLDER/pom.xml says.
 have_jars() {
-    local pom=tests/system/$1/pom.xml place=.tools/$2
+    local pom=tests/system/programs/$1/pom.xml place=.tools/$2
     cmp -s "$pom" "$place/pom.xml" && return 0
     rm -rf "$place"
     timeout 900 "${maven[@]}" -f "$pom" dependency:copy-dependencies -DoutputDirectory="$PWD/$place" \

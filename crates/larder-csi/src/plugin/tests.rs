@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Parses volume definitions, and calls a plugin over its socket as the kubelet does. Nothing here
-//! mounts: `tests/system/test_csi.py` publishes real volumes.
+//! mounts: `tests/system/operations/test_csi.py` publishes real volumes.
 
 use std::{
     fs,

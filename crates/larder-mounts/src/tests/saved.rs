@@ -30,7 +30,7 @@ async fn changes_and_removals_outlive_the_process() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_packed_file_of_format_1_is_read() {
     let (site, mut archive) = (Site::new(), Vec::new());
-    let packed = include_bytes!("../../../../tests/system/mounts-1.tar.gz");
+    let packed = include_bytes!("../../../../tests/system/formats/mounts-1.tar.gz");
     GzDecoder::new(&packed[..]).read_to_end(&mut archive).unwrap();
     // A tar entry is a block that starts with the name, and then the content, padded with NULs.
     let header = archive.chunks(512).position(|block| block.starts_with(b"mounts\0")).unwrap();

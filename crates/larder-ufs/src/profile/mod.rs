@@ -4,7 +4,7 @@
 //!
 //! If both files define a setting, the credentials file takes precedence. The files belong to the
 //! user, so they are never written, and anything unreadable is ignored. The reference behaviour is
-//! botocore's; see `tests/system/test_profiles.py`.
+//! botocore's; see `tests/system/stores/test_profiles.py`.
 
 mod complete;
 mod endpoints;
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     /// Two profile files and how botocore interprets them. Generated and verified by
-    /// `tests/system/test_profiles.py`.
+    /// `tests/system/stores/test_profiles.py`.
     #[derive(Deserialize)]
     struct Case {
         config: String,

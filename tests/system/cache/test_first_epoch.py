@@ -1,0 +1,82 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that work through a tree in any order have the rest of it loaded, within bounds."""
+
+import os
+import random
+import time
+
+import pytest
+from support.harness import until
+from support.table_site import Site
+
+FILES = {f"train/{at % 8}/{at:03}": at.to_bytes(2, "big") * 3000 for at in range(200)}
+ORDER = random.Random(3).sample(list(FILES), len(FILES))
+
+
+@pytest.fixture
+def site(minio, larder_on, tmp_path):
+    made = Site(minio, larder_on, tmp_path)
+    for key, content in {**FILES, "other/unread": bytes(1 << 20)}.items():
+        made.put(key, content)
+    yield made
+    made.proxy.stop()
+
+
+def read(node, keys, front_end):
+    for key in keys:
+        body = node.s3.get_object(Bucket="lake", Key=key)["Body"] if front_end == "s3" else (node.fuse / "lake" / key).open("rb")
+        with body:
+            assert body.read() == FILES[key]
+
+
+def prefetched(nodes):
+    return sum(it.metric("larder_prefetch_fetched_bytes_total", predictor="siblings") for it in nodes) / 6000
+
+
+def settled(node):
+    """Returns the number of prefetched files, once it has stopped growing."""
+    before = None
+    while before != (before := prefetched([node])):
+        time.sleep(0.5)
+    return before
+
+
+@pytest.mark.parametrize(("front_end", "is_writable"), [("mount", True), ("mount", False), ("s3", False)])
+def test_a_shuffled_epoch_is_loaded_ahead_with_one_request_for_each_file(site, front_end, is_writable):
+    node = site.node(writable=is_writable, freshness="10m")
+    if front_end == "mount":
+        assert sum(len(names) for _, _, names in os.walk(node.fuse / "lake/train")) == len(FILES)
+    site.proxy.reset()
+    read(node, ORDER[:45], front_end)
+    until(lambda: prefetched([node]) >= len(FILES) - 45)
+    read(node, ORDER[45:], front_end)
+    # Over S3 the tree is listed, and a read can begin in the same instant as its load.
+    assert site.proxy.requests() <= len(FILES) + 4
+    assert site.proxy.bytes() < 1.2 * 6000 * len(FILES)
+
+
+@pytest.mark.parametrize("readers", [1, 2])
+def test_each_node_loads_its_share_whoever_reads(site, readers):
+    nodes = site.cluster()
+    for at, key in enumerate(ORDER[:110]):
+        read(nodes[at % readers], [key], "mount")
+    until(lambda: all(prefetched([it]) >= 10 for it in nodes))
+    read(nodes[0], ORDER[110:], "mount")
+    assert site.proxy.bytes() < 1.5 * 6000 * len(FILES)
+
+
+def test_loading_stops_with_the_readers_and_after_a_purge(site):
+    node = site.node()
+    read(node, ORDER[:25], "s3")
+    until(lambda: prefetched([node]) > 0)
+    assert (loaded := settled(node)) <= (25 - 16) ** 2
+    node.cli("purge", "/lake/train/")
+    read(node, ORDER[25:38], "s3")
+    assert settled(node) == loaded
+
+
+@pytest.mark.parametrize("setting", ["prefetch = false", 'quota = "1MiB"'])
+def test_a_rule_or_too_little_room_prevents_it(site, setting):
+    node = site.node(settings=f'[[rules]]\npath = "/lake/train"\n{setting}\n')
+    read(node, ORDER, "s3")
+    assert settled(node) == 0

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node's share of the ring follows its cache capacity."""
+
+import os
+
+import pytest
+from support.harness import BINARIES, FULL, ROOT
+from support.nodes import Cluster, report, until
+
+
+@pytest.mark.parametrize("peer", [BINARIES / "larder", pytest.param(ROOT / ".tools/larder-93d1f48", marks=FULL)], ids=["same", "previous"])
+def test_added_and_drained_directories_change_the_share(larder_on, minio, tmp_path, peer):
+    if not peer.exists():
+        pytest.skip("the previous release is built from the history, which this checkout lacks")
+    (key := tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
+    cluster = Cluster(lambda mounts, **options: larder_on(minio, mounts, **options), key, {"lake": f"s3://{minio.bucket()}"})
+    first = cluster.add()
+    cluster.options["binary"] = peer
+    cluster.add()
+    cluster.agree()
+    own = report(first)[0]["id"]
+
+    def all_see(gib, share):
+        rows = [it for node in cluster.nodes for it in report(node) if it["id"] == own]
+        return all(it["capacity_bytes"] == gib << 30 and abs(it["share"] - share) < 20 for it in rows)
+
+    until(lambda: all_see(1, 500))
+    first.cli("cache", "add", f"{tmp_path}/second:3GiB")
+    until(lambda: all_see(4, 800))
+    if "LARDER_TEST_FULL" in os.environ:
+        first.cli("cache", "drain", first.cache)
+        until(lambda: all_see(3, 750))
+    assert not any(it.get("differs") for node in cluster.nodes for it in report(node))

@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keys, purges and jobs across partitions, restored state, and nodes of the release 93d1f48."""
+
+import json
+import os
+import shutil
+import subprocess
+
+import pytest
+from support.harness import BINARIES, FULL, ROOT, stop_all
+from support.machines import Machines
+from support.named_keys import allow, client, code, give, pair_of
+from support.nodes import others, until
+from support.purges import MARK, holds
+from support.stores import mount
+
+EVERYTHING = [allow("s3:*")]
+
+
+@pytest.fixture
+def previous():
+    binary = ROOT / ".tools" / "larder-93d1f48"
+    if not binary.exists():
+        pytest.skip("that release is built from the history, which this checkout lacks")
+    return binary
+
+
+@pytest.fixture
+def mixed(previous, make_cluster):
+    """A cluster of an old node and a new one."""
+    cluster = make_cluster(1, writable=["lake"], binary=previous)
+    del cluster.options["binary"]
+    cluster.add()
+    cluster.agree()
+    return cluster
+
+
+def listed(node, *command):
+    return map(json.loads, node.cli("--json", *command).stdout.splitlines())
+
+
+def keys(node):
+    return {key["name"]: key for key in listed(node, "keys", "list")}
+
+
+def is_valid(node, pair):
+    return code(client(node, pair).list_objects_v2, Bucket="lake") == "ok"
+
+
+def unconfirmed(node, *arguments):
+    """Changes a key while a member is unreachable."""
+    done = node.cli("--json", "keys", *arguments, check=False)
+    assert done.returncode == 1 and "confirm" in done.stderr, done.stderr
+    return pair_of(done)
+
+
+def loads(node):
+    """The loads. The old release declines the copy jobs of the new one, which have more rounds."""
+    return {job["id"]: job["state"] for job in listed(node, "jobs") if "load" in job["work"]}
+
+
+@pytest.fixture
+def far_nodes(tmp_path):
+    """Two nodes in network namespaces of their own, and those namespaces."""
+    (tmp_path / "store").mkdir()
+    mounts = mount(f"file://{tmp_path}/store", shared=True)
+    with Machines(2) as machines, machines.cluster(tmp_path, mounts) as nodes:
+        yield nodes, machines
+
+
+def test_key_changes_on_both_sides_of_a_partition_are_merged(far_nodes):
+    nodes, machines = far_nodes
+    left, right = nodes
+    pairs = {name: give(left, name, EVERYTHING) for name in ("edited", "rotated", "renewed", "kept")}
+    machines.cut(0, 1)
+    machines.cut(1, 0)
+    until(lambda: all(others(node) == ["away"] for node in nodes))
+    unconfirmed(left, "remove", "edited")
+    unconfirmed(left, "remove", "rotated")
+    renewed = unconfirmed(left, "rotate", "renewed")
+    unconfirmed(left, "add", "left")
+    # These come later, so the clock is on their side.
+    unconfirmed(right, "set", "edited", "--requests-per-second", "500")
+    rotated = unconfirmed(right, "rotate", "rotated", "--keep", "1h")
+    unconfirmed(right, "set", "renewed", "--requests-per-second", "500")
+    unconfirmed(right, "add", "right")
+    assert is_valid(right, rotated)
+    machines.heal()
+    until(lambda: keys(left) == keys(right))
+    assert sorted(keys(left)) == ["kept", "left", "renewed", "right"]
+    for node in nodes:
+        assert [name for name, pair in pairs.items() if is_valid(node, pair)] == ["kept"]
+        assert is_valid(node, renewed) and not is_valid(node, rotated)
+
+
+def test_a_removed_key_does_not_return_from_a_backup_or_after_a_wipe(make_cluster, tmp_path):
+    cluster = make_cluster(2)
+    first, second = cluster.nodes
+    removed, kept = give(first, "removed", EVERYTHING), give(first, "kept", EVERYTHING)
+    shutil.copy(second.state / "register", tmp_path / "backup")
+    second.cli("keys", "remove", "removed")
+    first.kill()
+    (first.state / "register").unlink()
+    first.start()
+    assert is_valid(first, kept)
+    until(lambda: b'"removed"' in (first.state / "register").read_bytes())
+    first.kill()
+    second.kill()
+    shutil.copy(tmp_path / "backup", second.state / "register")
+    second.start()
+    unconfirmed(second, "rotate", "removed", "--keep", "1h")
+    first.start()
+    until(lambda: list(keys(first)) == list(keys(second)) == ["kept"])
+    assert not is_valid(first, removed) and not is_valid(second, removed)
+
+
+def test_the_packed_key_store_opens(make_cluster, tmp_path):
+    """Format 1: the key ana, the tombstone of bob, and a purge."""
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/register-1.tar.gz", "-C", tmp_path], check=True)
+    node = make_cluster(0).add(disk=tmp_path)
+    assert list(keys(node)) == ["ana"]
+    node.cli("keys", "add", "bob")
+    assert list(keys(node)) == ["ana", "bob"]
+
+
+@FULL
+def test_keys_purges_and_jobs_flow_both_ways_between_releases(mixed, origin, bucket, stored):
+    old, new = mixed.nodes
+    bodies = {f"d/{at}": os.urandom(1_000) for at in range(20)}
+    for key, body in bodies.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    for number, (here, there) in enumerate([(old, new), (new, old)]):
+        pair = give(here, "ana", EVERYTHING)
+        assert is_valid(there, pair)
+        rotated = pair_of(there.cli("--json", "keys", "rotate", "ana"))
+        assert is_valid(here, rotated) and not is_valid(here, pair)
+        here.cli("keys", "remove", "ana")
+        assert not is_valid(there, rotated)
+
+        origin.s3.put_object(Bucket=bucket, Key="secret", Body=MARK * 99_999)
+        until(lambda there=there: mixed.read(there, "secret") and holds(there))
+        receipt = json.loads(here.cli("--json", "purge", "/lake/secret").stdout)
+        assert [bool(it["purged"]) for it in receipt["nodes"]] == [True, True] and not holds(there)
+
+        here.cli("cp", "--recursive", "/lake/d", f"/lake/copy{number}/d")
+        assert len(stored(f"copy{number}/")) == len(bodies)
+        here.cli("load", "/lake/d")
+        until(lambda: loads(old) == loads(new))
+
+        # What a node has missed reaches it by anti-entropy.
+        there.stop()
+        unconfirmed(here, "add", f"missed{number}")
+        here.cli("load", "/lake/d")
+        there.start()
+        assert f"missed{number}" in keys(there)
+        until(lambda: loads(old) == loads(new))
+        mixed.agree()
+    assert list(loads(old).values()) == ["done"] * 4
+
+
+@FULL
+def test_neither_an_old_node_nor_a_rollback_revives_removed_credentials(mixed, previous):
+    old, new = mixed.nodes
+    pairs = {name: give(old, name, EVERYTHING) for name in ("edited", "rotated", "kept")}
+    old.stop()
+    unconfirmed(new, "remove", "edited")
+    unconfirmed(new, "remove", "rotated")
+    new.stop()
+    old.start()
+    old.cli("keys", "set", "edited", "--requests-per-second", "500")
+    old.cli("keys", "rotate", "rotated", "--keep", "1h")
+    new.start()
+
+    def valid(node):
+        return [name for name, pair in pairs.items() if is_valid(node, pair)]
+
+    until(lambda: valid(old) == valid(new) == ["kept"])
+    mixed.agree()
+    new.cli("keys", "add", "last")
+    stop_all(mixed.nodes)
+    for node, binary in ((new, previous), (old, BINARIES / "larder")):
+        node.binary = binary
+        node.start()
+        assert valid(node) == ["kept"] and "edited" not in keys(node)
+        node.stop()

@@ -1,0 +1,222 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Moves and appends that meet changes through another node, or through another name for one bucket."""
+
+import errno
+import os
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from io import FileIO
+
+import pytest
+from support.harness import WAIT_S, contents, until
+from support.nodes import Cluster
+from support.relay import Relay
+from support.servers import Lake
+
+
+class Gate:
+    """Holds back the first request that `matches` until it is opened."""
+
+    def __init__(self, relay, matches):
+        self.is_reached, self.is_open = threading.Event(), threading.Event()
+        self.matches, relay.intercept = matches, self.intercept
+
+    def intercept(self, request):
+        if self.matches(request) and not self.is_reached.is_set():
+            self.is_reached.set()
+            self.is_open.wait(WAIT_S)
+
+    def let_pass(self, pool, first, *others):
+        """Runs `first` up to the gate, gives `others` a second to overtake it, and returns all outcomes."""
+        calls = [pool.submit(first)]
+        assert self.is_reached.wait(WAIT_S)
+        calls += [pool.submit(it) for it in others]
+        overtaken = wait(calls[1:], timeout=1).done
+        self.is_open.set()
+        return [it.exception(WAIT_S) for it in calls], len(overtaken)
+
+
+@pytest.fixture
+def lake(minio, larder_on):
+    return Lake(minio, larder_on)
+
+
+@pytest.fixture
+def relay(minio):
+    with Relay(minio) as running:
+        yield running
+
+
+@pytest.fixture
+def nodes(lake, relay, larder_on, tmp_path):
+    """Two nodes that mount one bucket as `lake` and as `twin`."""
+    (key := tmp_path / "key").write_text("a secret of the cluster that is long enough\n")
+    mounts = dict.fromkeys(["lake", "twin"], f"s3://{lake.bucket}")
+    cluster = Cluster(lambda *it, **options: larder_on(relay, *it, **options), key, mounts, mounted=True,
+                      writable=list(mounts))
+    cluster.add(), cluster.add(), cluster.agree()
+    yield cluster.nodes
+    for node in cluster.nodes:
+        node.stop()
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(8) as running:
+        yield running
+
+
+def removal_of(key):
+    return lambda request: (request.command, request.key) == ("DELETE", key)
+
+
+def test_changes_below_a_directory_wait_for_its_rename_on_every_node(lake, relay, nodes, pool):
+    (one, two), names = nodes, ["mount", "other name", "s3", "own s3"]
+    for at in range(4):
+        for name in names:
+            lake.put(f"run-{at}/{name}", b"first")
+    saves = {
+        "mount": lambda top: (two.fuse / "lake" / top / "mount").write_bytes(b"saved"),
+        "other name": lambda top: (two.fuse / "twin" / top / "other name").write_bytes(b"saved"),
+        "s3": lambda top: two.s3.put_object(Bucket="lake", Key=f"{top}/s3", Body=b"saved"),
+        "own s3": lambda top: one.s3.put_object(Bucket="twin", Key=f"{top}/own s3", Body=b"saved"),
+    }
+    for at, name in enumerate(names):
+        # MinIO ignores the removal's precondition, so only the wait can protect a save at this moment.
+        old, new = f"run-{at}", f"done-{at}"
+        gate = Gate(relay, removal_of(f"{old}/{name}"))
+        rename = lambda old=old, new=new: os.rename(one.fuse / "lake" / old, one.fuse / "lake" / new)
+        assert gate.let_pass(pool, rename, lambda old=old, name=name: saves[name](old)) == ([None, None], 0)
+        assert (lake.stored(f"{old}/"), lake.stored(f"{new}/")) == ({name: b"saved"}, dict.fromkeys(names, b"first"))
+
+
+@pytest.mark.parametrize("route", ["mount", "job"])
+@pytest.mark.parametrize("writer", [0, 1])
+def test_a_write_does_not_come_between_the_check_and_the_removal_of_a_move(lake, relay, nodes, pool, route, writer):
+    lake.put("old/f", b"first"), lake.put("new/", b"")
+    move = {
+        "mount": lambda: os.rename(nodes[0].fuse / "lake/old/f", nodes[0].fuse / "lake/new/f"),
+        "job": lambda: nodes[0].cli("mv", "-r", "/lake/old", "/lake/new", check=False),
+    }[route]
+    save = lambda: nodes[writer].s3.put_object(Bucket="lake", Key="old/f", Body=b"saved")
+    assert Gate(relay, removal_of("old/f")).let_pass(pool, move, save)[0] == [None, None]
+    assert b"saved" in lake.stored().values()
+
+
+def test_a_rename_waits_for_an_upload_in_progress_on_another_node(lake, relay, nodes, pool):
+    one, two = nodes
+    lake.put("run/f", b"first")
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "run/f"))
+    save = lambda: two.s3.put_object(Bucket="lake", Key="run/f", Body=b"saved")
+    rename = lambda: os.rename(one.fuse / "lake/run", one.fuse / "lake/done")
+    assert gate.let_pass(pool, save, rename) == ([None, None], 0)
+    assert lake.stored() == {"done/f": b"saved"}
+
+
+@pytest.mark.parametrize("first, second, stored", [
+    (("run", "x"), ("run", "y"), "x/f"),
+    (("run", "x"), ("run/f", "out"), "x/f"),
+    (("run/f", "out"), ("run", "x"), "out"),
+    (("run/f", "mine"), ("run/f", "theirs"), "mine"),
+])
+def test_a_file_that_two_nodes_move_at_once_has_one_name(lake, relay, nodes, pool, first, second, stored):
+    def rename(node, names):
+        return lambda: os.rename(*(node.fuse / "lake" / it for it in names))
+
+    lake.put("run/f", b"claimed")
+    gate = Gate(relay, removal_of("run/f"))
+    (won, lost), _ = gate.let_pass(pool, rename(nodes[0], first), rename(nodes[1], second))
+    assert (won, [key for key in lake.keys("") if not key.endswith("/")]) == (None, [stored])
+    assert isinstance(lost, FileNotFoundError) or stored == "out"
+
+
+@pytest.mark.parametrize("is_removal", [True, False])
+def test_a_call_that_has_waited_for_a_rename_finds_the_directory_gone(lake, relay, nodes, pool, is_removal):
+    one, two = (it.fuse / "lake" for it in nodes)
+    lake.put("d/f", b"d"), lake.put("e/f", b"e")
+    late = (two / "d/f").unlink if is_removal else lambda: os.rename(two / "e", two / "d/e")
+    (won, lost), _ = Gate(relay, removal_of("d/f")).let_pass(pool, lambda: os.rename(one / "d", one / "e/d"), late)
+    assert (won, type(lost), lake.stored()) == (None, FileNotFoundError, {"e/d/f": b"d", "e/f": b"e"})
+
+
+def test_the_lock_of_a_node_that_has_died_expires(lake, relay, nodes, pool):
+    one, two = nodes
+    lake.put("run/f", b"first")
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "done/f"))
+    pool.submit(os.rename, one.fuse / "lake/run", one.fuse / "lake/done")
+    assert gate.is_reached.wait(WAIT_S)
+    one.kill()
+    two.s3.put_object(Bucket="lake", Key="run/f", Body=b"saved")
+    gate.is_open.set()
+    assert lake.stored("run/") == {"f": b"saved"}
+
+
+@pytest.mark.parametrize("route", ["mount", "command"])
+def test_opposite_moves_of_one_file_leave_it_under_one_name(lake, relay, nodes, pool, route):
+    def move(node, mount, source, target):
+        if route == "command":
+            return lambda: node.cli("mv", f"/{mount}/{source}", f"/{mount}/{target}")
+        return lambda: os.rename(node.fuse / mount / source, node.fuse / mount / target)
+
+    lake.put("a", b"precious")
+    gate = Gate(relay, removal_of("a"))
+    outcomes, _ = gate.let_pass(pool, move(nodes[0], "lake", "a", "b"), move(nodes[1], "twin", "b", "a"))
+    assert (outcomes, lake.stored()) == ([None, None], {"a": b"precious"})
+
+
+def test_mv_onto_another_name_of_its_source_removes_nothing(lake, nodes):
+    lake.put("d/f", b"precious")
+    for source, target in ("lake/d/f", "twin/d/f"), ("lake/d", "twin/d/inner"):
+        assert subprocess.run(["mv", source, target], cwd=nodes[0].fuse, timeout=WAIT_S).returncode == 1
+        assert lake.stored() == {"d/f": b"precious"}
+    subprocess.run(["mv", "lake/d/f", "twin/d/f2"], cwd=nodes[0].fuse, timeout=WAIT_S, check=True)
+    assert lake.stored() == {"d/f2": b"precious"}
+
+
+def test_opposite_jobs_are_refused_under_two_names(lake, relay, nodes, pool):
+    for key in "a/f", "b/f":
+        lake.put(key, b"precious")
+    gate = Gate(relay, removal_of("a/f"))
+    moving = pool.submit(nodes[0].cli, "mv", "-r", "/lake/a", "/lake/b")
+    assert gate.is_reached.wait(WAIT_S)
+    back = nodes[0].cli("mv", "-r", "/twin/b", "/twin/a", check=False)
+    gate.is_open.set()
+    moving.result(WAIT_S)
+    assert (back.returncode, lake.stored()) == (2, {"b/f": b"precious"})
+    assert "moves files back" in back.stderr
+
+
+def test_of_two_racing_appends_one_fails_and_is_kept(lake, nodes):
+    def race(first, second):
+        first.write(b"1"), second.write(b"2")
+        first.close()
+        with pytest.raises(OSError) as raised:
+            second.close()
+        assert raised.value.errno == errno.ESTALE
+
+    (one, two), kept = (node.fuse / "lake" for node in nodes), nodes[1].state / "staging/kept"
+    lake.put("stored", b"0")
+    race(FileIO(one / "stored", "a"), FileIO(two / "stored", "a"))
+    lake.put("edited", b"0")
+    race(FileIO(one / "edited", "a"), FileIO(two / "edited", "r+"))
+    # The loser has written the file itself just before, or still has it open since it created it.
+    (two / "own").write_bytes(b"0")
+    race(FileIO(one / "own", "a"), FileIO(two / "own", "a"))
+    log = FileIO(two / "log", "a")
+    log.write(b"0"), os.fsync(log.fileno())
+    race(FileIO(one / "log", "a"), log)
+    assert lake.stored() == dict.fromkeys(["stored", "edited", "own", "log"], b"01")
+    until(lambda: sorted(contents(kept, "**/*")) == [b"02", b"02", b"02", b"2"])
+    with open(two / "log", "ab") as again:
+        again.write(b"2")
+    assert lake.stored()["log"] == b"012"
+
+
+def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):
+    one, two = (node.fuse / "lake" for node in nodes)
+    lake.put("run/log", b"0")
+    with open(two / "run/log", "ab", buffering=0) as log:
+        log.write(b"1")
+        os.rename(one / "run", one / "done")
+    assert lake.stored() == {"done/log": b"0", "run/log": b"01"}

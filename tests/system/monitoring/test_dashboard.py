@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The page in Chromium. Its pictures are left in `.run/page`."""
+
+import re
+from datetime import UTC, datetime
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import expect, sync_playwright
+from support.cache_disks import Lake, fill, state_of, wait_for
+from support.harness import FULL, ROOT, until
+from support.named_keys import get
+from support.overviews import api, write_past
+from support.stores import mount
+
+pytestmark = FULL
+expect.set_options(timeout=20_000)
+
+
+@pytest.fixture
+def page():
+    with sync_playwright() as driver:
+        page, errors = driver.chromium.launch(executable_path="/usr/bin/chromium").new_page(timezone_id="Europe/Berlin"), []
+        page.on("pageerror", lambda it: errors.append(it))
+        page.on("console", lambda it: "Content Security" in it.text and errors.append(it.text))
+        yield page
+        assert not errors
+
+
+def is_readable(page, name):
+    for width, scheme in [(360, "dark"), (1200, "light")]:
+        page.set_viewport_size({"width": width, "height": 800})
+        page.emulate_media(color_scheme=scheme)
+        page.evaluate("scrollTo(0, 0)")
+        page.screenshot(path=ROOT / f".run/page/{name}-{width}.png", full_page=True, caret="initial")
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        found = Axe().run(page)
+        assert not found.violations_count, found.generate_report()
+
+
+def test_the_five_questions_have_their_answers(page, make_larder, origin, bucket, disk):
+    larder = make_larder({}, config=mount(f"s3://{bucket}", writable=True, price_per_gib=0.02), capacity="200MiB")
+    write_past(larder)
+    larder.start()
+    odd = "<b>'ü' & (+)/a"
+    larder.s3.put_object(Bucket="lake", Key=odd, Body=b"12345")
+    assert get(larder.s3, odd) == b"12345"
+    larder.cli("snapshot", "create", "lake", "monday")
+    has = lambda place, text: expect(page.locator(place).first).to_contain_text(text)
+    page.goto(larder.http)
+    has("h1", "All is well")
+    has("#savings", "48.00")
+    has("#savings", "The hit ratio fell from 87 % to 59 % since")
+    has("#misses", "in the last day")
+    is_readable(page, "public")
+    page.keyboard.press("Tab")
+    page.keyboard.press("Enter")
+    for text in [larder.access, "wrong\n"]:
+        page.keyboard.press("Tab")
+        page.keyboard.type(text)
+    has("#key-error", "invalid signature")
+    with page.expect_request("**/snapshots*") as signed:
+        page.keyboard.type(larder.secret + "\n")
+    assert larder.secret not in str(signed.value.all_headers())
+    has("#top tbody tr", "/lake/logs/")
+    has("#top", odd[:-1])
+    has("#snapshots", "monday")
+    page.get_by_label("Path").fill(f"/lake/{odd}")
+    for verb, answer in [("Free", "freed"), ("Load", "started loading this path"), ("Explain", "of 5 B")]:
+        page.get_by_role("button", name=verb).click()
+        has("#explained", answer)
+        if verb == "Load":
+            larder.cli("jobs", page.locator("#explained").inner_text().split()[1], "--follow")
+    assert page.locator("b").count() == 0
+    assert get(larder.s3, odd) == b"12345"
+    page.get_by_label("Path").fill(f"/lake/{odd[:-2]}")
+    page.get_by_role("button", name="Free").click()
+    has("#explained", "512 B freed")
+
+    lake, cache = Lake(origin, bucket, larder), disk.path / "cache"
+    larder.cli("cache", "add", f"{cache}:48MiB")
+    fill(lake, larder, cache)
+    disk.cut()
+    wait_for("the fault", lambda: lake.read_new(2) or state_of(larder, cache)["state"] == "faulty")
+    larder.cli("sync", "/lake", f"file://{larder.directory}/copy", "--bwlimit", "64KiB", "--detach")
+    has("h1", f"Disk {cache} of this node has failed")
+    page.get_by_role("row", name="sync /lake").get_by_role("button", name="Pause").click()
+    has("#jobs", "paused")
+    is_readable(page, "owner")
+    page.get_by_label("In the last").select_option(label="month")
+    has("#top tbody tr", "/lake/sales/")
+    has("#misses", "in the last month")
+    page.get_by_text("Clear the key").click()
+    has("h1", "Disk 2 of this node has failed")
+    assert "/lake/" not in page.locator("main").inner_text()
+    larder.kill()
+    has("h1", "Larder is not responding")
+
+
+def test_of_a_hundred_nodes_the_sick_one_comes_first(page, larder):
+    """The answer of one node, repeated."""
+    told = api(larder, "overview")
+    told["nodes"] = [{**told["nodes"][0], "address": f"10.0.0.{at}:9712", "share": 10} for at in range(100)]
+    told["nodes"][77].update(state="away", away_since=told["now"], figures=None, disks=[])
+    page.route("**/overview*", lambda it: it.fulfill(json=told))
+    page.goto(larder.http)
+    expect(page.locator("#nodes tbody tr").first).to_contain_text("10.0.0.77:9712away since")
+    assert page.locator("#nodes").bounding_box()["height"] < 600
+    is_readable(page, "hundred")
+
+
+def test_the_url_holds_the_period_and_the_node(page, make_cluster, origin, bucket):
+    first, second = make_cluster(2).nodes
+    origin.s3.put_object(Bucket=bucket, Key="a", Body=b"12345")
+    assert [get(it.s3, "a") for it in (first, second, second)] == [b"12345"] * 3
+    other = api(first, "overview")["nodes"][1]
+    until(lambda: api(first, "overview")["total"]["reads"] == 3)
+
+    def shows(period, reads, node):
+        expect(page.locator("#misses")).to_contain_text(f"in the last {period}")
+        expect(page.locator("#period :checked")).to_have_text(period)
+        expect(page.locator("#savings")).to_contain_text(f"of {reads} reads")
+        expect(page.locator("#node")).to_have_value(node)
+
+    page.goto(f"{first.http}/?period=constructor")
+    shows("day", 3, "")
+    page.get_by_label("Access key").fill(first.access)
+    page.get_by_label("Secret key").fill(first.secret)
+    page.get_by_role("button", name="Show names").click()
+    page.get_by_label("In the last").select_option(label="5 minutes")
+    page.get_by_role("link", name=other["address"]).click()
+    shows("5 minutes", 2, other["id"])
+    expect(page.locator("#top")).to_contain_text("/lake/")
+    assert page.url == f"{first.http}/?period=5m&node={other['id']}"
+    is_readable(page, "node")
+    page.reload()
+    shows("5 minutes", 2, other["id"])
+    page.go_back()
+    shows("5 minutes", 3, "")
+    page.go_back()
+    shows("day", 3, "")
+    page.goto(f"{second.http}/?period=1h&node={other['address']}")
+    shows("hour", 2, other["id"])
+    page.goto(f"{first.http}/?period=1h&node=<b>gone")
+    expect(page.locator("#view-error")).to_contain_text("not a member")
+    shows("hour", 3, "")
+
+
+def test_graphs_have_gaps_local_times_and_tooltips(page, larder):
+    """A made-up day, on which the clocks in Berlin go back at 01:00 UTC."""
+    told, start = api(larder, "overview"), int(datetime(2025, 10, 25, 12, tzinfo=UTC).timestamp() * 1000)
+    latency = {"s3": {"requests": 600, "p50": 0.00025, "p90": 0.012, "p99": 60}}
+    gap = {"nodes": 0, "bytes_per_second": {}, "requests_per_second": {}, "errors_per_second": {}, "latency": {}, "read_latency": {}}
+    busy = {**gap, "nodes": 1, "bytes_per_second": {"cache": 3 << 20}, "latency": latency}
+    points = [{**(gap if 100 <= at < 110 and at != 105 else busy), "at": start + at * 600_000} for at in range(145)]
+    told["timeline"].update(points=points, total={"bytes": {"cache": 1 << 30}, "errors": {}, "latency": latency, "read_latency": {}})
+    told["nodes"].append({**told["nodes"][0], "id": "old", "address": "<b>old</b>", "activity": None})
+    page.route("**/overview*", lambda it: it.fulfill(json=told))
+    page.goto(larder.http)
+    expect(page.locator("#missing")).to_contain_text("<b>old</b>: an earlier release")
+    expect(page.get_by_label("Errors. No errors")).to_be_visible()
+    plot, tooltip = page.get_by_label("Throughput by source"), page.locator("#tooltip")
+    values = ["0 B/s", "1 MiB/s", "2 MiB/s", "3 MiB/s"]
+    expect(plot.locator(".axes text")).to_have_text([*values, "18:00", "26 Oct", "06:00", "12:00"])
+    assert plot.locator(".line path").get_attribute("d").count("M") == 3 and plot.locator("circle").count() == 1
+    plot.press("Home")
+    expect(tooltip).to_contain_text(re.compile(r"25 Oct, 14:00.*14:10Cache 3\sMiB/s"))
+    for _ in range(10):
+        plot.press("PageDown")
+    with page.expect_response("**/overview*"):
+        expect(tooltip).to_contain_text("Cache –Nothing was recorded")
+    plot.press("ArrowLeft")
+    expect(tooltip).to_contain_text(re.compile(r"26 Oct, 05:30.*Cache 3\sMiB/s"))
+    plot.press("Escape")
+    expect(tooltip).to_be_empty()
+    page.get_by_label("S3 requests").hover()
+    expect(tooltip).to_contain_text("p50 250 µsp90 12 msp99 ≥ 60 sRequests: 600")
+    assert page.locator("b").count() == 0
+    is_readable(page, "graphs")

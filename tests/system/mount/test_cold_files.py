@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""On a writable mount, a cold file's metadata and content come from one request."""
+
+import concurrent.futures
+import os
+import random
+import subprocess
+import time
+
+import pytest
+from support.table_site import Site
+
+FILES = {f"train/{at:03}": bytes([at]) * (100 << 10) for at in range(60)}
+
+
+@pytest.fixture
+def site(minio, larder_on, tmp_path):
+    made = Site(minio, larder_on, tmp_path)
+    for key, content in FILES.items():
+        minio.s3.put_object(Bucket=made.bucket, Key=key, Body=content, Metadata={"mode": "0100640"})
+    yield made
+    made.proxy.stop()
+
+
+def epoch(site, lake, keys, threads=1):
+    """Returns the number of requests that reading `keys` costs."""
+    site.proxy.reset()
+    with concurrent.futures.ThreadPoolExecutor(threads) as pool:
+        assert list(pool.map(lambda key: (lake / key).read_bytes(), keys)) == [FILES[key] for key in keys]
+    return site.proxy.requests()
+
+
+@pytest.mark.parametrize(("is_shuffled", "threads"), [(True, 1), (True, 4), (False, 1)])
+def test_an_epoch_costs_one_request_for_each_file(site, is_shuffled, threads):
+    lake = site.node().fuse / "lake"
+    keys = random.Random(7).sample(list(FILES), len(FILES)) if is_shuffled else list(FILES)
+    os.listdir(lake / "train")
+    site.proxy.delay(delay_ms=5)
+    cold = epoch(site, lake, keys, threads)
+    # Read-ahead of the next files can race with their lookups.
+    assert cold == len(FILES) if is_shuffled else cold <= 1.2 * len(FILES)
+    assert epoch(site, lake, keys, threads) == 0
+    assert {(lake / key).stat().st_mode for key in keys} == {0o100640}
+
+
+def test_expired_metadata_costs_no_second_request(site):
+    lake = site.node(freshness="1s").fuse / "lake"
+    os.listdir(lake / "train")
+    site.put("train/031", b"changed")
+    time.sleep(1.1)
+    assert (lake / "train/031").read_bytes() == b"changed"
+    assert epoch(site, lake, ["train/020", "train/010"]) <= 3, "the directory may be looked up again"
+
+
+def test_a_program_that_only_stats_fetches_few_files(site):
+    lake = site.node().fuse / "lake"
+    assert {it.stat().st_mode for it in os.scandir(lake / "train")} == {0o100640}
+    assert site.proxy.bytes() < 9 * (100 << 10)
+
+
+def test_a_file_that_cannot_be_read_has_metadata(site):
+    lake = site.node().fuse / "lake"
+    archived = {"status": {"code": 403, "body": "<Error><Code>InvalidObjectState</Code></Error>"}}
+    site.proxy.faults({"match": {"method": "GET", "path_contains": "/train/007"}, "action": archived})
+    assert (lake / "train/007").stat().st_mode == 0o100640
+    with pytest.raises(PermissionError):
+        (lake / "train/007").read_bytes()
+
+
+def test_a_tree_is_unpacked_with_one_request_for_each_file(site):
+    (tree := site.node().fuse / "lake/tree").mkdir()
+    for at in range(80):
+        if at == 20:
+            site.proxy.reset()
+        with open(tree / str(at), "xb") as file:
+            file.write(b"ours")
+    # The directory's time is saved once a second.
+    assert site.proxy.requests() < 1.6 * 60
+    site.put("tree/taken", b"theirs")
+    with pytest.raises(FileExistsError), open(tree / "taken", "xb") as file:
+        file.write(b"ours")
+    assert site.content("tree/taken") == b"theirs"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="Larder must be allowed to trace rm")
+def test_a_cold_tree_is_removed_with_one_request_for_each_file(site):
+    lake = site.node().fuse / "lake"
+    site.proxy.reset()
+    subprocess.run(["rm", "-rf", lake / "train"], check=True)
+    assert site.keys() == [] and site.proxy.requests() < 1.6 * len(FILES)
+
+
+def test_a_small_file_that_is_opened_again_stays_readable_when_it_is_gone(site):
+    node = site.node()
+    site.put("small", b"old")
+    assert (node.fuse / "lake/small").read_bytes() == b"old"
+    with open(node.fuse / "lake/small", "rb") as file:
+        node.cli("free", "/lake/small")
+        node.s3.put_object(Bucket="lake", Key="small", Body=b"newer")
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        assert file.read() == b"old"

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Owners, modes and special files, compared with a local disk."""
+
+import json
+import os
+import pathlib
+import socket
+import subprocess
+import tempfile
+import time
+
+import pytest
+from support.harness import until
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+SCRIPT = [
+    (0, "chown 1000:7 ."), (1001, "touch denied"), (1000, "mkdir -m 1777 tmp; mkdir -m 700 own; echo x > own/f"),
+    (1001, "cat own/f"), (1001, "echo x > tmp/f; ln -s f tmp/link; mkfifo tmp/pipe"), (1002, "rm -f tmp/f"),
+    (1000, "chown 1001 own"), (0, "mkdir team; chgrp 9 team; chmod 2777 team"), (1001, "mkdir team/d; touch team/d/f"),
+    (0, "for f in kept given written cut; do echo x > $f; chmod 6777 $f; done; mv kept team"), (0, "chown 5 given"),
+    (1001, "echo y >> written; truncate -s 1 cut"), (0, "mknod tmp/null c 1 3; chown -h 3:4 tmp/link tmp/pipe"),
+    (0, "mkdir copy; tar c own team tmp | tar x -C copy; mv copy moved"),
+    (0, "touch -a -d @1000.5 given moved; cp -p given tmp/copy"), (0, "stat -c %x tmp/copy moved"),
+    (0, "find . -printf '%p %y %m %U:%G\\n' | sort; find . -type p | sort; stat -c %t,%T moved/tmp/null"),
+]
+
+
+@pytest.fixture
+def top():
+    """A directory that other users can reach."""
+    with tempfile.TemporaryDirectory() as name:
+        os.chmod(name, 0o755)
+        yield pathlib.Path(name)
+
+
+def test_users_on_two_nodes_get_what_a_local_disk_gives(top, make_cluster):
+    def trace(directories):
+        for at, (user, script) in enumerate(SCRIPT):
+            done = subprocess.run(["sh", "-ec", script], cwd=directories[at % 2], user=user, group=user, extra_groups=[],
+                                  capture_output=True, text=True)
+            yield script, done.returncode, done.stdout.splitlines()
+
+    cluster = make_cluster(0, writable=["lake"])
+    cluster.more = "[fuse]\nallow_other = true"
+    for name in "ab":
+        cluster.options["fuse"] = top / name
+        cluster.add()
+    cluster.agree(), (top / "local").mkdir()
+    assert list(trace([top / "a/lake", top / "b/lake"])) == list(trace([top / "local"] * 2))
+
+
+def test_the_time_of_a_directory_does_not_undo_a_chmod_on_another_node(make_cluster, proxy):
+    def copies():
+        return [it for it in map(json.loads, proxy.log.read_text().splitlines()) if it["method"] == "PUT" and it["path"].endswith("/d/")]
+
+    one, other = (it.fuse / "lake/d" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.mkdir(), (one / "f").touch()
+    proxy.faults({"match": {"method": "PUT", "path_contains": "/d/", "times": 1}, "action": {"delay": {"ms": 3_000}}})
+    time.sleep(2)  # The time is saved a second after the change.
+    other.chmod(0o700)
+    until(lambda: len(copies()) >= 3)
+    assert [it.stat().st_mode & 0o777 for it in (one, other)] == [0o700] * 2
+
+
+def test_pipes_and_sockets_connect_programs(lake, monkeypatch):
+    monkeypatch.chdir(lake)
+    assert subprocess.check_output("mkfifo p; echo x > p & ls > /dev/null; cat p", shell=True, timeout=30) == b"x\n"
+    with socket.socket(socket.AF_UNIX) as server, socket.socket(socket.AF_UNIX) as client:
+        server.bind("s"), server.listen(), os.listdir(), os.chmod("s", 0o600), client.connect("s")
+
+
+@pytest.mark.parametrize(("setting", "expected"), [("larder", (0, 7, 0o755)), ("all", (501, 7, 0o700)), ("off", (0, 0, 0o755))])
+def test_the_owners_of_other_tools_apply_only_on_request(make_larder, origin, bucket, tmp_path, setting, expected):
+    origin.s3.put_object(Bucket=bucket, Key="d/", Metadata={"uid": "501", "gid": "20", "mode": str(0o40700)})
+    node = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt", config=f'fuse.owners = "{setting}"')
+    node.start()
+    os.chown(node.fuse / "lake/d", -1, 7)
+    found = (node.fuse / "lake/d").stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == expected
+    assert origin.s3.head_object(Bucket=bucket, Key="d/")["Metadata"]["uid"] == "501"

@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A read-only mount that fetches no metadata still follows symbolic links."""
+
+import errno
+import mmap
+import os
+import pathlib
+from collections.abc import Callable, Iterator
+
+import pytest
+from support.harness import Larder
+from support.nodes import Cluster
+from support.servers import Server
+from support.stores import mount
+from support.table_site import Site
+
+WEIGHTS = bytes(range(256)) * 2_000
+FILES = {"blobs/weights": WEIGHTS, "blobs/config": b"{}"}
+LINKS = {
+    "snapshot/weights": "../blobs/weights",
+    "snapshot/config": "../blobs/config",
+    "long": "./" * 1_000 + "blobs/config",
+    "chain": "second",
+    "second": "latest/weights",
+    "latest": "snapshot",
+    "abroad": "../pond/chain",
+    "loop": "loop",
+    "dangling": "nothing",
+}
+
+
+@pytest.fixture
+def site(minio: Server, larder_on: Callable[..., Larder], tmp_path: pathlib.Path) -> Iterator[Site]:
+    made = Site(minio, larder_on, tmp_path)
+    yield made
+    made.proxy.stop()
+
+
+def plant(site: Site) -> None:
+    for key, content in FILES.items():
+        site.put(key, content)
+    for key, target in LINKS.items():
+        site.server.s3.put_object(Bucket=site.bucket, Key=key, Body=target.encode(), Metadata={"mode": "0120777"})
+
+
+def outcome(path: pathlib.Path) -> bytes | str:
+    """The content, on which `read`, `fstat` and `mmap` agree, or the error of `open`."""
+    try:
+        file = path.open("rb")
+    except OSError as error:
+        return errno.errorcode[error.errno or 0]
+    with file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+        content = file.read()
+        assert os.fstat(file.fileno()).st_size == len(content) and mapped[:] == content
+        return content
+
+
+def test_the_first_open_of_a_link_opens_its_target(site: Site) -> None:
+    expected = {
+        "snapshot/weights": WEIGHTS, "snapshot/config": b"{}", "long": b"{}", "chain": WEIGHTS, "abroad": WEIGHTS,
+        "latest": "EISDIR", "loop": "ELOOP", "dangling": "ENOENT",
+    }
+    plant(site)
+    # Each link is the first that its mount meets.
+    cases = {f"{freshness}-{at}": (name, freshness) for freshness in ("60s", "always", "immutable") for at, name in enumerate(expected)}
+    mounts = [mount(f"s3://{site.bucket}", it, freshness=freshness) for it, (_, freshness) in cases.items()]
+    top = site.node(settings="".join([*mounts, mount(f"s3://{site.bucket}", "pond")]), writable=False).fuse
+    for it, (name, _) in cases.items():
+        assert outcome(top / it / name) == expected[name], (it, name)
+
+
+def test_after_one_link_all_are_shown(site: Site) -> None:
+    plant(site)
+    lake = site.node(writable=False, freshness="immutable").fuse / "lake"
+    # The kernel caches the links as files.
+    assert all(it.is_file() for it in [*(lake / "snapshot").iterdir(), lake / "long"])
+    assert outcome(lake / "snapshot/config") == b"{}"
+    assert (lake / "snapshot/weights").stat().st_size == len(WEIGHTS)
+    assert {key: os.readlink(lake / key) for key in LINKS} == LINKS
+    assert sorted(os.listdir(lake / "latest")) == ["config", "weights"]
+    assert {it.name for it in os.scandir(lake) if not it.is_symlink()} >= {"blobs", "snapshot"}
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_files_that_are_no_links_cost_one_request_each(site: Site, count: int) -> None:
+    files = {f"d/{number:02}": b"label %d" % number for number in range(40)}
+    for key, content in files.items():
+        site.put(key, content)
+    (key_file := site.directory / "key").write_text("a secret of the cluster that is long enough\n")
+    cluster = Cluster(
+        lambda mounts, **options: site.larder_on(site.server, mounts, **options),
+        key_file, {"lake": f"s3://{site.bucket}"}, mounted=True, environment={"AWS_ENDPOINT_URL": site.proxy.url},
+    )
+    nodes = [cluster.add() for _ in range(count)]
+    cluster.agree()
+    for node in nodes:
+        assert {f"d/{it.name}": it.read_bytes() for it in sorted((node.fuse / "lake/d").iterdir())} == files
+    log = site.proxy.log.read_text().splitlines()
+    # A node asks the store if the owner of a file is slow to answer. Otherwise it would for half of them.
+    spare = len(files) // 2 * (count - 1)
+    assert len(files) <= sum(f"/{site.bucket}/d/" in line for line in log) <= len(files) + spare

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What earlier releases stored opens. The packed job names no place and no window, so that it can go
+on at any bucket and hour."""
+
+import json
+import subprocess
+import time
+
+from support.harness import ROOT, Larder, contents, until
+from support.named_keys import client, get
+from support.overviews import api
+from support.pins import pinned
+
+
+def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, origin, bucket, stored, tmp_path):
+    subprocess.run(["tar", "--xattrs", "-xf", ROOT / "tests/system/formats/formats-0.1.tar.gz", "-C", tmp_path], check=True)
+    told = json.loads((tmp_path / "told.json").read_text())
+    for file in filter(lambda it: it.is_file(), (tmp_path / "bucket").rglob("*")):
+        origin.s3.put_object(Bucket=bucket, Key=str(file.relative_to(tmp_path / "bucket")), Body=file.read_bytes())
+    [hour] = tmp_path.glob("state/history/3600-*")
+    hour.rename(hour.with_stem(f"3600-{int(time.time()) // 3600 * 3600 - 7200}"))
+    larder = make_larder({"lake": f"s3://{bucket}", "files": f"file://{tmp_path}/files"}, writable=["lake", "files"])
+    larder.state = tmp_path / "state"
+    larder.start()
+    until(lambda: any(it["figures"]["store_requests"] for it in api(larder, "overview")["steps"][:-2]))
+    assert [get(client(larder, told["pair"]), it) for it in ("d/a", "d/b")] == [b"newer", "AccessDenied"]
+    assert larder.cli("cat", "/lake@v/d/a").stdout == "a"
+    noted = [it.read_text() for it in (larder.state / "snapshot-ids").iterdir()]
+    assert noted == ["a83bcadbaaab61da1dbdafbe8a53b2d03c49ad6530e80b45779663ff92e2c320\n"]
+    parts = {"Parts": [{"PartNumber": 1, "ETag": told["etag"]}]}
+    larder.s3.complete_multipart_upload(Bucket="files", Key="parted", UploadId=told["upload"], MultipartUpload=parts)
+    assert {larder.s3.head_object(Bucket="files", Key=it)["ContentType"] for it in ("typed", "parted")} == {"text/x-own"}
+    larder.cli("jobs", "resume", told["job"])
+    larder.cli("jobs", told["job"], "--follow")
+    assert stored("copy/") == {"copy/b": b"b"}
+
+
+def test_a_move_that_waits_for_its_last_round_goes_on(make_larder, origin, bucket, stored, tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/jobs-1.tar.gz", "-C", tmp_path], check=True)
+    for key, body in {"d/a": b"a", "d/b/c": b"c", "moved/a": b"a", "moved/b/c": b"c"}.items():
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=body)
+    larder = make_larder({"lake": f"s3://{bucket}"}, writable=["lake"])
+    larder.state = tmp_path / "state"
+    larder.start()
+    larder.cli("jobs", "resume", "sqku39")
+    larder.cli("jobs", "sqku39", "--follow")
+    assert stored("") == {"moved/a": b"a", "moved/b/c": b"c"}
+
+
+def crc32c(text):
+    crc = 0xFFFFFFFF
+    for byte in text.encode():
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return f"{crc ^ 0xFFFFFFFF:08x}"
+
+
+def test_a_pinned_table_and_its_job_open(tmp_path):
+    (packed := tmp_path / "packed").mkdir()
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/pins-1.tar.gz", "-C", packed], check=True)
+    larder = Larder(tmp_path, {"lake": f"file://{packed}/lake"}, {})
+    try:
+        # The id of the store's location depends on its path, so take it from a new job.
+        larder.start()
+        larder.cli("load", "/lake/t")
+        larder.stop()
+        [old], [new] = ([json.loads(it.read_text())["job"] for it in state.glob("jobs/*.json")] for state in (packed / "state", larder.state))
+        pins = packed / "state/pins"
+        checksum, text = pins.read_text().split("\n", 1)
+        assert checksum == crc32c(text)
+        text = text.replace(old["places"]["lake"], new["places"]["lake"])
+        pins.write_text(f"{crc32c(text)}\n{text}")
+        larder.state = packed / "state"
+        larder.start()
+        assert old["id"] in larder.cli("--json", "jobs").stdout
+        larder.cli("load", "/lake/t")
+        until(lambda: pinned(larder) == 4)
+    finally:
+        larder.stop()
+
+
+def test_the_staged_file_of_a_volume_is_recovered(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/key-staging-1.tar.gz", "-C", tmp_path], check=True)
+    (tmp_path / "lake").mkdir()
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {}, writable=["lake"], fuse=tmp_path / "mnt")
+    try:
+        larder.start()
+        until(lambda: contents(larder.state, "staging/keys/key-ana/kept/*/half") == [b"half"])
+        assert "/lake/ana/half" in larder.cli("--json", "status", check=False).stdout
+    finally:
+        larder.stop()
+
+
+def test_a_tombstone_and_a_job_that_is_ending_keep_their_removals_stopped(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/jobs-3.tar.gz", "-C", tmp_path], check=True)
+    for file in (files := [tmp_path / "lake/a/0", tmp_path / "lake/b/0"]):
+        file.parent.mkdir(parents=True)
+        file.write_text("x")
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {}, writable=["lake"])
+    try:
+        larder.start()
+        assert json.loads(larder.cli("--json", "jobs", "hgfjyv").stdout)["outcome"] == "stopped"
+        until(lambda: "the job ends within" in larder.cli("jobs", "6zmnun").stdout)
+        assert all(file.exists() for file in files)
+    finally:
+        larder.stop()

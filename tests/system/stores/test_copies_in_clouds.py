@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""No copy silently changes who may read a file, its key, or what it costs."""
+
+import pytest
+from support.clouds import AZURE_KEY, Blob, DataLake, Google, mounted
+from support.relay import Relay, error
+from support.stores import mount
+
+PRIVATE = "user::rw-,user:auditor:r--,group::---,mask::r--,other::---"
+ALGORITHM, KEY = "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"
+SOURCE_KEY = "arn:aws:kms:us-east-1:111111111111:key/production"
+
+
+def test_a_move_in_a_data_lake_keeps_acls_or_fails(tmp_path):
+    with mounted(tmp_path, lake := DataLake(), "az://box", AZURE_KEY) as larder:
+        lake.blobs["hr/2026/pay"], lake.acls = Blob(b"x"), {"hr": PRIVATE, "hr/2026/pay": PRIVATE}
+        larder.cli("mv", "/lake/hr/2026/pay", "/lake/staff/2026/pay")
+        assert [lake.acls.get(it) for it in ("staff", "staff/2026", "staff/2026/pay")] == [PRIVATE, None, PRIVATE]
+        lake.may_set = False
+        assert "did not set its ACL" in larder.cli("mv", "/lake/staff/2026/pay", "/lake/pay", check=False).stderr
+        assert list(lake.blobs) == ["staff/2026/pay"]
+
+
+def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):
+    with mounted(tmp_path, google := Google(), "gs://bucket", {}, anonymous=True) as larder:
+        google.store("a", b"x")
+        google.default_class = "ARCHIVE"
+        larder.cli("mv", "/lake/a", "/lake/b")
+        assert google.objects["b"][1]["storageClass"] == "STANDARD"
+
+
+@pytest.mark.parametrize(("region", "default", "flags", "outcome"), [
+    ("us-east-1", "AES256", [], SOURCE_KEY),
+    ("us-east-1", "aws:kms", [], None),
+    ("eu-west-1", "aws:kms", [], None),
+    ("eu-west-1", "AES256", [], "another region"),
+    ("eu-west-1", "AES256", ["--drop-protection"], None),
+    ("us-east-1", None, [], "s3:GetEncryptionConfiguration"),
+])
+def test_a_kms_key_goes_only_where_it_belongs(minio, larder_on, region, default, flags, outcome):
+    """The destination's default may not be read. `outcome` is the key that the copy names, or the refusal."""
+    source, backup, named = minio.bucket(), minio.bucket(), set()
+    minio.s3.put_object(Bucket=source, Key="from/a", Body=b"salaries")
+
+    def as_amazon(request):
+        if "encryption" in request.query:
+            return error(403, "AccessDenied")
+        if request.command == "PUT" and request.key == "to/a":
+            named.add(request.headers[KEY])
+            if request.headers[KEY]:
+                return error(400, "KMS.NotFoundException")
+        status, headers, body = request.forward()
+        added = {ALGORITHM: "aws:kms", KEY: SOURCE_KEY} if source in request.path else default and {ALGORITHM: default}
+        return status, headers | (added or {}), body
+
+    with Relay(minio) as relay:
+        relay.intercept = as_amazon
+        larder = larder_on(relay, {}, config=mount(f"s3://{source}") + mount(f"s3://{backup}", "backup", region=region, writable=True))
+        larder.start()
+        done = larder.cli("sync", *flags, "/lake/from", "/backup/to", check=outcome is None)
+    if outcome in (None, SOURCE_KEY):
+        assert named == {outcome}
+    else:
+        assert outcome in done.stdout + done.stderr and not named
+    assert "Uploads" not in minio.s3.list_multipart_uploads(Bucket=backup)

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The permissions of what Larder creates in HDFS, against Hadoop's own client."""
+
+import os
+import urllib.parse
+
+import pytest
+from support.harness import FULL
+from support.hdfs import hdfs
+from support.stores import mount, serving
+
+UMASK = "fs.permissions.umask-mode"
+
+
+def setting(value, more=""):
+    return f"<property><name>{UMASK}</name><value>{value}</value>{more}</property>"
+
+
+def configure(directory, **files):
+    directory.mkdir(exist_ok=True)
+    for name, text in files.items():
+        whole = text if text.startswith("<!") else f"<configuration xmlns:xi='http://www.w3.org/2001/XInclude'>{text}</configuration>"
+        (directory / f"{name}-site.xml").write_text(whole)
+    return {"HADOOP_CONF_DIR": str(directory)}
+
+
+def namenode(modes):
+    """Keeps the mode that it is sent, and gives missing parents that of `/lake`, as HDFS does."""
+    directories = {"/lake"}
+
+    def answer(request):
+        url = urllib.parse.urlsplit(request.path)
+        path, query = url.path.removeprefix("/webhdfs/v1"), dict(urllib.parse.parse_qsl(url.query))
+        match query["op"]:
+            case "CREATE" if "data" not in query:
+                return 307, {"location": f"http://{request.headers['host']}{request.path}&data=true"}, b""
+            case "CREATE":
+                directories.add(parent := path.rpartition("/")[0])
+                modes.setdefault(parent, modes["/lake"])
+                modes[path] = query.get("permission", "644")
+            case "MKDIRS":
+                directories.add(path)
+                modes.setdefault(path, query.get("permission", "755"))
+            case "RENAME":
+                modes[query["destination"]] = modes.pop(path)
+            case "LISTSTATUS_BATCH":
+                return 200, {}, {"DirectoryListing": {"partialListing": {"FileStatuses": {"FileStatus": []}}}}
+            case _ if path not in modes:
+                return 404, {}, {"RemoteException": {"exception": "FileNotFoundException", "message": path}}
+            case _:
+                kind = "DIRECTORY" if path in directories else "FILE"
+                return 200, {}, {"FileStatus": {"pathSuffix": "", "type": kind, "length": 0, "modificationTime": 1, "permission": modes[path]}}
+        return 200, {}, b""
+
+    return answer
+
+
+@pytest.mark.parametrize("files, file, directory", [
+    ({}, "644", "755"),
+    ({"core": setting("000"), "hdfs": setting("\n 0027 ")}, "640", "750"),
+    ({"core": setting("u=rwx,g=rwx,o=", "<final>true</final>"), "hdfs": setting("022")}, "660", "770"),
+    ({"core": "<xi:include href='own-site.xml'/><xi:include href='none'><xi:fallback/></xi:include>",
+      "own": "<!DOCTYPE c [<!ENTITY e SYSTEM 'last-site.xml'>]><configuration>&e;</configuration>",
+      "last": "<!-- private -->" + setting("077")}, "600", "700"),
+])
+def test_the_umask_comes_from_hadoops_configuration(make_larder, tmp_path, files, file, directory):
+    modes = {"/lake": "777", "/lake/old": "606"}
+    with serving(namenode(modes)) as url:
+        larder = make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], environment=configure(tmp_path / "conf", **files))
+        larder.start()
+        for key in ("a/f", "b/", "old"):
+            larder.s3.put_object(Bucket="lake", Key=key)
+    assert modes == {"/lake": "777", "/lake/old": "606", "/lake/a": directory, "/lake/a/f": file, "/lake/b": directory}
+
+
+@pytest.mark.parametrize("text, said", [(setting("089"), f'{UMASK} is "089"'), ("<xi:include href='core-site.xml'/>", "includes itself")])
+def test_an_unknown_umask_stops_writes_only(make_larder, tmp_path, text, said):
+    modes = {"/lake": "777"}
+    with serving(namenode(modes)) as url:
+        larder = make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], environment=configure(tmp_path / "conf", core=text))
+        larder.start()
+        assert larder.s3.list_objects_v2(Bucket="lake")["KeyCount"] == 0
+        with pytest.raises(larder.s3.exceptions.ClientError, match=said):
+            larder.s3.put_object(Bucket="lake", Key="f")
+    assert modes == {"/lake": "777"}
+
+
+@FULL
+@pytest.mark.timeout(600)
+def test_each_way_to_write_gives_the_modes_of_hadoops_client(make_larder, tmp_path):
+    (tmp_path / "tree/d").mkdir(parents=True)
+    (tmp_path / "tree/d/f").write_text("1")
+    (tmp_path / "tree/d/f").chmod(0o666)
+    with hdfs(tmp_path) as (environment, web, order):
+        modes = lambda directory: order(f"mode {directory}") + order(f"mode {directory}/f")
+        order("acl /web default:user:bob:rwx,default:other::---")
+        for at, umask in enumerate(["027", "u=rwx,g=,o=", "a+rwx,o-w"]):
+            configure(tmp_path, hdfs=setting(umask))
+            config = mount("hdfs://both", "rpc", writable=True) + mount("webhdfs://both", "web", writable=True, endpoint=",".join(web))
+            (larder := make_larder({}, config=config, environment=environment, fuse=tmp_path / f"mnt{at}")).start()
+            for top in ("lake", "web"):
+                order(f"put {umask} /{top}/{at}/d/f")
+                for name in ("rpc", "web"):
+                    place = f"{top}/{at}/{name}"
+                    larder.s3.put_object(Bucket=name, Key=f"{place}-s3/f", Body=b"1")
+                    larder.cli("put", tmp_path / "tree/d/f", f"/{name}/{place}-put/f")
+                    larder.cli("sync", f"file://{tmp_path}/tree/d", f"/{name}/{place}-sync")
+                    (larder.fuse / name / f"{place}-mount").mkdir()
+                    with open(larder.fuse / name / f"{place}-mount/f", "w") as file:
+                        os.fchmod(file.fileno(), 0o666)
+                    found = {way: modes(f"/{place}-{way}") for way in ("s3", "put", "sync", "mount")}
+                    assert found == dict.fromkeys(found, modes(f"/{top}/{at}/d")), (umask, place)
+            larder.stop()
