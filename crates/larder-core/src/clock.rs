@@ -192,7 +192,7 @@ impl Clock {
         }
     }
 
-    /// Returns the output of `work`, or drops it and returns `None` if it takes longer than `limit`.
+    /// Returns the output of `work`, or drops it and returns `None` after `limit`.
     pub fn timeout<F: Future>(
         &self,
         limit: Duration,

@@ -59,7 +59,7 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Returns the arbiter of `domain` without joining, or `None` if there is none or it is suspected.
+    /// Returns the arbiter of `domain` without joining, unless there is none or it is suspected.
     pub(crate) async fn arbiter(&self, domain: &Domain) -> Option<Member> {
         let (content, _) =
             self.clock.within(STORE_TIMEOUT, self.host.read(domain)).await.ok()??;

@@ -86,7 +86,7 @@ impl Jobs {
             })
         {
             return Err(Error::invalid(
-                "a pin covers a whole directory and counts against no share; omit the other options",
+                "a pin covers a whole directory and counts against no share; omit other options",
             ));
         }
         let (path, caller): (Path, _) = (path.trim_end_matches('/').parse()?, user(*uid));

@@ -57,15 +57,11 @@ impl JobRunner {
         permits: &Permits,
         mut turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<()> {
-        let evicted = self.scheduler.evicted_pages();
-        let is_retaken = self.claim(&mut range);
+        let (evicted, is_retaken) = (self.scheduler.evicted_pages(), self.claim(&mut range));
         if !self.publish_progress(&mut range) {
             return Ok(());
         }
-        if self.lease.is_some() && range.round == FIRST {
-            // After a crash, the counts depend on knowing of this attempt. A failure is logged.
-            _ = self.scheduler.store.write_changed(&self.scheduler.registry).await;
-        }
+        self.save_attempt(&range).await;
         let uploads = UploadTracker::new(self.handle.clone(), range_id(&range));
         let (mut batch, mut present) = (None, HashSet::new());
         let failed = self.failed_before(range.round);
@@ -76,46 +72,46 @@ impl JobRunner {
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
         while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
             tokio::select! {
-                            biased;
-                            () = &mut progress_timer => {
-                                range.counters.moving_bytes = steps.moving_bytes();
-                                self.persist(take(&mut pending)).await;
-                                if !self.publish_progress(&mut range) {
-                                    return Ok(());
-                                }
-                                progress_timer.set(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
-                            }
-                            Some(done) = steps.join_next() => {
-                                let done = done?;
-                                self.work.check_fatal()?;
-                                permits.record(&done.counters);
-                                self.count(done, &mut range, &mut pending);
-                            }
-                            item = items.next(), if !is_listed => {
-                                let Some((mut item, permit)) = item.transpose()? else {
-                                    is_listed = true;
-                                    drop(turn.take());
-                                    continue;
-                                };
-                                if self.is_taken(&range) {
-                                    return Ok(());
-                                }
-                                present.extend(item.from.as_ref().map(|it| it.key.clone()));
-                                item.ledger_digest = self.ledger_digest(&item, &range, &mut batch).await;
-                                item.has_failed = self.has_failed(&item, &failed);
-                                let rejection = self.count_removal(&item, &mut removals);
-                                let (run, round, uploads) = (Arc::clone(self), range.round, uploads.clone());
-                                steps.spawn(self.progress_length(&item, round), async move {
-                                    let _permit = permit;
-                                    let step = Step { item: &item, round, uploads: &uploads };
-                                    match rejection {
-                                        Some(fault) => StepOutcome::failed(fault),
-                                        None if is_retaken => run.repeat_step(step).await,
-            None => run.step(step).await,
-                                    }
-                                });
-                            }
+                biased;
+                () = &mut progress_timer => {
+                    range.counters.moving_bytes = steps.moving_bytes();
+                    self.persist(take(&mut pending)).await;
+                    if !self.publish_progress(&mut range) {
+                        return Ok(());
+                    }
+                    progress_timer.set(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
+                }
+                Some(done) = steps.join_next() => {
+                    let done = done?;
+                    self.work.check_fatal()?;
+                    permits.record(&done.counters);
+                    self.count(done, &mut range, &mut pending);
+                }
+                item = items.next(), if !is_listed => {
+                    let Some((mut item, permit)) = item.transpose()? else {
+                        is_listed = true;
+                        drop(turn.take());
+                        continue;
+                    };
+                    if self.is_taken(&range) {
+                        return Ok(());
+                    }
+                    present.extend(item.from.as_ref().map(|it| it.key.clone()));
+                    item.ledger_digest = self.ledger_digest(&item, &range, &mut batch).await;
+                    item.has_failed = self.has_failed(&item, &failed);
+                    let rejection = self.count_removal(&item, &mut removals);
+                    let (run, round, uploads) = (Arc::clone(self), range.round, uploads.clone());
+                    steps.spawn(self.progress_length(&item, round), async move {
+                        let _permit = permit;
+                        let step = Step { item: &item, round, uploads: &uploads };
+                        match rejection {
+                            Some(fault) => StepOutcome::failed(fault),
+                            None if is_retaken => run.repeat_step(step).await,
+                            None => run.step(step).await,
                         }
+                    });
+                }
+            }
         }
         if fence::check().is_err() {
             return self.wind_down(range, steps, pending).await;
@@ -123,6 +119,13 @@ impl JobRunner {
         self.persist(pending).await;
         self.finish((range, is_retaken), present, &uploads, evicted).await;
         Ok(())
+    }
+
+    /// After a crash, the counts depend on knowing of this attempt. A failure is logged.
+    async fn save_attempt(&self, range: &KeyRange) {
+        if self.lease.is_some() && range.round == FIRST {
+            _ = self.scheduler.store.write_changed(&self.scheduler.registry).await;
+        }
     }
 
     /// Starts a range over on this node, and returns whether an earlier attempt has worked on it.

@@ -21,7 +21,7 @@ impl MountedStore {
         matches!(s3.is_versioned().await, Ok(false))
     }
 
-    /// Lists the versions below `prefix` that were current at `at`. Their keys name the version ids.
+    /// Lists the versions below `prefix` that were current at `at`. Their keys have version ids.
     pub fn versions_at<'a>(
         &'a self,
         prefix: &'a str,

@@ -93,11 +93,8 @@ impl Vfs {
                 if self.namespace.filesystem().kind(&from.file.mount) == StoreKind::Hdfs =>
             {
                 self.namespace.revalidate(&from.file, status).await?;
-                self.replacing(
-                    &to,
-                    self.namespace.rename_native(&from.file, &to.file, only_if.as_ref()),
-                )
-                .await?;
+                let renaming = self.namespace.rename_native(&from.file, &to.file, only_if.as_ref());
+                self.replacing(&to, renaming).await?;
                 self.inodes.rebind(number, Inode::File(to.file.clone(), status.clone()));
             }
             Inode::Draft(draft) => {

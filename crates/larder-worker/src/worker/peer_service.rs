@@ -34,10 +34,8 @@ impl PeerService for Worker {
             }
             PeerOperation::CachedVersion { key } => {
                 let path = Path::new(envelope.mount, key);
-                Ok(self
-                    .opener
-                    .cached_version(&mount, &path)
-                    .unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
+                let cached = self.opener.cached_version(&mount, &path);
+                Ok(cached.unwrap_or(PeerResponse::Status(None, Duration::ZERO)))
             }
             PeerOperation::Load { path, status, age, range, displaces, share } => {
                 self.rules.charge_to(&path, share.as_deref());

@@ -41,6 +41,7 @@ pub(crate) fn resolve(
         Command::Cat(it) => resolver.larder_path(&mut it.path),
         Command::Rm(it) => resolver.larder_path(&mut it.path),
         Command::Stat(PathArg { path })
+        | Command::Rules { change: Some(RulesCommand::Remove(PathArg { path })) }
         | Command::Purge(PathArg { path })
         | Command::Load(LoadArgs { job: Load { path, .. }, .. })
         | Command::Free(Free { path, .. })
@@ -71,9 +72,7 @@ pub(crate) fn resolve(
         Command::Rules { change: Some(RulesCommand::Set(it)) } => {
             resolver.larder_path(&mut it.path)
         }
-        Command::Rules { change: Some(RulesCommand::Remove(it)) } => {
-            resolver.larder_path(&mut it.path)
-        }
+
         Command::Snapshot(it) => snapshot(resolver, it),
         Command::Up(_)
         | Command::Status { .. }
