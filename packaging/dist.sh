@@ -198,7 +198,7 @@ image() {
     fi
     # Only the public CAs, without any that were added on this machine.
     cat /usr/share/ca-certificates/mozilla/*.crt >"$context/files/etc/ssl/certs/ca-certificates.crt"
-    { cat packaging/Containerfile; echo "LABEL org.opencontainers.image.version=$version"; } >"$context/Containerfile"
+    { cat packaging/Containerfile; printf 'LABEL org.opencontainers.image.%s\n' "source=$(repository)" "version=$version"; } >"$context/Containerfile"
     SOURCE_DATE_EPOCH=$epoch python3 packaging/image.py build "$context" "${arch/ppc64el/ppc64le}" \
         "localhost/larder:$version" "$out/larder-$version-$arch.oci.tar"
 }

@@ -5,6 +5,9 @@
 
 complain() { echo "${0##*/}: $*" >&2; return 1; }
 
+# Prints the address of the repository, which stands only in Cargo.toml.
+repository() { sed -n 's/^repository = "\(.*\)"$/\1/p' Cargo.toml; }
+
 # Cargo, new enough.
 have_rust() {
     local wanted=1.95 found

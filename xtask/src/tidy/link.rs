@@ -11,8 +11,6 @@ use super::{
     tree::{File, Tree},
 };
 
-/// The manual's site has only `docs/`, so its links to other files go through this URL.
-const REPOSITORY: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main");
 /// A code span with one of these endings names a source file.
 const SOURCE_ENDINGS: [&str; 3] = [".rs", ".py", ".sh"];
 /// A code span with one of these beginnings names a file or directory of the repository.
@@ -58,7 +56,6 @@ fn link_targets(prose: &str) -> impl Iterator<Item = &str> {
         .split("](")
         .skip(1)
         .filter_map(|rest| rest.split_once(')')?.0.split_whitespace().next())
-        .map(|target| target.strip_prefix(REPOSITORY).unwrap_or(target))
         .filter(|target| !target.contains(':'))
 }
 

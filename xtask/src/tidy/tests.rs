@@ -205,7 +205,6 @@ fn broken_links_are_found() {
         "[good](b.md) and [missing](c.md)",
         "[wrong folder](README.md)",
         "[outside](../../README.md)",
-        concat!("[by URL](", env!("CARGO_PKG_REPOSITORY"), "/blob/main/c.md)"),
         "![picture](other.png)",
         "[same page](#title)",
         "[case](b.md#Title)",
