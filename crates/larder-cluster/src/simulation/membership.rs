@@ -33,7 +33,8 @@ impl World {
     /// Returns two sets of node IDs from the status report of node `at`: all members (including
     /// itself), and the members that are away.
     fn reported_members(&self, at: usize) -> (BTreeSet<String>, BTreeSet<String>) {
-        let nodes = report(&self.nodes[at].members, self.now(at), UnixMillis(0));
+        // At this time no member is new enough to count as joining.
+        let nodes = report(&self.nodes[at].members, self.now(at), UnixMillis(i64::MAX / 2));
         let away = nodes.iter().filter(|node| node.state == "away").map(|node| node.id.clone());
         (nodes.iter().map(|node| node.id.clone()).collect(), away.collect())
     }

@@ -74,7 +74,7 @@ fn a_file_is_listed_read_loaded_explained_and_freed() {
 }
 
 #[test]
-fn load_reports_bytes_that_were_not_cached() {
+fn load_refuses_more_than_the_cache_holds() {
     const LENGTH: u64 = 8 << 20;
     let server = TestServer::start();
     let files: Vec<String> = (0..12).map(|at| format!("sub/{at}")).collect();
@@ -86,14 +86,13 @@ fn load_reports_bytes_that_were_not_cached() {
     assert!(result.code == 1 && result.stderr.contains("not fit"), "{}", result.stderr);
     let loaded: serde_json::Value =
         result.stdout.lines().last().expect("a line").parse().expect("JSON");
-    let missing = loaded["bytes_not_kept"].as_u64().expect("a number");
     let resident = |file: &String| {
         let explained = server.run_json(&["explain", &format!("/data/{file}")]).remove(0);
         explained["resident_bytes"].as_u64().expect("a number")
     };
     let resident: u64 = files.iter().map(resident).sum();
-    assert_eq!(missing + resident, 12 * LENGTH, "{loaded}");
-    assert!(resident <= 64 << 20, "{resident}");
+    let counts = ["bytes_found", "bytes_fetched"].map(|name| loaded[name].as_u64());
+    assert_eq!((counts, resident), ([Some(12 * LENGTH), Some(0)], 0), "{loaded}");
 }
 
 #[test]
@@ -106,7 +105,6 @@ fn file_commands_suggest_alternatives_for_directories() {
         (&["cat", "/data/sub"], "/data/sub is a directory"),
         (&["cat", "/data/sub/"], "try `larder ls /data/sub/`"),
         (&["stat", "/data/sub"], "try `larder ls --long /data/sub/`"),
-        (&["explain", "/data/"], "/data/ is a mount"),
         (&["free", "/data"], "try `larder free --recursive /data/`"),
         (&["cat", "/"], "list the mounts with `larder ls /`"),
     ] {

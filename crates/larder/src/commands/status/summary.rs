@@ -226,7 +226,7 @@ mod tests {
                 let lines = screen(&status);
                 let fits = |it: &String| it.chars().count() <= 80 && !it.contains(char::is_control);
                 assert!(lines.len() <= HEIGHT && lines.iter().all(fits), "{lines:#?}");
-                assert_eq!(lines[0] == "All is well.", troubled == 0, "{lines:#?}");
+                assert_eq!(lines[0] == "All is well.", troubled == 0 && mounts > 0, "{lines:#?}");
             }
         }
     }
