@@ -56,6 +56,19 @@ have_python() {
         || complain "the Python packages of $wish could not be installed"
 }
 
+# conda_install PREFIX PACKAGE...: from conda-forge, with the machine's conda client if it has one.
+conda_install() {
+    local prefix=$1 conda; shift
+    local installer=(.tools/conda/bin/python xtask/conda_install.py "$prefix")
+    conda=$(type -P micromamba mamba conda | head -n 1; true)
+    if [ -n "$conda" ]; then installer=("$conda" create -q -y -p "$prefix" --override-channels -c conda-forge)
+    else have_python conda || return 1
+    fi
+    echo "installing $* from conda-forge (once)"
+    rm -rf "$prefix"
+    timeout 900 "${installer[@]}" "$@" >/dev/null || { rm -rf "$prefix"; complain "$* could not be installed from conda-forge"; }
+}
+
 # A small real model, which the tests serve from their mock of Hugging Face.
 have_model() {
     local name=sentence-transformers/all-MiniLM-L6-v2 file
@@ -100,20 +113,14 @@ have_jars() {
 have_trino() {
     have_jars trino trino || return 1
     [ ! -x .tools/jdk-25/bin/java ] || return 0
-    local jdk conda prefix=$PWD/.tools/servers/openjdk-25
+    local jdk
     for jdk in /usr/lib/jvm/*; do
         if grep -qs '^JAVA_VERSION="25' "$jdk/release" && [ -x "$jdk/bin/javac" ]; then
             ln -sfn "$jdk" .tools/jdk-25
             return
         fi
     done
-    conda=$(type -P micromamba mamba conda | head -n 1; true)
-    [ -n "$conda" ] || { complain "Trino needs JDK 25; install it, or micromamba, mamba or conda"; return 1; }
-    echo "installing openjdk=25 from conda-forge (once)"
-    rm -rf "$prefix"
-    timeout 900 "$conda" create -q -y -p "$prefix" --override-channels -c conda-forge openjdk=25 >/dev/null \
-        || { complain "openjdk=25 could not be installed with $conda"; return 1; }
-    ln -sfn servers/openjdk-25 .tools/jdk-25
+    conda_install "$PWD/.tools/servers/openjdk-25" openjdk=25 && ln -sfn servers/openjdk-25 .tools/jdk-25
 }
 
 # have_release COMMIT: .tools/larder-COMMIT, where the checkout has that much history.
@@ -129,12 +136,13 @@ have_release() {
 
 # helm, kubeconform and csi-sanity as .tools/bin/NAME, and the programs of tests/testbed/kubernetes.sh.
 have_kubernetes_tools() {
-    have_server helm kubernetes-helm=4.2.0 helm.sh/helm/v4/cmd/helm@v4.3.2 || return 1
+    have_server helm kubernetes-helm=4.2.0 || return 1
+    command -v go >/dev/null || have_server go go-nocgo || return 1
     local module name
     for module in github.com/yannh/kubeconform/cmd/kubeconform@v0.7.0 github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity@v5.6.0; do
         name=${module##*/}; name=${name%@*}
         command -v "$name" >/dev/null || CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1200 go install "$module" \
-            || echo "$name could not be built (it takes Go); its test is skipped"
+            || complain "$name could not be built" || return 1
     done
     have_kubernetes
 }
@@ -142,10 +150,11 @@ have_kubernetes_tools() {
 # Debian 12's kernel and BusyBox, unpacked in .tools/old-kernel, and QEMU to run them.
 have_old_kernel() {
     local place=$PWD/.tools/old-kernel kernel file
-    [ "$(uname -m)" = x86_64 ] && have_packages qemu-system-x86 || return 0
+    [ "$(uname -m)" = x86_64 ] || return 0
+    have_packages qemu-system-x86 || return 1
     [ ! -d "$place/boot" ] || return 0
     kernel=$(apt-cache pkgnames linux-image-6.1.0- | grep -E '[0-9]-cloud-amd64$' | sort -V | tail -n 1)
-    [ -n "$kernel" ] || { echo "apt has no Linux 6.1; the test on it is skipped"; return 0; }
+    [ -n "$kernel" ] || complain "apt has no Linux 6.1; run this on Debian 12" || return 1
     mkdir -p "$place"
     (cd "$place" && timeout 600 apt-get -qq download busybox-static "$kernel") || return 1
     for file in "$place"/*.deb; do dpkg-deb -x "$file" "$place" && rm "$file" || return 1; done
@@ -154,18 +163,14 @@ have_old_kernel() {
 # Kubernetes and CoreDNS from conda-forge, and a container runtime from Debian, in .tools/kubernetes.
 # Debian's packages are only unpacked, because installing them would start services.
 have_kubernetes() {
-    local place=$PWD/.tools/kubernetes conda file
+    local place=$PWD/.tools/kubernetes file
     local forge=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 coredns=1.8.4)
     local debian=(busybox-static containerd containernetworking-plugins etcd-server runc)
     have_packages iptables libseccomp2 || return 1
     [ "$(cat "$place/packages" 2>/dev/null)" != "${forge[*]} ${debian[*]}" ] || return 0
-    conda=$(type -P micromamba mamba conda | head -n 1; true)
-    [ -n "$conda" ] || { complain "the tests need Kubernetes; install micromamba, mamba or conda, which fetch it from conda-forge"; return 1; }
-    echo "installing ${forge[*]} from conda-forge, and unpacking ${debian[*]} (once)"
     rm -rf "$place"
     mkdir -p "$place/debian"
-    timeout 900 "$conda" create -q -y -p "$place/conda" --override-channels -c conda-forge "${forge[@]}" >/dev/null \
-        || { complain "${forge[*]} could not be installed with $conda"; return 1; }
+    conda_install "$place/conda" "${forge[@]}" || return 1
     (cd "$place" && timeout 600 apt-get -qq download "${debian[@]}") \
         || { complain "apt-get download ${debian[*]} failed; run apt-get update and try again"; return 1; }
     for file in "$place"/*.deb; do
@@ -174,34 +179,15 @@ have_kubernetes() {
     echo "${forge[*]} ${debian[*]}" >"$place/packages"
 }
 
-# have_server PROGRAM PACKAGE=VERSION [GO_MODULE@VERSION]: an S3 server or another tool of the tests, as
-# .tools/bin/PROGRAM. It comes from conda-forge. Without a conda client it is taken from PATH or
-# built with Go, and its version may differ from the one that docs/stores.md describes.
+# have_server PROGRAM PACKAGE=VERSION: an S3 server or another tool of the tests, as .tools/bin/PROGRAM.
+# If conda-forge lacks it, one on PATH will do, whose version may differ from that in docs/stores.md.
 have_server() {
-    local program=$1 package=$2 module=${3:-} conda
-    local prefix=$PWD/.tools/servers/${package/=/-} link=.tools/bin/$program
+    local prefix=servers/${2/=/-}
     mkdir -p .tools/bin
-    if [ ! -x "$prefix/bin/$program" ] && conda=$(type -P micromamba mamba conda | head -n 1; true) && [ -n "$conda" ]; then
-        echo "installing $package from conda-forge (once)"
-        rm -rf "$prefix"
-        timeout 600 "$conda" create -q -y -p "$prefix" --override-channels -c conda-forge "$package" >/dev/null \
-            || { rm -rf "$prefix"; echo "$package could not be installed with $conda" >&2; }
-    fi
-    if [ -x "$prefix/bin/$program" ]; then
-        ln -sfn "../servers/${package/=/-}/bin/$program" "$link"
-        return
-    fi
-    if [ -x "$link" ] || command -v "$program" >/dev/null; then return 0; fi
-    if [ -n "$module" ] && command -v go >/dev/null; then
-        echo "building $module (once)"
-        rm -f "$link"
-        CGO_ENABLED=0 GOBIN=$PWD/.tools/bin timeout 1500 go install "$module" && return 0
-    fi
-    complain "the tests need the program '$program'; install micromamba, mamba or conda, which fetch $package from conda-forge, or put '$program' on PATH"
+    [ -x ".tools/$prefix/bin/$1" ] || conda_install "$PWD/.tools/$prefix" "$2" || { command -v "$1" >/dev/null; return; }
+    ln -sfn "../$prefix/bin/$1" ".tools/bin/$1"
 }
 
-have_minio() {
-    have_server minio minio-server=2025.01.20.14.49.07 github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c
-}
+have_minio() { have_server minio minio-server=2025.01.20.14.49.07; }
 
 have_other_servers() { have_server weed seaweedfs=4.18 && have_server garage garage=2.2.0; }

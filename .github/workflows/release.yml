@@ -14,19 +14,9 @@ defaults:
 
 jobs:
   check:
-    # Not in a container: the tests need FUSE, loop devices, network namespaces and cgroups.
-    runs-on: ubuntu-24.04
-    timeout-minutes: 360
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          # The mixed-release tests build earlier releases.
-          fetch-depth: 0
-          persist-credentials: false
-      - name: Run every test
-        run: |
-          rustup toolchain install 1.95 --profile default && rustup override set 1.95
-          sudo --preserve-env env "PATH=$PATH:$CONDA/bin" "HOME=$HOME" .ci/run --full
+    uses: ./.github/workflows/check.yml
+    with:
+      arguments: --full
 
   build:
     strategy:
@@ -34,7 +24,7 @@ jobs:
         arch: [amd64, arm64]
     # arm64 is cross-compiled, as in `./check --full`.
     runs-on: ubuntu-24.04
-    # The packages need a C library at least as new as this image's.
+    # With a newer C library, the packages would not run on RHEL 9.
     container: rust:1.95-bookworm
     timeout-minutes: 120
     steps:
