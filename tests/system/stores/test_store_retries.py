@@ -207,7 +207,7 @@ def test_a_denial_of_acls_is_remembered(make_site):
 
     site.intercept(without_permission)
     site.cli("restart")
-    for name in "xyz":
+    for name in "uvwxyz":
         site.minio.s3.put_object(Bucket=site.bucket, Key=name, Body=SMALL)
         site.cli("mv", f"/lake/{name}", f"/lake/new-{name}")
-    assert sum("acl" in it.query for it in site.relay.answered) == 1
+    assert sum("acl" in it.query for it in site.relay.answered) == 3, "two files, and the first copy"

@@ -2,6 +2,8 @@
 //! Keeps the ACL, owner and group of what is copied in an account with a hierarchical namespace.
 //! There a new file or directory gets the defaults of its parent, even if it is a copy.
 
+use std::collections::HashSet;
+
 use http::{HeaderMap, Method};
 use larder_core::{Error, ErrorKind, FileStatus, Result};
 
@@ -9,6 +11,7 @@ use super::store::Azure;
 use crate::{
     adapter::{Adapter, rest},
     http::OutgoingBody,
+    layer::retry::Retrier,
 };
 
 const ACL: &str = "x-ms-acl";
@@ -39,14 +42,16 @@ impl Azure {
         let is_new = self.find(to.trim_end_matches('/')).await?.is_none();
         let (status, mut is_changed) = (copy.await?, false);
         for (name, properties) in wanted.iter().rev() {
-            match self.set_access(name, properties).await {
+            let set = || self.set_access(name, properties, *name != to.trim_end_matches('/'));
+            match Retrier::foreground(self.rest.0.clock()).run(Error::is_transient, set).await {
                 Ok(has_changed) => is_changed |= has_changed,
                 Err(error) => {
                     if is_new {
                         self.delete(to, Some(&status.version)).await?;
                     }
+                    // After `Denied`, the caller would stream the file instead.
                     let what = "the dfs endpoint did not set its ACL";
-                    return Err(Error::denied(format!("cannot copy to {name}: {what}: {error}")));
+                    return Err(Error::internal(format!("cannot copy to {name}: {what}: {error}")));
                 }
             }
         }
@@ -61,8 +66,15 @@ impl Azure {
     }
 
     /// Returns whether `name` had to be changed. Only a superuser may give a file away.
-    async fn set_access(&self, name: &str, wanted: &HeaderMap) -> Result<bool> {
+    async fn set_access(&self, name: &str, wanted: &HeaderMap, is_parent: bool) -> Result<bool> {
         let (found, mut is_changed) = (self.get_properties(name).await?, false);
+        // The copy of a single file must not open a directory to more users.
+        if is_parent && grants(&found).is_subset(&grants(wanted)) {
+            if found.get(ACL) != wanted.get(ACL) {
+                tracing::warn!(name, "a new directory has a stricter ACL than its source");
+            }
+            return Ok(false);
+        }
         let url = self.url(name).replacen(".blob.", ".dfs.", 1) + "&action=setAccessControl";
         for header in [ACL].into_iter().chain(OWNERS) {
             let Some(value) = wanted.get(header).filter(|it| found.get(header) != Some(it)) else {
@@ -78,4 +90,13 @@ impl Azure {
         }
         Ok(is_changed)
     }
+}
+
+/// Returns each principal of an ACL with each of its permissions.
+fn grants(properties: &HeaderMap) -> HashSet<(&str, char)> {
+    let entries = rest::header_str(properties, ACL).unwrap_or_default().split(',');
+    let entries = entries.filter_map(|it| it.rsplit_once(':'));
+    entries
+        .flat_map(|(who, may)| may.chars().filter(|it| *it != '-').map(move |it| (who, it)))
+        .collect()
 }

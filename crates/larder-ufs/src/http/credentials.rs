@@ -23,9 +23,11 @@ pub(crate) const RENEW_BEFORE: Duration = Duration::from_secs(300);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(25);
 /// Minimum interval between loads after a failure or a rejection, and of short-lived credentials.
 const LOAD_INTERVAL: Duration = Duration::from_secs(5);
-/// Minimum interval after a reload that has not helped. Most rejections are permanent, and walking
-/// a forbidden directory causes thousands of them.
+/// That interval doubles up to this while reloads don't help. Most rejections are permanent, and
+/// walking a forbidden directory causes thousands of them.
 const FUTILE_INTERVAL: Duration = Duration::from_secs(60);
+/// How far ahead the clock of a store may be that still accepts signatures.
+const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long to wait for the metadata of a credentials file, whose file system may hang.
 const STAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A credential that is valid for this long has no expiry.
@@ -52,8 +54,8 @@ struct State<K> {
     /// The error of the last load, if it failed.
     failure: Option<Error>,
     next_load: Duration,
-    /// When a rejection last caused a load, and its status unless that has helped.
-    reloaded: Option<(Duration, Option<StatusCode>)>,
+    /// When a rejection last caused a load, and how long the next one has to wait.
+    reloaded: (Duration, Duration),
     /// The inode, length and change time of each file before the last load.
     stamps: Vec<Option<(u64, u64, i64, i64)>>,
 }
@@ -130,12 +132,13 @@ impl<K: Secret> CredentialCache<K> {
         let is_new = || self.valid().is_some_and(|it| it.identity() != rejected.identity());
         if !is_new() {
             let loading = Arc::clone(&self.loading).lock_owned().await;
-            if !is_new() && self.begin_reload(status) {
+            if !is_new() && self.begin_reload() {
                 let _ = self.spawn_load(loading).await;
             }
         }
         let now = Timestamp::now();
-        let is_running = rejected.is_valid_at(now) && !rejected.is_valid_at(now + FOREVER);
+        let skew = if status == StatusCode::BAD_REQUEST { SKEW_MAX } else { Duration::ZERO };
+        let is_running = rejected.is_valid_at(now + skew) && !rejected.is_valid_at(now + FOREVER);
         match is_new() {
             false => Renewal::Unchanged,
             true if is_running && status != StatusCode::UNAUTHORIZED => Renewal::Reissued,
@@ -145,17 +148,15 @@ impl<K: Secret> CredentialCache<K> {
 
     /// Records that the store has accepted a request that was repeated with a new credential.
     pub(super) fn confirm_renewal(&self) {
-        self.state.lock().reloaded.iter_mut().for_each(|(_, futile)| *futile = None);
+        self.state.lock().reloaded.1 = LOAD_INTERVAL;
     }
 
-    fn begin_reload(&self, status: StatusCode) -> bool {
-        let (mut state, now) = (self.state.lock(), self.clock.elapsed());
-        let is_due = state.reloaded.is_none_or(|(at, futile)| {
-            let is_futile = futile == Some(status) && state.failure.is_none();
-            now >= at + if is_futile { FUTILE_INTERVAL } else { LOAD_INTERVAL }
-        });
+    fn begin_reload(&self) -> bool {
+        let ((at, interval), now) = (&mut self.state.lock().reloaded, self.clock.elapsed());
+        let is_due = now >= *at + *interval;
         if is_due {
-            state.reloaded = Some((now, Some(status).filter(|it| *it != StatusCode::UNAUTHORIZED)));
+            let doubled = if now < *at + 2 * *interval { 2 * *interval } else { LOAD_INTERVAL };
+            (*at, *interval) = (now, doubled.min(FUTILE_INTERVAL));
         }
         is_due
     }

@@ -55,7 +55,9 @@ pub(super) struct AttributeMemory {
     lacks_acls: AtomicBool,
     /// Whether any ACL could be read, so that a denial concerns only its own object.
     has_read_acl: AtomicBool,
-    /// When the request for an ACL was last denied.
+    has_warned: AtomicBool,
+    /// The object that this mount wrote last, and when the ACL of such an object was denied.
+    last_written: Mutex<Option<String>>,
     acl_denied: Mutex<Option<Duration>>,
 }
 
@@ -75,6 +77,8 @@ impl Default for AttributeMemory {
             lacks_acls: AtomicBool::new(false),
             has_read_acl: AtomicBool::new(false),
             acl_denied: Mutex::default(),
+            last_written: Mutex::default(),
+            has_warned: AtomicBool::new(false),
         }
     }
 }
@@ -178,6 +182,7 @@ impl S3Store {
             return self.forget_written(&name);
         }
         let entry = (status.version.clone(), status.modified, self.client.http.clock().elapsed());
+        *self.attribute_memory.last_written.lock() = Some(name.to_string());
         self.attribute_memory.written.insert(name.to_string(), entry);
     }
 
@@ -261,7 +266,7 @@ impl S3Store {
         let is_denied = memory.acl_denied.lock().is_some_and(|at| now < at + TRUSTED_FOR);
         // MinIO reports one fixed ACL, and Google accepts no grants in S3's format.
         !(memory.lacks_acls.load(Ordering::Relaxed)
-            || (is_denied && !memory.has_read_acl.load(Ordering::Relaxed))
+            || is_denied
             || self.client.server() == ServerKind::Minio
             || self.authority().ends_with("storage.googleapis.com")
             || names.any(|name| name == "x-amz-acl" || name.starts_with(field::S3_GRANT)))
@@ -280,17 +285,21 @@ impl S3Store {
     /// Returns the headers that repeat an object's ACL; none if it is private.
     async fn grants(&self, key: &Key) -> Result<Vec<(String, String)>> {
         let (name, uri) = (self.client.endpoint.name_to_find(key)?, self.client.endpoint.uri(key));
-        let mut call = S3Call::new(Method::GET, Some(&name)).query(&[("acl", "")]);
-        call.headers.insert(RANGE, value(ACL_RANGE)?);
-        let reply = self.request("stat", call).await?;
-        let (memory, now) = (&self.attribute_memory, self.client.http.clock().elapsed());
+        let (reply, memory) = (self.request_acl(&name).await?, &self.attribute_memory);
+        // That object may belong to another account, so only a denial for an own one is general.
+        let own = memory.last_written.lock().clone();
+        if let Some(own) = own.filter(|_| reply.status() == StatusCode::FORBIDDEN)
+            && !memory.has_read_acl.load(Ordering::Relaxed)
+            && self.request_acl(&own).await?.status() == StatusCode::FORBIDDEN
+        {
+            *memory.acl_denied.lock() = Some(self.client.http.clock().elapsed());
+        }
         match reply.status() {
             StatusCode::OK => {
-                memory.has_read_acl.store(true, Ordering::Relaxed);
                 let root = xml::parse(reply.body());
                 return Ok(root.map(|root| grant_headers(&root)).unwrap_or_default());
             }
-            StatusCode::FORBIDDEN if memory.acl_denied.lock().replace(now).is_none() => {
+            StatusCode::FORBIDDEN if !memory.has_warned.swap(true, Ordering::Relaxed) => {
                 tracing::warn!(
                     uri,
                     "cannot read ACLs; ignore this unless the bucket uses them, in which case a \
@@ -303,6 +312,14 @@ impl S3Store {
             _ => {}
         }
         Ok(Vec::new())
+    }
+
+    async fn request_acl(&self, name: &str) -> Result<http::Response<bytes::Bytes>> {
+        let mut call = S3Call::new(Method::GET, Some(name)).query(&[("acl", "")]);
+        call.headers.insert(RANGE, value(ACL_RANGE)?);
+        let reply = self.request("stat", call).await?;
+        self.attribute_memory.has_read_acl.fetch_or(reply.status().is_success(), Ordering::Relaxed);
+        Ok(reply)
     }
 
     /// Returns whether the bucket retains a new object at least as `wanted` asks. Naming the
