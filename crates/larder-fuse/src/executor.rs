@@ -53,8 +53,8 @@ use crate::{
 
 /// Maximum log lines per second. Suppressed lines are counted in the next logged one.
 const LINES_PER_SECOND: u64 = 10;
-const HUNG: &str = "the change goes on, but this kernel would panic if the program waited longer; \
-                    raise kernel.hung_task_timeout_secs";
+const HUNG: &str = "the change may still take effect, but this kernel would panic if the program \
+                    waited longer; raise kernel.hung_task_timeout_secs";
 
 /// Timeout for lookups and listings. It is short so that `ls` fails promptly on an unresponsive
 /// store.
@@ -168,6 +168,17 @@ impl Executor {
         work: impl Future<Output = Result<T>> + Send + 'static,
         reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
     ) {
+        self.run_committing(call, None, work, reply);
+    }
+
+    /// As [`Executor::run_mutation`]. An early reply is `success` once the work has committed.
+    pub(crate) fn run_committing<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: FuseCall,
+        success: Option<T>,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+        reply: impl FnOnce(Result<T, ErrnoCode>) + Send + 'static,
+    ) {
         let (request, mut call) = (call.request, self.start(call));
         let cancellation = Cancellation::default();
         let work = Box::pin(with_cancellation(cancellation.clone(), work));
@@ -199,7 +210,8 @@ impl Executor {
                     Err(_) => {}
                 }
             };
-            reply(Err(executor.errno_of(call.operation, &error)));
+            let success = success.filter(|_| cancellation.is_committed());
+            reply(success.ok_or_else(|| executor.errno_of(call.operation, &error)));
             drop(call.timer);
             // The program already has its reply. Still await the work, so that its result is
             // counted and any error is logged.

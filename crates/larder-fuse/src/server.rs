@@ -396,7 +396,8 @@ impl Filesystem for FuseServer {
         let (old, new) = (entry(parent, name), entry(newparent, newname));
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.rename(request, (&old, &new), flags.is_empty()).await };
-        self.executor.run_mutation(FuseOperation("rename").by(request), work, reply_empty(reply));
+        let call = FuseOperation("rename").by(request);
+        self.executor.run_committing(call, Some(()), work, reply_empty(reply));
     }
 
     fn write(

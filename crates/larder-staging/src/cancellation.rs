@@ -18,6 +18,7 @@ enum CancellationState {
     #[default]
     Active,
     Cancelled,
+    Committed,
 }
 
 /// The error source of a cancelled change.
@@ -43,7 +44,26 @@ impl Cancellation {
     /// Cancels the change. Returns `false`, without cancelling, if it is being applied right now.
     #[must_use]
     pub fn try_cancel(&self) -> bool {
-        self.0.try_lock().map(|mut state| *state = CancellationState::Cancelled).is_some()
+        let Some(mut state) = self.0.try_lock() else { return false };
+        if *state == CancellationState::Active {
+            *state = CancellationState::Cancelled;
+        }
+        true
+    }
+
+    /// Records that the change will take effect, or fails if it has been cancelled.
+    pub fn commit(&self) -> Result<()> {
+        let mut state = self.0.lock();
+        if *state == CancellationState::Active {
+            *state = CancellationState::Committed;
+        }
+        drop(state);
+        self.run(|| Ok(()))
+    }
+
+    /// Returns whether [`Cancellation::commit`] has succeeded.
+    pub fn is_committed(&self) -> bool {
+        *self.0.lock() == CancellationState::Committed
     }
 }
 

@@ -18,7 +18,10 @@ use larder_client::{
     message::{ListRequest, ListStart},
     write::{CopyRequest, Precondition, Receipt},
 };
-use larder_core::{ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, Validator};
+use larder_core::{
+    Attribute, Attributes, ErrorKind, FileStatus, Key, Path, Result, RetryPolicy, Validator,
+    attribute,
+};
 
 use crate::{
     journal::{DirectoryRename, RenameJournal},
@@ -86,10 +89,16 @@ impl Staging {
         let mut copied: HashMap<Key, Receipt> = HashMap::new();
         for _ in 0..ROUNDS_MAX {
             let max = if copied.is_empty() { FILES_MAX } else { usize::MAX };
-            let (files, mut new) = (self.list_beyond(caller, &rename.from, max).await?, Vec::new());
+            let (mut files, mut new) =
+                (self.list_beyond(caller, &rename.from, max).await?, Vec::new());
             if files.len() > max {
-                journal.remove();
-                return Ok(None);
+                if !self.is_protected(caller, &rename.from, &files).await? {
+                    let loss = "a program that copies them drops tags, ACLs and user metadata";
+                    tracing::warn!(from = %rename.from, "too many files to rename; {loss}");
+                    journal.remove();
+                    return Ok(None);
+                }
+                files = self.files_below(caller, &rename.from).await?;
             }
             for (name, status) in files {
                 let from = below(&rename.from, &name)?;
@@ -305,6 +314,20 @@ impl Staging {
             }
             compared => compared,
         }
+    }
+
+    /// Returns whether a sample of `files` has a KMS key or a lock, which `mv` would drop.
+    async fn is_protected(&self, caller: &Grant, from: &Path, files: &Listing) -> Result<bool> {
+        let protects = |it: &Attributes| {
+            it.encryption() == attribute::Encryption::ManagedKey || it.has(Attribute::Lock)
+        };
+        for name in files.keys().step_by(FILES_MAX / 32) {
+            let status = self.current_status(caller, &below(from, name)?).await?;
+            if status.and_then(|it| it.attributes).is_some_and(|it| protects(&it)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn files_below(&self, caller: &Grant, directory: &Path) -> Result<Listing> {

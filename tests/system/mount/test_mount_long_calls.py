@@ -5,6 +5,7 @@ import concurrent.futures
 import errno
 import os
 import pathlib
+import subprocess
 import threading
 
 import pytest
@@ -24,7 +25,7 @@ def site(minio, larder_on, tmp_path):
         relay.arrived, relay.release = threading.Event(), threading.Event()
 
         def hold(request):
-            if (request.command, request.key) == ("PUT", "slow"):
+            if request.command == "PUT" and request.key.startswith("slow"):
                 relay.arrived.set()
                 relay.release.wait(25)
 
@@ -81,3 +82,15 @@ def test_a_huge_directory_is_left_to_mv(site):
         (larder.fuse / "lake/huge").rename(larder.fuse / "lake/moved")
     assert refused.value.errno == errno.EXDEV
     assert not any(it.command == "PUT" and it.key.startswith("moved") for it in relay.answered)
+
+
+def test_an_interrupted_rename_of_a_directory_does_not_happen_later(site):
+    relay, start = site
+    lake = start().fuse / "lake"
+    (lake / "old").mkdir(), (lake / "old/file").write_text("first")
+    with subprocess.Popen(["mv", lake / "old", lake / "slow"]) as mover:
+        assert relay.arrived.wait(WAIT_S)
+        mover.kill()
+    relay.release.set()
+    (lake / "old/file").write_text("second")
+    assert os.listdir(lake) == ["old"] and (lake / "old/file").read_text() == "second"

@@ -127,6 +127,10 @@ impl Vfs {
             staging.finish_rename(grant, journal, rename).await?;
             return Err(Error::not_found(format!("{} no longer exists", rename.from)));
         }
+        // The kernel keeps the old name after an early reply, so the files must keep it too.
+        if let Err(error) = crate::request::current_cancellation().commit() {
+            return staging.finish_rename(grant, journal, rename).await.and(Err(error));
+        }
         rename.is_copied = true;
         journal.put(rename)?;
         let reads = self.rename_locks.exclude(rename, Intent::Read).await;

@@ -34,7 +34,14 @@ pub(super) async fn hand_over(
     tracing::info!("handing over to the next server");
     let keeper = front_ends.keeper.clone();
     if let Some(mount) = &front_ends.fuse {
-        mount.front_end.wait_for_long_changes().await;
+        tokio::select! {
+            biased;
+            () = mount.front_end.wait_for_long_changes() => {}
+            () = signals.next() => {
+                _ = super::stop(front_ends, components, cluster, signals).await;
+                return Ending::Stop;
+            }
+        }
     }
     if ending == Ending::HandOver
         && let Err(error) = tokio::task::block_in_place(|| keeper.prepare_handover())
