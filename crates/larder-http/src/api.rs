@@ -127,7 +127,7 @@ async fn explain(call: Call, PathParam(path): PathParam) -> JsonReply<ExplainRes
 
 async fn dataset(call: Call, PathParam(path): PathParam) -> JsonReply<DatasetReport> {
     check_visible(&call.caller, &path)?;
-    let mut report = call.context.jobs.dataset(&call.caller, &path).await?;
+    let mut report = call.context.jobs.dataset(&call.caller, &path, false).await?;
     report.pins.retain(|it| {
         Viewer::of(&call.caller).sees(&it.path) || it.path.len() <= path.to_string().len()
     });
@@ -142,7 +142,8 @@ async fn datasets(call: Call) -> Json<Vec<String>> {
         _ => None,
     });
     let paths = jobs.pins().into_iter().map(|it| it.path).chain(loads);
-    let paths = paths.map(|it| format!("{}/", it.trim_end_matches('/')));
+    let paths = paths.filter_map(|it| format!("{}/", it.trim_end_matches('/')).parse().ok());
+    let paths = paths.map(|it: larder_core::Path| it.to_string());
     Json(paths.filter(|it| viewer.sees(it) && seen.insert(it.clone())).collect())
 }
 

@@ -22,6 +22,8 @@ const LISTED_MAX: usize = 10_000;
 /// The most files whose cached bytes are counted, and how many of them at once.
 const CHECKED_MAX: usize = 5_000;
 const CONCURRENCY: usize = 32;
+/// Each piece of a file takes a request, so fewer large files are checked.
+const CHECKED_BYTES_MAX: f64 = 2e12;
 const PROBES: usize = 24;
 /// A branch with more files than this is split.
 const BRANCH_FILES: u32 = 100;
@@ -58,7 +60,7 @@ impl<'a> Survey<'a> {
     ) -> Result<Self> {
         let mut this = Self { filesystem, caller, mount: path.mount.clone(), files: Vec::new() };
         let name = path.key.as_str().trim_end_matches('/');
-        let prefix = if name.is_empty() { String::new() } else { format!("{name}/") };
+        let prefix = prefix_of(path);
         let late = || {
             Error::unavailable(format!("the store lists {path} too slowly; name a subdirectory"))
         };
@@ -82,13 +84,16 @@ impl<'a> Survey<'a> {
     /// Asks the owners of the files. If those are many, each is chosen by the bytes it stands for.
     pub(crate) async fn report(&self) -> Result<DatasetReport> {
         let (bytes, random) = (self.bytes(), Random::new());
-        let step = if self.files.len() > CHECKED_MAX { bytes / CHECKED_MAX as f64 } else { 0.0 };
+        let listed: f64 = self.files.iter().map(|it| it.0.status.length as f64).sum();
+        let count = self.files.len() as f64;
+        let most = (CHECKED_BYTES_MAX / listed * count).clamp(PROBES as f64, CHECKED_MAX as f64);
+        let step = if count > most { bytes / most } else { 0.0 };
         let mut checks = Vec::new();
-        for (ListEntry { key, status, .. }, Weight(weight, probe)) in &self.files {
-            let (length, path) = (status.length as f64, Path::new(self.mount.clone(), key.clone()));
+        for (file, Weight(weight, probe)) in &self.files {
+            let length = file.status.length as f64;
             if length * weight > step * (random.next() as f64 / u64::MAX as f64) {
                 checks.push(async move {
-                    let cached = self.filesystem.admin().cached_bytes(&path, status).await? as f64;
+                    let cached = self.cached_bytes(file).await? as f64;
                     Ok::<_, Error>((*probe, weight.max(step / length), length, cached))
                 });
             }
@@ -121,6 +126,30 @@ impl<'a> Survey<'a> {
             load_bytes: (bytes * (1.0 - share)).round() as u64,
             ..DatasetReport::default()
         })
+    }
+
+    /// Lists all files in `directory`, and asks the owners of each.
+    pub(crate) async fn count_all(&self, directory: &Path) -> Result<DatasetReport> {
+        let (mut sum, mut start) = (DatasetReport::default(), Some(ListStart::Beginning));
+        while let Some(at) = start {
+            let page = self.list(&prefix_of(directory), at, 1_000).await?;
+            for files in page.entries.chunks(CONCURRENCY) {
+                let counts = try_join_all(files.iter().map(|it| self.cached_bytes(it))).await?;
+                for (length, cached) in files.iter().map(|it| it.status.length).zip(counts) {
+                    (sum.files, sum.bytes) = (sum.files + 1, sum.bytes + length);
+                    sum.load_requests += u64::from(cached < length);
+                    sum.load_bytes += length - cached;
+                }
+            }
+            start = page.next.clone().map(ListStart::Token);
+        }
+        let cached = 1.0 - sum.load_bytes as f64 / sum.bytes.max(1) as f64;
+        Ok(DatasetReport { cached, checked_files: sum.files, ..sum })
+    }
+
+    async fn cached_bytes(&self, ListEntry { key, status, .. }: &ListEntry) -> Result<u64> {
+        let path = Path::new(self.mount.clone(), key.clone());
+        self.filesystem.admin().cached_bytes(&path, status).await
     }
 
     async fn explore(&mut self, prefix: String) -> Result<()> {
@@ -188,4 +217,9 @@ fn choose(all: &[Branch], count: usize, random: &Random) -> Vec<Branch> {
         }
     };
     (0..count).map(take).collect()
+}
+
+fn prefix_of(directory: &Path) -> String {
+    let name = directory.key.as_str().trim_end_matches('/');
+    if name.is_empty() { String::new() } else { format!("{name}/") }
 }

@@ -304,6 +304,11 @@ impl PageStore {
         self.shared.catalogue().classify(content, class);
     }
 
+    /// Returns whether `content` is cached in `class`.
+    pub fn has_class(&self, content: ContentId, class: ContentClass) -> bool {
+        self.shared.catalogue().has_class(content, class)
+    }
+
     /// Returns the usage of each class that has a rule.
     pub fn class_usage(&self) -> Vec<ClassUsage> {
         self.shared.catalogue().classes.usage()

@@ -209,7 +209,7 @@ impl SnapshotBuilder<'_> {
     async fn spool(&self, index: &mut ManifestIndex, file: &mut File) -> Result<()> {
         let changed = self.write_blocks(index, file).await?;
         if index.info.files == 0 {
-            return Err(Error::not_found("no files to snapshot; choose another directory"));
+            return Err(Error::not_found("no files to snapshot; choose another directory or time"));
         }
         if index.info.at.is_some() { Ok(()) } else { self.list_again(index, file, changed).await }
     }

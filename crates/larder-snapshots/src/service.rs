@@ -279,7 +279,8 @@ impl Snapshots {
         let (record, snapshot_store) = self.prepare_creation(&snapshot).await?;
         if let Some(at) = at {
             if keep || at > created {
-                return Err(Error::invalid("--at needs a time in the past, and excludes --keep"));
+                let problem = if keep { "excludes --keep" } else { "needs a time in the past" };
+                return Err(Error::invalid(format!("--at {problem}")));
             }
             self.check_versioning(snapshot.mount_name()).await?;
         }

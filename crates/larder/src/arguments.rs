@@ -67,7 +67,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME")]
         since: Option<String>,
     },
-    /// Show what causes the most cache misses.
+    /// Show what causes cache misses, and what slow reads waited for.
     ///
     /// Ranks prefixes, access keys and clients across all nodes.
     Top {

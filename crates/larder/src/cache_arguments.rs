@@ -54,7 +54,7 @@ pub(crate) enum RulesCommand {
 pub(crate) struct RuleArgs {
     /// The directory. The rule with the longest matching path applies to a file.
     pub(crate) path: String,
-    /// The most that the cluster caches of its files.
+    /// The most that the cluster caches of its files, apart from replicas in unused space.
     #[arg(long, value_name = "SIZE")]
     pub(crate) quota: Option<ByteSize>,
     /// How much of its files the cluster protects from eviction.

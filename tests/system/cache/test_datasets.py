@@ -55,6 +55,7 @@ def test_a_pinned_directory_survives_other_loads_and_the_loss_of_a_node(make_clu
 def test_a_pin_survives_a_restart_and_ends_in_time(larder, fill):
     fill("long", 1), fill("short", 1)
     larder.cli("load", "/lake/long", "--pin"), larder.cli("load", "/lake/short/", "--pin", "--for", "3s")
+    larder.cli("load", "/lake/long", "--pin", "--for", "1s")
     larder.stop(), larder.start()
     until(lambda: [(it["path"], it["resident_files"]) for it in lines(larder, "rules")] == [("pinned: /lake/long", 1)])
 
@@ -100,6 +101,8 @@ def test_a_large_directory_is_measured_by_a_sample(make_larder, tmp_path):
     found = dataset(node, "/lake")
     assert found["is_size_estimated"] and found["files"] == pytest.approx(24_000, rel=0.1)
     assert abs(found["cached"] - 1 / 8) < found["error"] < 0.1
+    node.cli("load", "/lake"), node.cli("free", f"/lake/{path.relative_to(tmp_path / 'store')}")
+    assert not is_warm(node, "/lake")
 
 
 def test_a_snapshot_names_a_versioned_bucket_as_it_was(writable, origin, bucket):
@@ -120,3 +123,16 @@ def test_a_snapshot_names_a_versioned_bucket_as_it_was(writable, origin, bucket)
     listed = writable.s3.list_objects_v2(Bucket="lake--v")["Contents"]
     files = {it["Key"]: writable.s3.get_object(Bucket="lake--v", Key=it["Key"]) for it in listed}
     assert {key: (it["Body"].read(), it["Metadata"]) for key, it in files.items()} == dict.fromkeys(["set/a +b", "set/removed"], (b"old", {"age": "old"}))
+
+
+def test_pins_share_their_room_and_a_release_spares_the_shares(make_cluster, fill):
+    node = make_cluster(1, capacity="32MiB").nodes[0]
+    fill("a", 30), fill("b/small", 1), fill("b/large", 30), fill("team", 4)
+    node.cli("load", "/lake/a", "--pin"), node.cli("load", "/lake/b/small", "--pin")
+    assert "do not fit" in node.cli("load", "/lake/b", "--pin", check=False).stderr
+    node.cli("load", "/lake/team", "--pin"), node.cli("free", "--recursive", "/lake/team/"), node.cli("pins", "--release", "/lake/a/")
+    assert [it["path"] for it in lines(node, "pins")] == ["/lake/b/small"]
+    node.cli("keys", "add", "team", "--read", "/lake/team", "--share", "8MiB"), node.cli("load", "/lake/team", "--as", "team")
+    node.cli("restart"), node.cli("rules", "set", "/lake/a", "--no-cache")
+    until(lambda: dataset(node, "/lake/a")["cached"] == 0)
+    assert lines(node, "keys", "list")[0]["usage"]["cached_bytes"] == pytest.approx(2 * MIB, rel=0.05)

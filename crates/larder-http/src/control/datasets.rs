@@ -16,15 +16,19 @@ use crate::{
 
 pub(super) fn router() -> Router<HttpContext> {
     Router::new()
-        .route("/v1/dataset", post(dataset))
+        .route("/v1/dataset", post(dataset::<false>))
+        .route("/v1/dataset/confirm", post(dataset::<true>))
         .route("/v1/pins", get(async |call: Call| Json(call.context.jobs.pins())))
         .route("/v1/pins/release", post(release))
         .route("/v1/rules", post(set_rule))
         .route("/v1/rules/remove", post(remove_rule))
 }
 
-async fn dataset(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<DatasetReport> {
-    Ok(Json(call.context.jobs.dataset(&call.caller, &body.path.parse()?).await?))
+async fn dataset<const CONFIRMS: bool>(
+    call: Call,
+    JsonBody(body): JsonBody<PathBody>,
+) -> JsonReply<DatasetReport> {
+    Ok(Json(call.context.jobs.dataset(&call.caller, &body.path.parse()?, CONFIRMS).await?))
 }
 
 async fn release(call: Call, JsonBody(body): JsonBody<PathBody>) -> JsonReply<Vec<PinReport>> {

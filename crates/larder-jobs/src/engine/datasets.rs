@@ -10,6 +10,7 @@ use larder_protocol::wire::{
     job::{Job, JobKind, JobOptions},
 };
 
+use crate::state::pins::is_within;
 use crate::{JobSpec, Jobs, kinds::load::check_room, survey::Survey, task::context::user};
 
 /// How long the members must stay the same before pinned data is loaded again.
@@ -26,13 +27,13 @@ impl Jobs {
     /// Releases the pins at and below `path`, and returns them. Fails if there are none.
     pub async fn release_pins(&self, path: &Path) -> Result<Vec<PinReport>> {
         let mut pins = self.pins();
-        pins.retain(|it| it.path.parse().is_ok_and(|it| path.covers(&it)));
+        pins.retain(|it| it.path.parse().is_ok_and(|it| is_within(&it, path)));
         if pins.is_empty() {
             return Err(Error::not_found(format!(
                 "there is no pin at or below {path}; see `larder pins`"
             )));
         }
-        self.0.pins.release(|it| path.covers(it)).await.map(|()| pins)
+        self.0.pins.release(|it| is_within(it, path)).await.map(|()| pins)
     }
 
     /// Sets or removes the cluster's rule for `path`.
@@ -40,10 +41,20 @@ impl Jobs {
         self.0.pins.set_rule(path, rule).await
     }
 
-    /// Reports how much of a file or directory is cached, and what keeps it so.
-    pub async fn dataset(&self, caller: &Caller, path: &Path) -> Result<DatasetReport> {
+    /// Reports how much of a file or directory is cached, and what keeps it so. With `confirms`,
+    /// a sample that finds nothing missing is followed by a full count.
+    pub async fn dataset(
+        &self,
+        caller: &Caller,
+        path: &Path,
+        confirms: bool,
+    ) -> Result<DatasetReport> {
         let filesystem = &self.0.filesystem;
-        let mut report = Survey::of(filesystem, caller, path).await?.report().await?;
+        let survey = Survey::of(filesystem, caller, path).await?;
+        let mut report = survey.report().await?;
+        if confirms && report.cached >= 1.0 && report.error > 0.0 {
+            report = survey.count_all(path).await?;
+        }
         let overlaps = |it: &str| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
         let mut jobs = self.reports().into_iter().filter(|it| !it.state.has_ended());
         let loading =
@@ -91,13 +102,17 @@ impl Jobs {
         }
         let (path, caller): (Path, _) = (path.trim_end_matches('/').parse()?, user(*uid));
         let room = filesystem.admin().room(RoomRequest { path: &path, key: None, pins: true });
-        check_room(Survey::of(filesystem, &caller, &path).await?.bytes() as u64, room.as_ref())?;
-        if is_dry_run { Ok(()) } else { self.0.pins.pin(&path, None, options).await }
+        let room =
+            room.map(|(it, name)| (it.saturating_sub(self.0.pins.bytes_beside(&path)), name));
+        let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
+        check_room(bytes, room.as_ref())?;
+        if is_dry_run { Ok(()) } else { self.0.pins.pin((&path, bytes), None, options).await }
     }
 
-    /// Loads the pinned data again whenever its owners have changed. The lowest node starts that.
+    /// Loads the pinned data again after a start or a change of owners, on the lowest node.
     pub(super) async fn reload_pins(self) {
-        let (mut peers, mut due) = (self.0.live_peers(), None);
+        let mut peers = self.0.live_peers();
+        let mut due = self.pins().first().map(|_| self.0.clock().elapsed() + SETTLING_TIME);
         loop {
             self.0.clock().tick(SETTLING_TIME / 10).await;
             let now = self.0.clock().elapsed();

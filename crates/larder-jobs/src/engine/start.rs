@@ -221,7 +221,9 @@ fn options_for_retry(job: &Job, now: UnixMillis) -> JobOptions {
     let spares_new = kinds::of(&job.work).properties().retry == RetryScope::FailedOldFiles;
     let least = job.options.min_age_seconds.or(spares_new.then_some(0));
     let max_age_seconds = job.options.max_age_seconds.map(|age| older(age).saturating_add(1));
-    JobOptions { min_age_seconds: least.map(older), max_age_seconds, ..job.options.clone() }
+    let pin_seconds = job.options.pin_seconds.filter(|_| job.options.table.is_some());
+    let min_age_seconds = least.map(older);
+    JobOptions { min_age_seconds, max_age_seconds, pin_seconds, ..job.options.clone() }
 }
 
 impl Scheduler {

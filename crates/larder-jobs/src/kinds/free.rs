@@ -62,7 +62,7 @@ impl Operation for Free {
         if self.recursive {
             let Path { mount, key } = &request.path;
             let is_freed =
-                |it: &Path| it.mount == *mount && it.key.as_str().starts_with(key.as_str());
+                |it: &Path| it.mount == *mount && format!("{}/", it.key).starts_with(key.as_str());
             context.pins.release(is_freed).await?;
         }
         let FreeReply { files, bytes, unconfirmed } = tokio::select! {

@@ -65,7 +65,8 @@ pub(crate) async fn resolve(
     job: &JobOptions,
 ) -> Result<ResolvedTable> {
     let path: Path = options.metadata_file.as_deref().unwrap_or(path).parse()?;
-    let wanted = SnapshotRef { path, delta_version: None, external_files: options.external_files };
+    let TableOptions { delta_version, external_files, .. } = *options;
+    let wanted = SnapshotRef { path, delta_version, external_files };
     let snapshot = reader.snapshot(&wanted).await?;
     if snapshot.skipped_files > 0 {
         tracing::warn!(
@@ -76,7 +77,7 @@ pub(crate) async fn resolve(
     }
     let columns = snapshot.columns(&options.columns)?;
     match pins.zip(options.pin) {
-        Some((pins, true)) => pins.pin(&snapshot.directory, Some(&snapshot), job).await?,
+        Some((pins, true)) => pins.pin((&snapshot.directory, 0), Some(&snapshot), job).await?,
         Some((pins, false)) => pins.release(|it| *it == snapshot.directory).await?,
         None => {}
     }
@@ -89,6 +90,7 @@ pub(crate) async fn resolve(
     let keys = snapshot.whole_files.iter().chain(&snapshot.parquet_files).map(key).collect();
     let options = TableOptions {
         metadata_file: (wanted == snapshot.reference).then(|| wanted.path.to_string()),
+        delta_version: None,
         snapshot: Some(LoadedSnapshot {
             whole_files: snapshot.whole_files.len() as u64,
             description: snapshot.description,

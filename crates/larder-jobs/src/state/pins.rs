@@ -12,6 +12,7 @@ use std::{
 };
 
 use futures::FutureExt;
+use larder_client::dataset::RoomRequest;
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
 use larder_core::{Error, Key, Path, Result, UnixMillis};
 use larder_protocol::{
@@ -52,6 +53,9 @@ struct Pin {
     reload: Option<JobOptions>,
     #[serde(default)]
     until: Option<UnixMillis>,
+    /// The size of its files when it was made.
+    #[serde(default)]
+    bytes: u64,
 }
 
 /// The pins that this node has applied.
@@ -108,20 +112,23 @@ impl Pins {
     /// Pins a directory, or only a snapshot of the table there, in place of its earlier pin.
     pub(crate) async fn pin(
         &self,
-        directory: &Path,
+        (directory, bytes): (&Path, u64),
         snapshot: Option<&Snapshot>,
         options: &JobOptions,
     ) -> Result<()> {
         let mount = self.filesystem.mount(&directory.mount)?;
         let files = snapshot.map(files_of).unwrap_or_default();
         let JobOptions { mut table, bytes_per_second, pin_seconds, .. } = options.clone();
-        table.iter_mut().for_each(|it| it.pin = None);
+        if let Some((table, Snapshot { reference, .. })) = table.as_mut().zip(snapshot) {
+            (table.pin, table.delta_version) = (None, reference.delta_version);
+            table.metadata_file = Some(reference.path.to_string());
+        }
         let end = |seconds: u64| {
             self.filesystem.clock().now().0.saturating_add_unsigned(seconds.saturating_mul(1_000))
         };
         let mut digest = Xxh3::new();
         files.iter().for_each(|file| digest.update(file.path.key.as_str().as_bytes()));
-        let pin = Pin {
+        let mut pin = Pin {
             directory: directory.clone(),
             reload: Some(JobOptions { table, bytes_per_second, ..JobOptions::default() }),
             until: pin_seconds.filter(|it| *it > 0).map(end).map(UnixMillis),
@@ -129,10 +136,15 @@ impl Pins {
             node: (!mount.is_shared).then_some(self.id),
             snapshot: snapshot.map(|it| it.reference.clone()),
             digest: digest.digest(),
+            bytes: files.iter().fold(bytes, |sum, it| sum + it.length),
         };
         let key = key_of(&json!([pin.directory, pin.location, pin.node]).to_string());
         {
             let mut applied = self.applied.lock().await;
+            // Somebody else may rely on the earlier pin, so only a release shortens it.
+            if let Some(earlier) = self.pins().get(&key).filter(|it| it.is_held()) {
+                pin.until = pin.until.zip(earlier.until).map(|(new, old)| new.max(old));
+            }
             if self.pins().get(&key) == Some(&pin) {
                 return Ok(());
             }
@@ -150,9 +162,27 @@ impl Pins {
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
     }
 
+    /// Returns the size of the pins that have no file in common with `path`.
+    pub(crate) fn bytes_beside(&self, path: &Path) -> u64 {
+        let mut pins: Vec<_> = self.pins().into_values().filter(Pin::is_held).collect();
+        pins.retain(|it| !is_within(&it.directory, path) && !is_within(path, &it.directory));
+        let is_inner =
+            |pin: &Pin| pins.iter().any(|it| it != pin && it.directory.covers(&pin.directory));
+        pins.iter().filter(|it| !is_inner(it)).map(|it| it.bytes).sum()
+    }
+
     /// Sets or removes the rule for `path`.
     pub(crate) async fn set_rule(&self, path: &str, rule: Option<&RuleReport>) -> Result<()> {
+        let overlaps = |pin: &Pin| {
+            pin.is_held()
+                && path
+                    .parse()
+                    .map_or(true, |it| is_within(&pin.directory, &it) || pin.directory.covers(&it))
+        };
         match rule {
+            Some(rule) if !rule.cache && self.pins().values().any(overlaps) => {
+                return Err(Error::invalid(format!("{path} has pinned files; see `larder pins`")));
+            }
             Some(rule) => self.filesystem.admin().check_rule(rule)?,
             None if self.rules().iter().any(|it| it.path == path) => {}
             None => {
@@ -180,7 +210,9 @@ impl Pins {
     /// Removes the entries that name anything at or below `path`.
     pub(crate) async fn purge(&self, path: &Path) -> Result<()> {
         for (key, pin) in self.pins() {
-            if path.covers(&pin.directory) || pin.snapshot.is_some_and(|it| path.covers(&it.path)) {
+            if is_within(&pin.directory, path)
+                || pin.snapshot.is_some_and(|it| path.covers(&it.path))
+            {
                 self.map.edit(&key, Edit::Remove)?;
             }
         }
@@ -194,8 +226,13 @@ impl Pins {
             if let Err(error) = self.apply().await {
                 tracing::warn!(%error, "failed to apply pins and rules");
             }
-            // Wait after reading the members, so that the ring has followed them.
-            let members = Some(peers());
+            // Wait after reading the members and capacities, so that the ring has followed them.
+            let mounts = self.filesystem.mounts();
+            let mount = mounts.iter().max_by_key(|it| it.is_shared);
+            let root = mount.and_then(|it| format!("/{}", it.name).parse().ok());
+            let room =
+                |path| self.filesystem.admin().room(RoomRequest { path, key: None, pins: true });
+            let members = Some((peers(), root.as_ref().and_then(room)));
             if self.filesystem.clock().timeout(POLL_INTERVAL, changes.changed()).await.is_some() {
                 continue;
             }
@@ -324,4 +361,9 @@ fn files_of(snapshot: &Snapshot) -> Arc<[TableFile]> {
 /// Keys are hashes, so that a tombstone holds no name.
 fn key_of(name: &str) -> String {
     format!("{:032x}", xxh3_128(name.as_bytes()))
+}
+
+/// Returns whether `pinned` is `directory` or below it, with or without a final slash.
+pub(crate) fn is_within(pinned: &Path, directory: &Path) -> bool {
+    directory.covers(pinned) || directory.to_string() == format!("{pinned}/")
 }

@@ -34,6 +34,11 @@ impl Catalogue {
         if is_guest { ClassNumber::REPLICA } else { self.resident_of(slot).class }
     }
 
+    pub(crate) fn has_class(&self, content: ContentId, class: ContentClass) -> bool {
+        let large = || Some(self.residents[*self.by_content.get(&content)? as usize].class);
+        self.small_class(content).or_else(large) == Some(self.classes.number(class))
+    }
+
     /// Returns the bytes charged for the segment in `slot`.
     pub(crate) fn weight(&self, slot: u32) -> u64 {
         self.cost_of(slot)(&self.pages_in(slot)) + SEGMENT_OVERHEAD

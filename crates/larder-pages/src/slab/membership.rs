@@ -98,6 +98,11 @@ impl Catalogue {
         found.iter().any(Option::is_some)
     }
 
+    pub(crate) fn small_class(&self, content: ContentId) -> Option<ClassNumber> {
+        let page = SmallPage::both(content).into_iter().find_map(|page| self.small_page(page))?;
+        Some(self.slab_table.class_of(page.number).class)
+    }
+
     /// Marks a small file as owned or as a replica, unless a rule applies to it.
     pub(crate) fn set_small_ownership(&mut self, content: ContentId, ownership: Ownership) {
         for page in SmallPage::both(content) {

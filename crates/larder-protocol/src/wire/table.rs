@@ -22,6 +22,9 @@ pub struct TableOptions {
     /// The Iceberg metadata file that the request named. The job's path is the table's directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata_file: Option<String>,
+    /// The Delta version that the request named, instead of the latest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delta_version: Option<u64>,
     /// The snapshot that the job loads. The node that received the request sets this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<LoadedSnapshot>,

@@ -317,15 +317,28 @@ impl Loader {
         path: &Path,
         status: &FileStatus,
     ) -> u64 {
+        // Nodes of 0.3.0 report the whole file for each piece.
+        let most = match pieces(status.length).get(1) {
+            Some(_) => self.stored_bytes(mount, path, status).await,
+            None => status.length,
+        };
         let counts = stream::iter(pieces(status.length)).map(|(piece, range)| async move {
             let here = self.resident_bytes(mount.content(&path.key, status), range);
-            if here == range.length() {
+            if here == range.length() || most == 0 {
                 return here;
             }
             let holders = self.router.holders_of((mount, path, status), Some((piece, range))).await;
             holders.iter().fold(here, |most, it| most.max(it.bytes)).min(range.length())
         });
-        counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum()
+        counts.buffered(CONCURRENT_PIECES).collect::<Vec<_>>().await.iter().sum::<u64>().min(most)
+    }
+
+    /// Returns the bytes of a version on all nodes together, up to its length.
+    async fn stored_bytes(&self, mount: &Mount, path: &Path, status: &FileStatus) -> u64 {
+        let (content, all) = (mount.content(&path.key, status), ByteRange::new(0, status.length));
+        let holders = self.router.holders_of((mount, path, status), None).await;
+        let there: u64 = holders.iter().map(|it| it.bytes).sum();
+        status.length.min(self.resident_bytes(content, all) + there)
     }
 
     /// Keeps the progress of a load current while other nodes work on it. They reply only when a
@@ -338,7 +351,7 @@ impl Loader {
     ) -> Infallible {
         loop {
             self.clock.sleep(PEER_PROGRESS_INTERVAL).await;
-            let cached = Box::pin(self.cached_bytes(mount, path, status)).await;
+            let cached = Box::pin(self.stored_bytes(mount, path, status)).await;
             TransferProgress::current().record_at_least(cached);
         }
     }

@@ -13,7 +13,7 @@ use std::{
 
 use larder_core::{Clock, ContentId, Error, Key, Path, Result};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
-use larder_pages::PageStore;
+use larder_pages::{ContentClass, PageStore};
 use larder_protocol::wire::message::RuleReport;
 
 use super::{
@@ -72,10 +72,10 @@ impl RuleEngine {
     pub(crate) fn set_policy(
         self: &Arc<Self>,
         pinned: PinnedFiles,
-        rules: Vec<Rule>,
         changed: &[Path],
     ) -> Result<()> {
-        self.replace_rules(rules, |it| it.is_configured() || it.is_share(), Some((pinned, changed)))
+        let stays = |it: &Rule| it.is_configured() || it.is_share();
+        self.replace_rules(Vec::new(), stays, Some((pinned, changed)))
     }
 
     /// Checks that a command may set `rule`.
@@ -99,10 +99,11 @@ impl RuleEngine {
     ) -> Result<()> {
         let _guard = self.active.update_lock.lock();
         rules.extend(self.active.current().by_length.iter().filter(|rule| stays(rule)).cloned());
+        let (pinned, changed) = pins.unwrap_or_else(|| (self.current().pinned.clone(), &[]));
+        rules.extend(pinned.rules.iter().cloned());
         // A configured rule overrides that of a command.
         rules.sort_by_key(|it| (it.path.clone(), it.is_cluster_wide));
         rules.dedup_by(|one, other| one.path == other.path);
-        let (pinned, changed) = pins.unwrap_or_else(|| (self.current().pinned.clone(), &[]));
         let rules = RuleSet::new(rules)?.with_pins(pinned);
         let previous = self.active.replace(&rules, || self.pages.set_classes(&rules.classes()))?;
         self.active.extend_pending(changed.iter().filter_map(|it| it.to_string().parse().ok()));
@@ -177,7 +178,9 @@ impl RuleEngine {
     }
 
     fn apply_rules(&self, path: &Path, content: ContentId, rules: &RuleSet) -> Result<()> {
+        let is_charged = |it: &Rule| it.is_share() && self.pages.has_class(content, it.class());
         match rules.cache_decision(path) {
+            CacheDecision::Cache(ContentClass::NONE) if rules.by_length.iter().any(is_charged) => {}
             CacheDecision::Cache(class) => self.pages.classify(content, class),
             CacheDecision::Bypass => drop(self.pages.remove(content)?),
         }

@@ -20,6 +20,8 @@ pub(crate) struct PinnedFiles {
     /// The paths of all pins.
     pub(crate) names: Vec<String>,
     pub(crate) directories: Vec<Path>,
+    /// The rules that commands have set, also those that a configured rule overrides.
+    pub(crate) rules: Vec<Rule>,
     /// Returns whether this node owns a piece of a file.
     pub(crate) owns: Arc<dyn Fn(&Path) -> bool + Send + Sync>,
     /// The size of this node's cache, or 0 if nothing is pinned.
@@ -34,8 +36,8 @@ impl PinnedFiles {
     pub(crate) fn new<'a>(names: Vec<String>, files: impl Iterator<Item = &'a Path>) -> Self {
         let (rule, hasher) = (Rule::new(RulePath::PINNED_TABLES), RandomState::new());
         let hashes = Arc::new(files.map(|path| hasher.hash_one(path)).collect());
-        let (directories, owns) = (Vec::new(), Arc::new(|_: &Path| true));
-        Self { rule, names, directories, owns, capacity: 0, fraction: 1.0, hasher, hashes }
+        let (directories, rules, owns) = (Vec::new(), Vec::new(), Arc::new(|_: &Path| true));
+        Self { rule, names, directories, rules, owns, capacity: 0, fraction: 1.0, hasher, hashes }
     }
 
     pub(super) fn contains(&self, path: &Path) -> bool {

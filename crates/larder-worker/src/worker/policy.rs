@@ -37,8 +37,8 @@ impl Worker {
         pinned.directories = directories;
         pinned.capacity = if pinned.names.is_empty() { 0 } else { self.serving_capacity() };
         pinned.fraction = self.serving_capacity() as f64 / self.cluster_capacity().0 as f64;
-        let rules = rules.iter().filter_map(|it| Rule::for_cluster(it).ok());
-        self.rules.set_policy(pinned, rules.collect(), &changed)
+        pinned.rules = rules.iter().filter_map(|it| Rule::for_cluster(it).ok()).collect();
+        self.rules.set_policy(pinned, &changed)
     }
 
     /// Returns an upper bound only, because the files may be spread unevenly.
@@ -50,15 +50,8 @@ impl Worker {
         let is_shared = self.mounts.get(&path.mount).ok()?.record.is_shared;
         let (total, nodes) = if is_shared { self.cluster_capacity() } else { (own, 1) };
         if pins {
-            let overlaps = |it: Path| it.covers(path) || path.covers(&it);
-            let is_new = !rules.pinned.names.iter().any(|it| it.parse().is_ok_and(overlaps));
-            let used =
-                self.rules.rule_report(&rules.pinned.rule).resident_bytes * u64::from(is_new);
-            let left = rules.pin_limit(own).saturating_sub(used) as f64 / own as f64;
-            return Some((
-                (left * total as f64) as u64,
-                "the room that is left for pins".to_owned(),
-            ));
+            let room = rules.pin_limit(own) as f64 / own as f64 * total as f64;
+            return Some((room as u64, "the room that is left for pins".to_owned()));
         }
         let is_below = |it: &&Rule| {
             it.path.to_string().parse().is_ok_and(|it| path.covers(&it) && !it.covers(path))
@@ -67,7 +60,8 @@ impl Worker {
         if below.clone().chain(rule).any(|it| !it.cache) {
             return None;
         }
-        let is_uniform = below.next().is_none() && rules.pinned.names.is_empty();
+        let overlaps = |it: &String| it.parse().is_ok_and(|it| path.covers(&it) || it.covers(path));
+        let is_uniform = below.next().is_none() && !rules.pinned.names.iter().any(overlaps);
         let rule = rule.or_else(|| rules.share_of(key?)).filter(|_| is_uniform);
         let quota = rule.and_then(|it| {
             let quota = it.quota?.0.saturating_mul(if it.is_cluster_wide { 1 } else { nodes });

@@ -15,10 +15,11 @@ use crate::{
     output::{self, Format},
 };
 
-pub(super) async fn fetch(state: &Path, path: &str) -> Result<DatasetReport, CliError> {
+pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> Result<DatasetReport, CliError> {
     let (control, body) =
         (ControlClient::connect(state).await?, PathBody { path: path.to_owned() });
-    Ok(control.post_long_running("/v1/dataset", &body).await?)
+    let route = if warm { "/v1/dataset/confirm" } else { "/v1/dataset" };
+    Ok(control.post_long_running(route, &body).await?)
 }
 
 pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
@@ -92,7 +93,7 @@ pub(super) async fn rules(
         }
         None => {}
     }
-    let rules = history::overview(state, "1m").await?.rules;
+    let rules = history::best_effort(state, "1m").await?.rules;
     match format {
         Format::Json => rules.iter().try_for_each(output::json),
         Format::Text => output::line(&display::rules(&rules, "CACHED, ALL NODES").to_string()),

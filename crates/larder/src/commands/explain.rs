@@ -41,7 +41,7 @@ pub(super) async fn run(
     let is_directory = explanation.status.is_none() && directory_check.await == Ok(true);
     let is_directory = is_directory || explanation.path.key.is_root();
     let dataset =
-        if is_directory || *warm { Some(datasets::fetch(state, path).await?) } else { None };
+        if is_directory || *warm { Some(datasets::fetch(state, path, *warm).await?) } else { None };
     let is_cold = dataset.as_ref().is_some_and(|it| it.cached < 1.0 || it.loading.is_some());
     let verdict = if *warm && is_cold {
         Err(CliError::new(Exit::Failed, format!("{path} is not warm")))

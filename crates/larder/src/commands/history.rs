@@ -16,6 +16,8 @@ use crate::{
     output::{self, Format},
 };
 
+const INCOMPLETE: &str = "statistics from some nodes are missing; see `larder status`";
+
 pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<(), CliError> {
     show(state, since, format, |overview| {
         if overview.findings.is_empty() {
@@ -113,12 +115,21 @@ async fn show(
     if overview.is_complete {
         return Ok(());
     }
-    Err(CliError::new(Exit::Failed, "statistics from some nodes are missing; see `larder status`"))
+    Err(CliError::new(Exit::Failed, INCOMPLETE))
 }
 
-pub(super) async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
+async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
     let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
     Ok(server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?)
+}
+
+/// Returns the overview for a command that succeeds even if nodes are missing from it.
+pub(super) async fn best_effort(state: &Path, since: &str) -> Result<Overview, CliError> {
+    let overview = overview(state, since).await?;
+    if !overview.is_complete {
+        output::message(&format!("larder: warning: {INCOMPLETE}"));
+    }
+    Ok(overview)
 }
 
 /// Returns the cached bytes, the hit ratio, the cost and the waits of an access key.

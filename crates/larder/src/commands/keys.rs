@@ -47,7 +47,7 @@ pub(super) async fn run(
         |file: Option<PathBuf>| file.as_deref().map(read_single_profile).transpose();
     let changes = match command {
         KeysCommand::List => {
-            return list(&known().await?, &history::overview(state, "1d").await?, format);
+            return list(&known().await?, &history::best_effort(state, "1d").await?, format);
         }
         KeysCommand::Show { name } => return show(&known().await?, &name, format),
         KeysCommand::Add { key, credentials } => {
