@@ -58,9 +58,6 @@ impl PartUpload {
     }
 
     /// Creates the file from the parts, which must cover exactly `length` bytes.
-    ///
-    /// # Errors
-    /// As [`crate::Filesystem::write`].
     pub async fn complete(
         self,
         grant: &Grant,

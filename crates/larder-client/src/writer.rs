@@ -190,9 +190,6 @@ impl Writer {
     }
 
     /// Aborts a multipart upload, freeing its parts in the store.
-    ///
-    /// # Errors
-    /// As [`Self::upload`].
     pub async fn abort_upload(&self, grant: &Grant, path: Path, upload: String) -> Result<()> {
         self.authorizer.admit(grant, Action::Stat, &path)?;
         self.worker.abort_upload(path, upload).await

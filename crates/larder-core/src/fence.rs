@@ -114,9 +114,6 @@ pub fn check() -> Result<()> {
 
 /// Waits for a turn in a queue, unless the current fence is revoked first. A stopped job would
 /// otherwise stay busy until all its requests had been admitted, only to be refused.
-///
-/// # Errors
-/// See [`check`].
 pub async fn unless_revoked<T>(turn: impl Future<Output = Result<T>>) -> Result<T> {
     let fence = Fence::current();
     let revoked = async {

@@ -53,9 +53,6 @@ impl MountName {
     }
 
     /// Parses a name as users write it: a mount name, or `ORIGIN@LABEL` for a snapshot.
-    ///
-    /// # Errors
-    /// See [`MountName::new`].
     pub fn from_user_input(name: &str) -> Result<Self> {
         Self::new(&SnapshotName::encode_user_input(name))
     }

@@ -90,9 +90,6 @@ fn compressed_parquet(file: &mut RangeReader) -> ParseResult {
 }
 
 /// Returns the columns of a Parquet file, each with its type.
-///
-/// # Errors
-/// See [`check`].
 pub async fn schema(length: u64, fetch: Fetch) -> Result<Vec<String>> {
     RangeReader::read(length, fetch, parquet::columns)
         .await?
@@ -101,9 +98,6 @@ pub async fn schema(length: u64, fetch: Fetch) -> Result<Vec<String>> {
 
 /// Returns the ranges of a Parquet file that a query of some columns reads: their chunks and Bloom
 /// filters, the page indexes and the footer. If the footer is encrypted, that is the whole file.
-///
-/// # Errors
-/// See [`check`].
 pub async fn parquet_column_ranges(
     length: u64,
     fetch: Fetch,

@@ -120,9 +120,6 @@ impl FuseFrontEnd {
 
     /// Adopts the mount that `kept` belongs to. If that is not possible, logs why, detaches that
     /// mount and mounts afresh. The process that served it must have exited.
-    ///
-    /// # Errors
-    /// As [`FuseFrontEnd::mount`].
     pub fn adopt(
         settings: &Settings,
         mountpoint: &Path,

@@ -133,9 +133,6 @@ impl Keeper {
     }
 
     /// Keeps until `stop` is set, or until a transient keeper has nothing to hold.
-    ///
-    /// # Errors
-    /// If the socket is removed or fails.
     pub fn run(mut self, stop: &AtomicBool) -> Result<()> {
         while !stop.load(Ordering::Relaxed) && !self.is_finished() {
             self.step()?;

@@ -67,9 +67,6 @@ impl MountLocks {
 
     /// Returns the session for new locks in `domain`. Without one, or if its store can't hold a
     /// register, they are not shared.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn session(&self, domain: Option<Domain>) -> Result<Arc<Session>> {
         let is_for = |session: &Session, domain: Option<&Domain>| {
             session.domain() == domain && !session.has_ended()

@@ -100,9 +100,6 @@ impl MetaStore {
     }
 
     /// Returns the cached entry for `path`. An undecodable record counts as a miss.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn status(&self, path: &Path) -> Result<Option<MetadataEntry>> {
         let key = key::encode_path(path);
         let decode = |bytes: &[u8]| self.decode_or_warn(&key, bytes);
@@ -123,9 +120,6 @@ impl MetaStore {
     }
 
     /// Like [`MetaStore::put_status`], for a caller that has read the entry `before`.
-    ///
-    /// # Errors
-    /// As [`MetaStore::put_status`].
     pub fn replace_status(
         &self,
         path: &Path,
@@ -161,9 +155,6 @@ impl MetaStore {
 
     /// Returns up to `limit` entries of `mount` whose keys start with the raw `prefix` and sort
     /// after `after`, in byte order. A shorter result means there are no more.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn statuses(
         &self,
         mount: &MountName,
@@ -192,9 +183,6 @@ impl MetaStore {
     }
 
     /// Returns the mounts that have cached entries and whose names begin with `start`.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn mounts(&self, start: &str) -> Result<Vec<MountName>> {
         let (mut names, mut after) = (Vec::new(), None::<Vec<u8>>);
         while let Some((key, _)) =
@@ -251,9 +239,6 @@ impl MetaStore {
     }
 
     /// Returns the residency record under `key`.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn residency(&self, key: &[u8; 20]) -> Result<Option<Vec<u8>>> {
         self.get(MetaTable::Residency, key, <[u8]>::to_vec)
     }
@@ -269,9 +254,6 @@ impl MetaStore {
     }
 
     /// Removes a residency record.
-    ///
-    /// # Errors
-    /// As [`MetaStore::put_residency`].
     pub fn remove_residency(&self, key: &[u8; 20]) -> Result<()> {
         self.shared.wait_for_capacity()?;
         self.shared.enqueue(MetaTable::Residency, key.to_vec(), PendingChange::Remove)
@@ -322,9 +304,6 @@ impl MetaStore {
     }
 
     /// Stops accepting changes, flushes pending ones, and records a clean shutdown.
-    ///
-    /// # Errors
-    /// As [`MetaStore::flush`].
     pub fn close(&self) -> Result<()> {
         self.shared.close();
         self.shared.flush()?;
@@ -344,9 +323,6 @@ impl MetaStore {
 
     /// Records that `mount` is modified in this run, so that its entries are revalidated after a
     /// crash. Call this before acknowledging the mount's first change. Blocks on the disk.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn record_mount_change(&self, mount: &MountName) -> Result<()> {
         let noted = self.shared.database.record_mount_change(mount);
         noted.map_err(|error| self.shared.handle_error("writing metadata", error))

@@ -247,9 +247,6 @@ impl StatsRecorder {
     }
 
     /// Returns this node's current state and its statistics for the last `seconds` seconds.
-    ///
-    /// # Errors
-    /// If the worker does not respond.
     pub async fn view(&self, seconds: u32) -> Result<NodeView> {
         let report = self.sample().await?;
         let (state, now) = (Arc::clone(&self.state).lock_owned().await, self.now());

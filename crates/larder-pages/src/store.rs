@@ -191,9 +191,6 @@ impl PageStore {
     /// Removes a content and returns the number of bytes released. The space becomes free when the
     /// last reader finishes. Pages of this content that are still in the fill queue are not
     /// cancelled, and will be cached later.
-    ///
-    /// # Errors
-    /// Fails on a disk or index error.
     pub fn remove(&self, content: ContentId) -> Result<u64> {
         self.shared.wait_until_loaded()?;
         let _guard = self.shared.content_locks.acquire(content);
@@ -207,17 +204,11 @@ impl PageStore {
 
     /// Removes the content of a file from [`Self::whole_file`], so that the caller may change that
     /// file. Returns `false` while any extent refers to it, or if it was removed before.
-    ///
-    /// # Errors
-    /// Fails on a disk or index error.
     pub fn give_up(&self, file: &std::fs::File) -> Result<bool> {
         whole_file::give_up(&self.shared, file)
     }
 
     /// Returns all contents that have a resident page, in ascending order.
-    ///
-    /// # Errors
-    /// See [`PageStore::wait_until_loaded`].
     pub fn contents(&self) -> Result<Vec<ContentId>> {
         self.shared.wait_until_loaded()?;
         Ok(inventory::contents(&self.shared))

@@ -111,9 +111,6 @@ impl ReplicatedMap {
 
     /// Changes a key in memory. [`Replicator::confirm`](crate::Replicator::confirm) then saves and
     /// distributes the change.
-    ///
-    /// # Errors
-    /// See [`VersionedMap::prepare`].
     pub fn edit(&self, key: &str, edit: Edit) -> Result<Arc<Entry>> {
         let mut content = self.content.lock();
         let entry = content.entries.prepare(key, edit, self.clock.now(), self.random.next())?;

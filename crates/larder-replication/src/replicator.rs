@@ -157,9 +157,6 @@ impl Replicator {
     }
 
     /// Exchanges the state of `keys` with one peer, in both directions.
-    ///
-    /// # Errors
-    /// If the peer does not respond.
     pub async fn sync_keys(&self, name: &str, peer: &Peer, keys: &[String]) -> Result<()> {
         let replica = self.replica(name)?;
         let session = self.session(&*replica, peer)?;

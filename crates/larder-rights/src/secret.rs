@@ -43,9 +43,6 @@ fn key(secret: &[u8], salt: &[u8; 24]) -> (LessSafeKey, Nonce) {
 }
 
 /// Encrypts and authenticates `value`.
-///
-/// # Errors
-/// If the system's random number generator fails.
 pub fn seal(secret: &[u8], value: &impl Serialize) -> Result<String> {
     let (salt, mut bytes) = (random()?, serde_json::to_vec(value).expect("plain values"));
     let (key, nonce) = key(secret, &salt);

@@ -67,9 +67,6 @@ fn secret(parent: &Credentials, purpose: &str, access_key: &str) -> String {
 
 impl Session {
     /// Issues new temporary credentials and their session token.
-    ///
-    /// # Errors
-    /// If the system's random number generator fails.
     pub fn issue(&self, parent: &Credentials) -> Result<(Credentials, String)> {
         let access_key =
             format!("{PREFIX}{}{}", letters(&random::<RANDOM>()?), parent.access_key_id);

@@ -62,9 +62,6 @@ pub trait CreationObserver: Sync {
     async fn checkpoint(&self) -> Result<()>;
 
     /// The last checkpoint: all findings are reported, and the manifest is written next.
-    ///
-    /// # Errors
-    /// As [`CreationObserver::checkpoint`].
     async fn commit(&self) -> Result<()>;
 
     /// Returns what an earlier attempt passed to [`CreationObserver::set_owns_native_snapshot`].

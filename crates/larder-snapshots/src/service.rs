@@ -163,9 +163,6 @@ impl Snapshots {
     }
 
     /// Removes the lease markers that a crash of this node left in the store of snapshot `name`.
-    ///
-    /// # Errors
-    /// The errors of the store.
     pub fn release_stale_lease<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.lease.release_stale(&self.find(name)?.1).await })
     }

@@ -299,9 +299,6 @@ impl Draft {
 
 impl Staging {
     /// Reopens the copy of `path` that a previous process made for its readers.
-    ///
-    /// # Errors
-    /// If the staging disk fails.
     pub fn restore_copy(&self, name: &str, path: &Path, length: u64) -> Result<Arc<StagedFile>> {
         let Some(mut copy) = self.reopen(name, &self.directory.join(name))? else {
             return self.lost_file();

@@ -71,9 +71,6 @@ impl Draft {
     }
 
     /// Counts the writes through mappings of a backing file as a change.
-    ///
-    /// # Errors
-    /// If the staging disk fails.
     pub async fn detect_mapped_writes(self: &Arc<Self>) -> Result<()> {
         let Some(staged) = self.backing() else { return Ok(()) };
         let (_lock, draft) = (self.operation_lock.lock().await, Arc::clone(self));

@@ -136,9 +136,6 @@ impl Staging {
 
     /// Copies one file of a rename, and journals the receipt. The copy replaces only an `earlier`
     /// one. Returns `None` if the file is gone.
-    ///
-    /// # Errors
-    /// See [`Staging::copy_all`].
     pub async fn copy_one(
         &self,
         caller: &Grant,
@@ -186,9 +183,6 @@ impl Staging {
 
     /// Returns what [`Staging::copy_all`] returned to a previous process, for the files that are
     /// unchanged under both names.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn find_copies(
         &self,
         caller: &Grant,
@@ -293,9 +287,6 @@ impl Staging {
     }
 
     /// Returns whether two versions have the same bytes.
-    ///
-    /// # Errors
-    /// If the store fails.
     pub async fn are_equal(
         &self,
         caller: &Grant,

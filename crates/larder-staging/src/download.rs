@@ -40,9 +40,6 @@ impl Draft {
 
     /// Downloads the stored version to the staging disk if the draft is open. Call this before that
     /// version is removed from the store.
-    ///
-    /// # Errors
-    /// See [`Draft::ready`].
     pub async fn preserve(self: &Arc<Self>) -> Result<()> {
         match self.source() {
             DataSource::Stored(_) if self.is_open() => {

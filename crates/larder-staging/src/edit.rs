@@ -28,9 +28,6 @@ impl Draft {
     }
 
     /// Like [`Draft::write`], but appends if there is no offset, and first tells `begin` where.
-    ///
-    /// # Errors
-    /// See [`Draft::write`].
     pub fn write_at(
         &self,
         offset: Option<u64>,
@@ -58,9 +55,6 @@ impl Draft {
     }
 
     /// Truncates the file, or extends it with zeros. Returns `None` like [`Draft::write`].
-    ///
-    /// # Errors
-    /// See [`Draft::write`].
     pub fn set_length(&self, length: u64, now: SystemTime) -> Result<Option<()>> {
         let mut state = self.lock();
         if state.stat.length == length {
@@ -113,9 +107,6 @@ impl Draft {
     }
 
     /// Applies fallocate(2). Returns `None` like [`Draft::write`].
-    ///
-    /// # Errors
-    /// See [`Draft::write`].
     pub fn allocate(
         &self,
         range: Range<u64>,

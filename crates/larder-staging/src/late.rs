@@ -57,9 +57,6 @@ impl Draft {
 
     /// Compares the draft's base with the store, and takes the store's state as the base if that
     /// loses nothing. Returns whether the base has changed.
-    ///
-    /// # Errors
-    /// See [`Draft::check_not_superseded`].
     pub(crate) async fn follow_store(&self) -> Result<bool> {
         let path = self.path();
         let found = self.staging.current_status(&Caller::larder(), &path).await?;

@@ -18,9 +18,6 @@ use crate::{
 impl StagingBacklog {
     /// Erases the reader copies whose paths match `covers`. Returns the number of bytes erased, and
     /// the matching written files that remain. Blocks.
-    ///
-    /// # Errors
-    /// If the staging disk fails.
     pub fn purge(&self, covers: impl Fn(&Path) -> bool) -> Result<(u64, Vec<String>)> {
         let uploads = uploads_in(&self.uploads).into_iter().map(|upload| upload.path);
         let mut names: Vec<_> = uploads.filter(&covers).map(|it| it.to_string()).collect();

@@ -59,18 +59,12 @@ enum RecoveryAction {
 impl Drafts {
     /// Starts recovery. Complete files become drafts immediately, and all others are kept aside
     /// before they can be opened.
-    ///
-    /// # Errors
-    /// If the staging disk cannot be read.
     pub fn recover(&self) -> Result<Recovery> {
         self.recover_except(&HashSet::new(), None)
     }
 
     /// Like [`Drafts::recover`], for an adopted mount that was first mounted at `mounted`. Call it
     /// after restoring the drafts, their opens and the copies for readers.
-    ///
-    /// # Errors
-    /// If the staging disk cannot be read.
     pub fn recover_adopted(
         &self,
         restored: &[Arc<Draft>],

@@ -82,9 +82,6 @@ impl Draft {
 
     /// Uploads the draft's data to its own path only to learn whether the store accepts it. The
     /// draft stays unsaved. The caller holds the operation lock, and removes the object.
-    ///
-    /// # Errors
-    /// See [`Draft::save`].
     pub async fn upload_on_trial(self: &Arc<Self>) -> Result<()> {
         self.upload_as(&self.writer(), self.path(), self.claim.precondition()).await?;
         self.lock().is_stored_uncertain = true;

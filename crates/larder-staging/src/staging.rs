@@ -122,9 +122,6 @@ pub struct StagedFile {
 
 impl Staging {
     /// Opens the staging directory, creating it if necessary.
-    ///
-    /// # Errors
-    /// If the directory cannot be created.
     pub fn open(
         directory: PathBuf,
         filesystem: Arc<Filesystem>,
@@ -216,9 +213,6 @@ impl Staging {
     }
 
     /// Returns the capacity and free space of the staging disk.
-    ///
-    /// # Errors
-    /// If statvfs(3) fails.
     pub fn space(&self) -> Result<StatVfs> {
         statvfs(&self.directory).map_err(|errno| failed(&self.directory, errno.into()))
     }

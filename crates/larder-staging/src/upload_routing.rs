@@ -226,9 +226,6 @@ impl UploadHandle {
     }
 
     /// Starts writing a part.
-    ///
-    /// # Errors
-    /// If the part file cannot be created.
     pub async fn part(&self, number: u32) -> Result<PartWriter<'_>> {
         Ok(PartWriter(match &self.0 {
             UploadLocation::Local(upload) => PartDestination::Local(upload.part(number).await?),
@@ -244,9 +241,6 @@ impl UploadHandle {
     }
 
     /// Returns the upload's parts, ordered by number.
-    ///
-    /// # Errors
-    /// If the upload's disk or node fails.
     pub async fn parts(&self) -> Result<Vec<Part>> {
         match &self.0 {
             UploadLocation::Local(upload) => upload.parts().await,
@@ -255,9 +249,6 @@ impl UploadHandle {
     }
 
     /// Returns the attributes for the completed file.
-    ///
-    /// # Errors
-    /// If the upload's node fails.
     pub async fn attributes(&self) -> Result<Attributes> {
         match &self.0 {
             UploadLocation::Local(upload) => Ok(upload.attributes().await),
@@ -283,9 +274,6 @@ impl UploadHandle {
 
 impl PartWriter<'_> {
     /// Appends bytes.
-    ///
-    /// # Errors
-    /// If the upload's disk or node fails.
     pub async fn write(&mut self, bytes: &Bytes) -> Result<()> {
         match &mut self.0 {
             PartDestination::Local(part) => part.write(bytes).await,
@@ -294,9 +282,6 @@ impl PartWriter<'_> {
     }
 
     /// Makes the part durable, replacing any earlier part with the same number.
-    ///
-    /// # Errors
-    /// If the upload's disk or node fails.
     pub async fn commit(self, tag: &str) -> Result<()> {
         match self.0 {
             PartDestination::Local(part) => part.commit(tag).await,

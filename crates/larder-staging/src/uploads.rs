@@ -117,9 +117,6 @@ impl Uploads {
     }
 
     /// Creates an upload to the store location with the id `location`, and returns its id.
-    ///
-    /// # Errors
-    /// If the upload's directory cannot be written.
     pub async fn begin(
         &self,
         path: &Path,
@@ -249,9 +246,6 @@ impl Upload {
     }
 
     /// Starts writing a part.
-    ///
-    /// # Errors
-    /// If the part file cannot be created.
     pub async fn part(&self, number: u32) -> Result<NewPart<'_>> {
         // A client may resend a part while its first upload is still in flight, so each upload of
         // the part gets its own file.
@@ -290,9 +284,6 @@ impl Upload {
     }
 
     /// Returns the stored parts, ordered by number.
-    ///
-    /// # Errors
-    /// If the upload's directory cannot be read.
     pub async fn parts(&self) -> Result<Vec<Part>> {
         let directory = self.directory.clone();
         let read = spawn_blocking(move || parts_in(&directory)).await;
@@ -349,9 +340,6 @@ fn parts_in(directory: &Directory) -> io::Result<Vec<Part>> {
 
 impl NewPart<'_> {
     /// Appends `chunk` to the part.
-    ///
-    /// # Errors
-    /// If the disk write fails.
     pub async fn write(&mut self, chunk: &Bytes) -> Result<()> {
         self.file.write_all(chunk).await.map_err(disk_error)
     }
@@ -364,9 +352,6 @@ impl NewPart<'_> {
     }
 
     /// Makes the part durable, replacing any earlier part with the same number.
-    ///
-    /// # Errors
-    /// If the disk write fails.
     pub async fn commit(mut self, tag: &str) -> Result<()> {
         // Flush before syncing, because only `flush` reports a failure of the last write.
         self.file.flush().await.map_err(disk_error)?;

@@ -7,9 +7,6 @@ use larder_core::{Result, path::snapshot_folder};
 use crate::{ListPage, ListRequest, ListStart, UnderStorage};
 
 /// Lists a page, hiding snapshot folders unless the prefix is inside one.
-///
-/// # Errors
-/// Any error from the store.
 pub async fn list_visible(store: &dyn UnderStorage, mut request: ListRequest) -> Result<ListPage> {
     if snapshot_folder(&request.prefix).is_some() {
         return store.list(&request).await;

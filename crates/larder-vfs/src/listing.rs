@@ -193,9 +193,6 @@ impl OpenDirectory {
 
     /// Returns the listing page that contains `position`. If that page has no entries at or after
     /// `position`, the listing has ended.
-    ///
-    /// # Errors
-    /// If the listing is denied or the store fails.
     pub(crate) async fn window(&self, vfs: &Vfs, position: u64) -> Result<Arc<ListingWindow>> {
         let cached = self.cached_window();
         // Reading from the start refreshes the listing, as rewinddir(3) requires.

@@ -144,9 +144,6 @@ pub struct EntryName {
 impl Vfs {
     /// Creates a file system in which the kernel knows only the root. Call [`Vfs::recover`] or
     /// [`Vfs::adopt`] next, and then [`Vfs::start`].
-    ///
-    /// # Errors
-    /// If the staging directory cannot be created.
     pub fn new(parts: VfsParts) -> Result<Arc<Self>> {
         let (namespace, drafts) = (Arc::new(parts.namespace()), parts.drafts()?);
         let VfsParts { filesystem, runtime, kernel, journal, key, mounted, .. } = parts;

@@ -58,9 +58,6 @@ struct LineBuffer {
 
 impl AccessLog {
     /// Opens the log and starts the writer thread.
-    ///
-    /// # Errors
-    /// If the file cannot be opened.
     pub fn open(target: AccessLogTarget, clock: &Clock, metrics: &Arc<Metrics>) -> Result<Self> {
         let mut output = LogOutput::open(target)?;
         let lines = Arc::new(LineQueue::default());

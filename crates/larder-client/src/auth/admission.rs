@@ -18,9 +18,6 @@ impl Authorizer {
     }
 
     /// Checks that `caller` may perform `action` on a file.
-    ///
-    /// # Errors
-    /// As [`Self::decide`].
     pub(crate) fn admit(
         &self,
         caller: &Caller,

@@ -42,9 +42,6 @@ impl Filesystem {
     }
 
     /// Checks that a caller still has a permission. Only a denial is logged.
-    ///
-    /// # Errors
-    /// As [`Filesystem::authorize`].
     pub fn reauthorize(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<()> {
         self.authorizer.reauthorize(caller, request)
     }
@@ -116,9 +113,6 @@ impl Filesystem {
     }
 
     /// Checks with the store that the caller may list a prefix, if authorization is delegated.
-    ///
-    /// # Errors
-    /// As [`Filesystem::authorize_at_store`].
     pub fn authorize_listing_at_store(
         &self,
         caller: &Caller,
@@ -131,9 +125,6 @@ impl Filesystem {
 
     /// Authorizes a request that targets a mount rather than a file in it. If no policy statement
     /// matches, a caller with any permission inside the mount still gets a lookup-only grant.
-    ///
-    /// # Errors
-    /// As [`Filesystem::authorize`].
     pub fn authorize_mount(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<Grant> {
         self.visibility.authorize_mount(caller, request)
     }
@@ -152,9 +143,6 @@ impl Filesystem {
 
     /// Authorizes a lookup of `path`, which is already known to be a directory (trailing slash) or
     /// a file.
-    ///
-    /// # Errors
-    /// As [`Filesystem::authorize_lookup`].
     pub fn authorize_known(
         &self,
         caller: &Caller,

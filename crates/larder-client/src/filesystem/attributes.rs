@@ -28,9 +28,6 @@ impl Filesystem {
     }
 
     /// Returns the defaults of a mount's store that matter for a copy of a file with `source`.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn store_defaults(
         &self,
         mount: &MountName,

@@ -25,18 +25,12 @@ impl Filesystem {
     }
 
     /// Loads a file into the cache, each part on the node that owns it.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn load_file(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
         self.load(caller, LoadRequest::whole(path)).await
     }
 
     /// Like [`Filesystem::load_file`], for a file that the caller has not looked up: loads the
     /// version that the store has now, whatever metadata is cached.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn load_current(&self, caller: &Caller, path: Path) -> Result<LoadReply> {
         self.load(caller, LoadRequest { revalidates: true, ..LoadRequest::whole(path) }).await
     }
@@ -61,9 +55,6 @@ impl Filesystem {
     }
 
     /// Fetches the current metadata of a file from its store, including attributes.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn bulk_stat(&self, caller: &Caller, path: Path) -> Result<FileStatus> {
         self.authorizer.admit(caller, Action::Stat, &path)?;
         self.worker.stores.bulk_stat(path).await

@@ -68,9 +68,6 @@ impl Filesystem {
     }
 
     /// Copies a file, or the given version of it, as `cp -p` would.
-    ///
-    /// # Errors
-    /// As [`Filesystem::copy`].
     pub async fn copy_file(
         self: &Arc<Self>,
         grant: &Grant,

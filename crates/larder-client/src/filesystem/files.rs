@@ -56,9 +56,6 @@ impl Filesystem {
     }
 
     /// Returns the creation time of a mount's bucket, if the store reports it.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn created(&self, caller: &Caller, mount: &MountName) -> Result<Option<String>> {
         if !self.shows_mount(caller, mount.as_str()) {
             return Err(unauthorized(mount));
@@ -80,9 +77,6 @@ impl Filesystem {
 
     /// Returns the metadata of a file that was just looked up, with its user metadata. If an open
     /// is likely to follow, one store request serves both.
-    ///
-    /// # Errors
-    /// As [`Filesystem::stat`].
     pub async fn stat_looked_up(&self, caller: &Caller, path: &Path) -> Result<StatReply> {
         let expects_read = self.expects_open(path);
         let request = StatRequest { expects_read, ..StatRequest::with_user_metadata(path.clone()) };
@@ -143,9 +137,6 @@ impl Filesystem {
 
     /// Like [`Filesystem::lookup`], but also returns the metadata's age, for front ends whose
     /// callers cache it.
-    ///
-    /// # Errors
-    /// As [`Filesystem::lookup`].
     pub fn find(
         &self,
         caller: &Caller,
@@ -195,9 +186,6 @@ impl Filesystem {
 
     /// Opens a file according to the mount's freshness rule. Must be called inside a Tokio runtime,
     /// which the handle's reads will use.
-    ///
-    /// # Errors
-    /// As [`Filesystem::stat`].
     pub fn open(&self, caller: &Caller, path: &Path) -> impl Future<Output = Result<FileHandle>> {
         self.opener.open(caller, path)
     }
@@ -223,9 +211,6 @@ impl Filesystem {
 
     /// Async version of [`Filesystem::read_at`]. Ready on the first poll if all pages are resident
     /// and in memory. Later polls may wait for the disk, so run them on threads that may block.
-    ///
-    /// # Errors
-    /// As [`Filesystem::read_at`].
     pub fn read_into(
         &self,
         handle: &FileHandle,
@@ -237,9 +222,6 @@ impl Filesystem {
 
     /// Like [`Filesystem::read_into`], for a caller that may know the access pattern better. If
     /// `ahead` is given, a cache miss fetches that many more bytes instead of the usual readahead.
-    ///
-    /// # Errors
-    /// As [`Filesystem::read_at`].
     pub fn read_with_ahead(
         &self,
         handle: &FileHandle,
@@ -287,9 +269,6 @@ impl Filesystem {
 
     /// Takes a local file out of the cache, so that the caller may change it. Returns `false` if
     /// it is held, or another reader may be using it. Blocks.
-    ///
-    /// # Errors
-    /// If the cache's disk fails.
     pub fn give_up_local_file(&self, file: &File) -> Result<bool> {
         self.worker.admin.give_up_file(file)
     }
@@ -322,9 +301,6 @@ impl Filesystem {
     }
 
     /// Removes a file. A missing file is not an error.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`].
     pub fn remove(&self, grant: &Grant, path: Path) -> impl Future<Output = Result<()>> {
         self.writer.remove(grant, path, Removal::default())
     }

@@ -89,9 +89,6 @@ impl Filesystem {
 
     /// Replaces the content of the link with the id `request.id`. Returns `false` if its name was
     /// removed or belongs to another file.
-    ///
-    /// # Errors
-    /// As [`Filesystem::write`].
     pub fn update_link<'a>(
         self: &'a Arc<Self>,
         grant: &'a Grant,
@@ -139,9 +136,6 @@ impl Filesystem {
     }
 
     /// Removes the placeholder `id`, if `path` still has it.
-    ///
-    /// # Errors
-    /// As [`Filesystem::remove`].
     pub fn remove_placeholder<'a>(&'a self, path: &'a Path, id: u64) -> BoxFuture<'a, Result<()>> {
         let attempt = move || async move {
             match self.find_own(path, id).await? {

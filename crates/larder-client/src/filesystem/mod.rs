@@ -204,9 +204,6 @@ impl Filesystem {
 
     /// Mounts `name` if it is a snapshot that is not mounted yet. Call this before looking up a
     /// mount.
-    ///
-    /// # Errors
-    /// If the name is a snapshot that cannot be opened.
     pub fn discover(&self, name: &str) -> impl Future<Output = Result<()>> {
         self.mounts.discover(name)
     }

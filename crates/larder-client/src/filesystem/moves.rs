@@ -78,9 +78,6 @@ impl Filesystem {
 
     /// Returns whether the store currently lists a file under exactly this name, or `None` if it
     /// refuses to list. Some stores accept a key and then hide or rewrite it.
-    ///
-    /// # Errors
-    /// Any other error from the store.
     pub async fn is_listed(&self, caller: &Caller, path: &Path) -> Result<Option<bool>> {
         // Skip the check for a local directory: it never alters names, and listing it would read
         // every entry.

@@ -153,9 +153,6 @@ impl Jobs {
     }
 
     /// Streams a job's progress until it finishes.
-    ///
-    /// # Errors
-    /// See [`Jobs::report`].
     pub fn follow(&self, id: &str) -> Result<BoxStream<'static, JobReport>> {
         let id = self.report(id)?.job.id;
 

@@ -25,9 +25,6 @@ use crate::{
 impl Jobs {
     /// Removes `path` and all paths under it from job state. Returns a message for each unfinished
     /// job that still refers to any of them.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub async fn purge(&self, path: &Path) -> Result<Vec<String>> {
         let (scheduler, path) = (Arc::clone(&self.0), path.clone());
         scheduler.pins.purge(&path).await?;

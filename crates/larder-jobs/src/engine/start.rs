@@ -77,9 +77,6 @@ impl Jobs {
     }
 
     /// Returns the job that removes this node from its cluster, starting it if necessary.
-    ///
-    /// # Errors
-    /// See [`Jobs::start`].
     pub async fn leave(&self, uid: u32) -> Result<JobReport> {
         let is_leaving = |report: &JobReport| {
             let job = &report.job;

@@ -331,9 +331,6 @@ pub trait Peers: Debug + Send + Sync {
     async fn read(&self, node: WorkerId, request: PieceRequest) -> Result<PieceReply>;
 
     /// Sends a request to a peer and returns its response.
-    ///
-    /// # Errors
-    /// See [`Peers::read`].
     async fn send_request(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse>;
 
     /// Returns whether a peer's release serves [`Peers::send_batch`].
@@ -342,9 +339,6 @@ pub trait Peers: Debug + Send + Sync {
     }
 
     /// Sends several calls to a peer in one request.
-    ///
-    /// # Errors
-    /// See [`Peers::read`].
     async fn send_batch(&self, _node: WorkerId, _calls: Vec<PeerCall>) -> Result<PeerAnswers> {
         Err(Error::unsupported("these peers do not serve batched requests"))
     }

@@ -102,9 +102,6 @@ pub struct Records([Vec<Record>; arena::KINDS]);
 
 impl MountJournal {
     /// Creates an empty journal for the mount with the device number `device`.
-    ///
-    /// # Errors
-    /// If the memory cannot be allocated.
     pub fn create(device: u64) -> io::Result<Self> {
         let arena = Arena::create(memfd_create("larder-journal", MemfdFlags::CLOEXEC)?.into())?;
         for (word, value) in [(MAGIC_WORD, MAGIC), (VERSION_WORD, VERSION), (DEVICE_WORD, device)] {
@@ -223,9 +220,6 @@ impl Record {
     }
 
     /// Like [`Record::read`], for a value that needs context to be decoded.
-    ///
-    /// # Errors
-    /// See [`Record::read`].
     pub fn read_with<T>(&self, decode: impl FnOnce(&mut &[u8]) -> Option<T>) -> Result<T> {
         let payload = self.slot.0.as_ref().and_then(|(arena, position)| arena.payload(*position));
         let mut rest = payload.as_deref().ok_or_else(damaged)?;

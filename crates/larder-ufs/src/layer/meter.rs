@@ -34,9 +34,6 @@ impl Meter {
 
     /// Awaits one request and counts it under `operation`. If the future is dropped before it
     /// completes, the outcome is `cancelled`.
-    ///
-    /// # Errors
-    /// Returns the request's error.
     pub async fn count<T>(
         &self,
         operation: &'static str,

@@ -13,9 +13,6 @@ use crate::priority::{Priority, Urgency};
 impl MountedStore {
     /// Fetches the attributes of `key` that a stat omits; see [`Attributes::absorb`]. `known` is
     /// its metadata, if the caller has any. In a local directory `key` may name any directory.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn look_up_attributes(
         &self,
         key: &Key,
@@ -48,9 +45,6 @@ impl MountedStore {
     }
 
     /// Returns the store's defaults, as far as they matter for a copy of a file with `source`.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn defaults(&self, source: &Attributes) -> Result<StoreDefaults> {
         let Some(s3) = &self.s3 else { return Ok(StoreDefaults::default()) };
         // This takes no permit: the caller may hold the last one for reading the source, and each

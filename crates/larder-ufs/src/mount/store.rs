@@ -196,9 +196,6 @@ impl MountedStore {
     }
 
     /// Completes a multipart upload after all of its parts have been sent.
-    ///
-    /// # Errors
-    /// See [`UnderStorage::write`].
     pub async fn complete(
         &self,
         key: &Key,
@@ -228,9 +225,6 @@ impl MountedStore {
     }
 
     /// Returns the creation time of the bucket, if the store reports it.
-    ///
-    /// # Errors
-    /// Any error from the store.
     pub async fn created(&self) -> Result<Option<String>> {
         let (s3, share) = self.s3()?;
         share

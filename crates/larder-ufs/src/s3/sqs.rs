@@ -94,9 +94,6 @@ impl SqsQueue {
     }
 
     /// Like [`SqsQueue::receive`], but waits up to 20 seconds for a message.
-    ///
-    /// # Errors
-    /// See [`SqsQueue::receive`].
     pub async fn wait_for_messages(&self) -> Result<Vec<SqsMessage>> {
         self.receive_within(LONG_POLL_S).await
     }

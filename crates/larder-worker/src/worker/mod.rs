@@ -263,9 +263,6 @@ impl Worker {
 
     /// Removes the pages and metadata of all files that `path` covers, and waits for pending disk
     /// writes.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub async fn purge(&self, path: Path) -> Result<FreeReply> {
         self.purger.purge(path).await
     }

@@ -49,9 +49,6 @@ impl Drop for LogGuard {
 }
 
 /// Installs the stderr logger and a panic hook that logs panics. Call this once.
-///
-/// # Errors
-/// If the writer thread cannot be started.
 pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogGuard, CliError> {
     let (filter, level) = reload::Layer::new(filter(level));
     let lines = LogWriter::spawn(io::stderr()).map_err(|error| {

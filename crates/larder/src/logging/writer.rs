@@ -36,9 +36,6 @@ enum LogCommand {
 
 impl LogWriter {
     /// Starts the thread that writes to `sink`.
-    ///
-    /// # Errors
-    /// If the thread cannot be started.
     pub(super) fn spawn(sink: impl Write + Send + 'static) -> io::Result<Self> {
         let (queue, receiver) = sync_channel(QUEUED_MAX);
         let dropped = Arc::new(AtomicU64::new(0));

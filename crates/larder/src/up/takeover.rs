@@ -144,9 +144,6 @@ impl Takeover {
 
     /// Adopts the kept mount or mounts afresh, if a mount point is configured, and gives the mount
     /// and the listeners to the keeper. Blocks.
-    ///
-    /// # Errors
-    /// If mounting fails.
     pub(super) fn finish(
         mut self,
         fuse: Option<(larder_fuse::Settings, PathBuf)>,
