@@ -155,7 +155,7 @@ def test_tls_is_a_secure_transport(larder_on, minio, tmp_path, monkeypatch):
     session = client(larder, ana, "sts").assume_role(**role("bob"))["Credentials"]
     for s3 in [client(larder, ana), client(larder, session)]:
         assert (get(s3, "a"), code(s3.list_objects_v2, Bucket="lake")) == (b"x", "ok")
-    assert "s3:GetObject     allowed by ana/1" in larder.cli("explain", "--as", "ana", "/lake/a").stdout
+    assert "s3:GetObject     allowed by statement ana/1" in larder.cli("explain", "--as", "ana", "/lake/a").stdout
 
 
 def test_nothing_outlives_a_date_condition(make, tmp_path):

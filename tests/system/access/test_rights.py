@@ -100,7 +100,7 @@ def test_a_refusal_tells_nothing_and_the_log_tells_why(make_larder, bucket, prox
     done = s3.delete_objects(Bucket="lake", Delete={"Objects": [{"Key": key} for key in FILES[1:]]})
     assert [[it["Key"] for it in done[part]] for part in ["Deleted", "Errors"]] == [FILES[1:2], FILES[2:]]
     assert [get(larder.s3, key) for key in FILES[1:]] == ["NoSuchKey", FILES[2].encode()]
-    assert "s3:GetObject     denied by ana/2" in larder.cli("explain", "--as", "ana", f"/lake/{FILES[2]}").stdout
+    assert "s3:GetObject     denied by statement ana/2" in larder.cli("explain", "--as", "ana", f"/lake/{FILES[2]}").stdout
     shown = [larder.cli(*it).stdout for it in [("keys", "show", "ana"), ("status", "--json")]]
     shown.append(call(f"{larder.http}/metrics"))
     larder.stop()
@@ -227,7 +227,7 @@ def test_a_deny_holds_by_the_name_of_a_snapshot(writable, make_larder, bucket):
     (larder := make_larder({"lake": f"s3://{bucket}"})).start()
     hidden = deny("s3:ListBucket", "lake@june", Condition={"StringLike": {"s3:prefix": "team/bob/*"}})
     s3 = client(larder, give(larder, "ana", [allow("*", "lake"), allow("*", "lake/*"), deny("*", "lake--may/*"), hidden]))
-    assert "s3:GetObject     allowed by ana/2" in larder.cli("explain", "--as", "ana", "/lake@june/x").stdout
+    assert "s3:GetObject     allowed by statement ana/2" in larder.cli("explain", "--as", "ana", "/lake@june/x").stdout
     got = [code(s3.get_object, Bucket=it, Key=FILES[0]) for it in ["lake", "lake--june", "lake--may"]]
     assert got == [FILES[0].encode()] * 2 + [DENIED]
     listed = lambda name: [it["Key"] for it in s3.list_objects_v2(Bucket=name)["Contents"]]

@@ -78,7 +78,7 @@ def test_a_load_asks_only_the_owners_what_they_have_cached(cluster):
         put(first, f"estimated/{number}")
     first.cli("load", "/lake/estimated/")
     before = sum(requests())
-    first.cli("load", "--dry-run", "/lake/estimated/")
+    cluster.nodes[1].cli("load", "--dry-run", "/lake/estimated/")
     assert 100 < sum(requests()) - before < 400, "each file has three owners, of six nodes"
 
 

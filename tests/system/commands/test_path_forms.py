@@ -156,7 +156,7 @@ def test_refusals_suggest_only_what_applies(mounted):
     assert "--recursive /lake/d/" in run(larder, "free", "/lake/d").stderr
     for command in [["free", "-r", "/"], ["rm", "-r", "/"], ["load", "/"]]:
         assert "needs a mount" in run(larder, *command, code=2).stderr
-    assert "not a mount" in run(larder, "snapshot", "create", "lake@v1", "v9", code=2).stderr
+    assert "no files" in run(larder, "snapshot", "create", "lake@v9", "missing", code=3).stderr
 
 
 def test_a_mount_name_wins_over_the_mount_point(mounted):

@@ -70,7 +70,7 @@ def test_directories_are_known_as_such_and_a_whole_mount_is_not_removed_unasked(
     (tmp_path / "a.csv").write_text("a")
     for target in ["/lake/2026/x", "/lake/2026"]:
         writable.cli("put", tmp_path / "a.csv", target)
-    assert "is a directory" in writable.cli("explain", "/lake/2026").stdout
+    assert "2 files" in writable.cli("explain", "/lake/2026").stdout
     assert "would remove /lake/2026/x" in writable.cli("rm", "--dry-run", "/lake/2026/x").stdout
     writable.cli("mv", "--dry-run", "/lake/2026/x", "/lake/y")
     ours, theirs = pty.openpty()

@@ -102,7 +102,7 @@ def test_minio_notifies_one_node_and_all_nodes_revalidate(larder_on, webhook, tm
                           key, {"lake": f"s3://{bucket}/below"}, mounted=True)
         cluster.more = f'freshness = "1d"\n{webhook}'
         with monkeypatch.context() as patch:
-            patch.setattr("conftest.free_port", lambda: ports.pop(0))
+            patch.setattr("support.harness.free_port", lambda: ports.pop(0))
             cluster.add()
         nodes = [cluster.nodes[0], cluster.add(), cluster.add()]
         cluster.agree()

@@ -53,7 +53,7 @@ def test_status_and_metrics_tell_what_was_paid_and_what_was_not(origin, bucket, 
     heads = larder.metric("larder_store_reply_seconds_count", mount="lake")
     assert heads == told["store_requests"], "each request has its time in the histogram"
     table = larder.cli("status", "--verbose").stdout
-    for word in ("HITS", "100.0%", "FETCHED / MISSED", "COST AVOIDED"):
+    for word in ("HITS", "100.0%", "FETCHED PER MISSED BYTE", "COST AVOIDED"):
         assert word in table, table
 
 

@@ -184,9 +184,9 @@ def test_wait_for_a_peer_leads_to_the_store(make_cluster, origin, bucket, proxy)
     first.s3.head_object(Bucket="lake", Key=key)
     with paused(proxy) as start:
         start(read, first, key)
-        until(lambda: waiting(first) == [("s3", "GetObject", f"/lake/{key}", "peer")])
+        until(lambda: waiting(first) == [("s3", "GetObject", f"/lake/{key}", "store")])
         until(lambda: waiting(second) == [("peer", "read", f"/lake/{key}", "store")])
-    until(lambda: count(first, "s3", "read", "peer") == 1)
+    until(lambda: count(first, "s3", "read", "store") == 1)
     until(lambda: count(second, "peer", "read", "store") == 1)
 
 
@@ -202,4 +202,4 @@ def test_a_batch_that_waits_for_a_peer_names_it(make_cluster, origin, bucket, pr
     with paused(proxy) as start:
         start(batches.read, first, [path])
         until(lambda: [(it["operation"], "peer" in it) for it in oldest()] == [("BatchRead", True)])
-    until(lambda: count(first, "s3", "read", "peer") == 1)
+    until(lambda: count(first, "s3", "read", "store") == 1)

@@ -44,7 +44,7 @@ def test_a_call_ends_before_the_kernel_would_panic(site):
     larder = start("unshare", "--mount", "sh", "-ec", PANICKING, pathlib.Path("/proc/sys/kernel/random/boot_id").read_text().strip())
     with pytest.raises(OSError, match="Input/output"):
         pathlib.Path(f"/proc/{larder.process.pid}/root{larder.fuse}/lake/slow").write_text("kept")
-    assert "hung_task_timeout_secs" in larder.log.read_text()
+    until(lambda: "hung_task_timeout_secs" in larder.log.read_text())
     relay.release.set()
     until(lambda: larder.cli("cat", "/lake/slow", check=False).stdout == "kept")
 

@@ -184,7 +184,7 @@ def test_a_program_that_fails_makes_nobody_else_of_us(
         assert time.monotonic() < patience
         time.sleep(0.5)
     assert larder.s3.get_object(Bucket="lake", Key="known")["Body"].read() == b"known"
-    assert "failed to refresh AWS credentials" in larder.log.read_text()
+    assert "failed to refresh the store's credentials" in larder.log.read_text()
     assert not role.served
 
 
