@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""MinIO, SeaweedFS and Garage on the loopback, with the interface of `conftest.Origin`.
+"""MinIO, SeaweedFS and Garage on the loopback, with the interface of `harness.Origin`.
 
 `./check` installs MinIO into `.tools/bin`, and `./check --full` the other two. A missing server
 fails its tests. Each server is a child that the kernel kills when the test process dies.

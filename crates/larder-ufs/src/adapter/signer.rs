@@ -154,6 +154,7 @@ fn from_reqsign(error: &reqsign_core::Error) -> Error {
     let cause = headers::sanitize(error.to_string().split(": ").next().unwrap_or_default(), 200);
     match error.is_retryable() {
         true => Error::unavailable(format!("failed to refresh the store's credentials ({cause})")),
+        false if cause == STARTING => Error::denied(cause).with_retry_after(Duration::ZERO),
         false => Error::denied(cause),
     }
 }

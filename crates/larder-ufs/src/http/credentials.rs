@@ -177,7 +177,8 @@ impl<K: Secret> CredentialCache<K> {
                 Some(loaded) => loaded,
             };
             let mut state = cache.state.lock();
-            (state.next_load, state.stamps) = (cache.clock.elapsed() + LOAD_INTERVAL, stamps);
+            let pause = loaded.as_ref().err().and_then(Error::retry_after).unwrap_or(LOAD_INTERVAL);
+            (state.next_load, state.stamps) = (cache.clock.elapsed() + pause, stamps);
             if let (Err(error), Some(_)) = (&loaded, &state.credential) {
                 tracing::warn!(%error, "failed to refresh the store's credentials");
             }
