@@ -50,6 +50,7 @@ def test_sigkill_during_fills(origin, bucket, make_larder):
     larder.start()
     for key, body in bodies.items():
         assert larder.s3.get_object(Bucket="lake", Key=key)["Body"].read() == body, key
+    larder.kill()  # or the walk counts an evicted page, and then the one that replaced it
     assert allocated(larder.cache / "pages") <= CAPACITY
     assert sorted(starts)[len(starts) // 2] < READY_S_MAX, starts
 

@@ -3,6 +3,7 @@
 on at any bucket and hour."""
 
 import json
+import re
 import subprocess
 import time
 
@@ -103,5 +104,31 @@ def test_a_tombstone_and_a_job_that_is_ending_keep_their_removals_stopped(tmp_pa
         assert json.loads(larder.cli("--json", "jobs", "hgfjyv").stdout)["outcome"] == "stopped"
         until(lambda: "the job ends within" in larder.cli("jobs", "6zmnun").stdout)
         assert all(file.exists() for file in files)
+    finally:
+        larder.stop()
+
+
+def test_pins_rules_shares_and_the_history_of_a_departed_node_open(tmp_path):
+    subprocess.run(["tar", "-xf", ROOT / "tests/system/formats/datasets-1.tar.gz", "-C", tmp_path], check=True)
+    larder = Larder(tmp_path, {"lake": f"file://{tmp_path}/lake"}, {})
+    lines = lambda *words: [json.loads(it) for it in larder.cli(*words, "--json").stdout.splitlines()]
+
+    def rewrite(name, pattern, replacement):
+        text = re.sub(pattern, replacement, (larder.state / name).read_text().split("\n", 1)[1])
+        (larder.state / name).write_text(f"{crc32c(text)}\n{text}")
+
+    # History expires, and the id of the store's location depends on its path.
+    rewrite("departed", r'/(\d+)/\d+"', lambda it: f'/{it[1]}/{int(time.time()) // int(it[1]) * int(it[1])}"')
+    try:
+        larder.start()
+        assert {it.get("choice", {}).get("share") for it in lines("jobs")} == {None, "team"}
+        assert {it["path"]: it["quota_bytes"] for it in lines("rules")} == {"/lake/logs": 9 << 20, "key team": 30 << 20}
+        assert lines("top", "--since", "1d")[0]["teams"]["team"]["reads"] == 1
+        larder.cli("load", "/lake/set/a")
+        [location] = [it["places"]["lake"] for it in lines("jobs") if "set/a" in str(it["work"])]
+        larder.stop()
+        rewrite("pins", r'(?<="location":")[^"]*', location)
+        larder.start()
+        assert [it["path"] for it in lines("pins") if it["until"]] == ["/lake/set"]
     finally:
         larder.stop()

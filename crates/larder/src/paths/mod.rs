@@ -13,7 +13,7 @@ use larder_core::{MountName, SnapshotName};
 
 use crate::{
     arguments::{Command, Copy, Explain, Free, Load, PathArg, Verify},
-    cache_arguments::RulesCommand,
+    cache_arguments::RulesCommand::{Remove, Set},
     exit::CliError,
     job_arguments::JobArgs,
     snapshot_arguments::SnapshotCommand,
@@ -41,7 +41,7 @@ pub(crate) fn resolve(
         Command::Cat(it) => resolver.larder_path(&mut it.path),
         Command::Rm(it) => resolver.larder_path(&mut it.path),
         Command::Stat(PathArg { path })
-        | Command::Rules { change: Some(RulesCommand::Remove(PathArg { path })) }
+        | Command::Rules { change: Some(Remove(PathArg { path })) }
         | Command::Purge(PathArg { path })
         | Command::Load(LoadArgs { job: Load { path, .. }, .. })
         | Command::Free(Free { path, .. })
@@ -69,9 +69,7 @@ pub(crate) fn resolve(
             resolver.location(path)
         }
         Command::Pins(it) => it.release.iter_mut().try_for_each(|it| resolver.larder_path(it)),
-        Command::Rules { change: Some(RulesCommand::Set(it)) } => {
-            resolver.larder_path(&mut it.path)
-        }
+        Command::Rules { change: Some(Set(it)) } => resolver.larder_path(&mut it.path),
 
         Command::Snapshot(it) => snapshot(resolver, it),
         Command::Up(_)
