@@ -51,7 +51,7 @@ pub(crate) async fn load(
     buffer: Buffer,
 ) -> Result<(Buffer, VerifyResult)> {
     let (buffer, filled) = load_unchecked(extent, pages, buffer).await?;
-    let verdict = PageRun(extent).verify(pages, &buffer.as_ref()[..filled]);
+    let verdict = PageRun::of(extent, None).verify(pages, &buffer.as_ref()[..filled]);
     Ok((buffer, verdict))
 }
 

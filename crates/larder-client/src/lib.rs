@@ -47,6 +47,7 @@ pub mod read;
 mod resources;
 pub mod timed_body;
 pub mod usage;
+mod window;
 mod worker_link;
 mod writer;
 

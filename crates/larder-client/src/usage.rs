@@ -143,6 +143,10 @@ impl ReadObserver for UsageAccount {
         let counts = UsageCounts { reads: 1, bytes, misses, missed_bytes, ..Default::default() };
         self.counts.lock().add(counts);
     }
+
+    fn observe_hits(&self, reads: u64, bytes: u64) {
+        self.counts.lock().add(UsageCounts { reads, bytes, ..UsageCounts::default() });
+    }
 }
 
 impl WaitAccount for UsageAccount {
@@ -199,7 +203,7 @@ mod tests {
         let taken = usage.take();
         assert!(taken.len() <= ACCOUNTS_MAX + 1);
         assert_eq!(taken.iter().map(|it| it.1.misses).sum::<u64>(), 20_000);
-        open.observe(CacheOutcome::Hit, 1, 0);
+        open.observe_hits(1, 1);
         assert_eq!(usage.take()[0].0.prefix, "open/");
     }
 }

@@ -9,8 +9,8 @@
 use std::{any::Any, ops::Range, sync::Arc};
 
 use larder_core::{
-    ByteRange, Extent, FileContent, OpenFile, PAGE_SIZE, PageIndex, SEGMENT_PAGES, SEGMENT_SIZE,
-    SegmentIndex,
+    ByteRange, Extent, FileContent, GenerationStamp, OpenFile, PAGE_SIZE, PageIndex, SEGMENT_PAGES,
+    SEGMENT_SIZE, SegmentIndex,
     page::{EXTENT_PAGES, FILE_LENGTH_MAX, pages_of},
 };
 
@@ -93,6 +93,7 @@ struct ReadableSegment {
     file: Arc<OpenFile>,
     record: Arc<SegmentRecord>,
     hold: Arc<dyn Any + Send + Sync>,
+    validity: Option<GenerationStamp>,
     pages: PageSet,
 }
 
@@ -110,6 +111,7 @@ impl SegmentLookup {
             return Err(if loading { MissScope::Segment } else { MissScope::Content });
         };
         let pinned = catalogue.pin(key, self.window.clone(), access).ok_or(MissScope::Segment)?;
+        let validity = catalogue.validity(key.content, found.class);
         drop(catalogue);
         let hold = Pin::new(shared, PinTarget::Segment(pinned.slot));
         let file = self.file(shared, found)?;
@@ -126,7 +128,7 @@ impl SegmentLookup {
         if pages != pinned.pages {
             shared.queue.check(found.directory, key);
         }
-        Ok(ReadableSegment { file, record, hold: Arc::new(hold), pages })
+        Ok(ReadableSegment { file, record, hold: Arc::new(hold), validity, pages })
     }
 
     fn file(
@@ -167,6 +169,7 @@ impl PartsBuilder {
                 range,
                 checksums: resident.record.checksums(run).into(),
                 hold: Some(Arc::clone(&resident.hold)),
+                validity: resident.validity.clone(),
             };
             self.parts.push(RangePart::Resident { extent, part });
         }

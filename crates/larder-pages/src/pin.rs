@@ -9,11 +9,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use larder_core::{ContentId, page::EXTENT_PAGES};
+use larder_core::{ContentId, GenerationStamp, page::EXTENT_PAGES};
 
 use crate::{
     catalogue::{
         Catalogue,
+        class::ClassNumber,
         segment::{PinTarget, PinnedSegment},
     },
     content::AccessKind,
@@ -113,6 +114,24 @@ impl Catalogue {
             self.release_removed(resident);
         }
         None
+    }
+
+    /// Returns a token with which a reader can check, after unpinning, that the content's data is
+    /// still at the same location on disk. Returns `None` if the content has a TTL or the store is
+    /// closing.
+    pub(crate) fn validity(
+        &self,
+        content: ContentId,
+        class: ClassNumber,
+    ) -> Option<GenerationStamp> {
+        let lasts = self.classes.rule(class).ttl.is_none() && !self.closing;
+        lasts.then(|| self.generations.current(content.0 as u64))
+    }
+
+    /// Invalidates the content's `GenerationStamp` tokens. Call this before removing any part of
+    /// the content.
+    pub(crate) fn invalidate_readers(&self, content: ContentId) {
+        self.generations.invalidate(content.0 as u64);
     }
 }
 

@@ -131,8 +131,10 @@ impl SharedState {
     /// Marks the store as closed: no further reads or changes are served.
     pub(crate) fn set_closed(&self) {
         self.closed.store(true, Ordering::Release);
-        // A waiter that has not seen the flag holds this lock until it sleeps.
-        drop(self.catalogue());
+        let mut catalogue = self.catalogue();
+        catalogue.closing = true;
+        catalogue.generations.invalidate_all();
+        drop(catalogue);
         self.loaded.notify_all();
     }
 
@@ -410,6 +412,7 @@ impl SharedState {
                 return;
             }
             lane.fault = Some(error.to_string());
+            catalogue.generations.invalidate_all();
         }
         self.metrics.cache_directory_faults.inc();
         let path = self.root(directory).display();

@@ -145,5 +145,6 @@ fn join(parts: Vec<RangePart>, length: u64, share: WholeFileReservation) -> Opti
         range: ByteRange::new(0, length),
         checksums: checksums.into(),
         hold: Some(Arc::new(WholeFileGuard { _segments: segments, _share: share })),
+        validity: None,
     })
 }

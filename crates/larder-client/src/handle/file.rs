@@ -1,16 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! An open file: its pinned version and its read history.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    mem::take,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use larder_core::{
     ByteRange, ContentId, Error, FileContent, FileStatus, PageIndex, Path, RangeSpec, Result,
     request,
 };
-use larder_protocol::wire::message::ReadRequest;
+use larder_protocol::wire::{
+    message::{ReadRequest, RepeatedReads},
+    service::ReadService,
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime;
 
@@ -20,7 +26,14 @@ use crate::{
     mount_table::MountTable,
     prefetch::{OpenModel, SequentialReads, StridePrefetcher},
     usage::UsageAccount,
+    window::{self, ExtentWindow},
 };
+
+/// Reads that bypassed the worker are reported to it with the next read request, or once this many
+/// have accumulated.
+const REPEATED_MAX: usize = 1024;
+/// Maximum windows remembered per handle, covering 1 GiB in total.
+const WINDOWS_MAX: u64 = 256;
 
 /// An open file. Shared by all threads that read through it.
 #[derive(Debug)]
@@ -31,6 +44,8 @@ pub struct FileHandle {
     /// The last revision of the mount table at which `path` was seen to name this file.
     pub(super) mounts_revision: AtomicU64,
     pub(super) runtime: runtime::Handle,
+    /// The link to the worker, used to report the reads that bypassed the worker.
+    pub(super) worker: Arc<dyn ReadService>,
     /// The handle's read history. The lock is never held across a blocking operation.
     pub(super) reads: Mutex<ReadHistory>,
     /// Set at the first cache miss, if the file may be a model.
@@ -46,8 +61,20 @@ pub struct FileHandle {
 pub(super) struct ReadHistory {
     streams: SequentialReads,
     pub(super) strides: StridePrefetcher,
+    /// Weak references to recently used windows, indexed by window number modulo this vector's
+    /// length. The windows are owned by [`crate::window::WindowCache`].
+    windows: Vec<Weak<ExtentWindow>>,
+    /// Reads that bypassed the worker and have not been reported to it yet.
+    repeated: Vec<ByteRange>,
     /// The bytes that all handles have read of this file, if they are being counted.
     pub(super) read_bytes: Option<Arc<AtomicU64>>,
+}
+
+impl ReadHistory {
+    fn window(&self, number: u64) -> Option<Arc<ExtentWindow>> {
+        let slots = self.windows.len().max(1) as u64;
+        self.windows.get((number % slots) as usize)?.upgrade()
+    }
 }
 
 impl FileHandle {
@@ -119,18 +146,63 @@ impl FileHandle {
         ReadRequest { ahead, suspects, observer: Some(Arc::clone(&self.account) as _), ..request }
     }
 
-    /// Records a read. Returns its readahead length.
-    pub(super) fn record_read(&self, range: ByteRange) -> u64 {
+    /// Records a read. Returns its readahead length, and the window that contains its first byte if
+    /// this handle has used that window recently.
+    pub(super) fn record_read(&self, range: ByteRange) -> (u64, Option<Arc<ExtentWindow>>) {
         let ahead_max = self.model.get().map_or(u64::MAX, |model| model.record_read(range));
         let mut reads = self.reads();
         reads.strides.record(range);
         if let Some(counter) = &reads.read_bytes {
             counter.fetch_add(range.length(), Ordering::Relaxed);
         }
-        reads.streams.record(range).min(ahead_max)
+        let window = range.start / window::size(self.status.length);
+        (reads.streams.record(range).min(ahead_max), reads.window(window))
+    }
+
+    /// Stores a weak reference to `window`, so that this handle's next read in that range can use
+    /// it directly.
+    pub(super) fn remember(&self, window: &Arc<ExtentWindow>) {
+        let mut reads = self.reads();
+        if reads.windows.is_empty() {
+            let length = self.status.length;
+            let all = length.div_ceil(window::size(length)).clamp(1, WINDOWS_MAX);
+            reads.windows.resize_with(usize::try_from(all).unwrap_or(1), Weak::new);
+        }
+        let slots = reads.windows.len() as u64;
+        reads.windows[(window.number % slots) as usize] = Arc::downgrade(window);
+    }
+
+    /// Counts a read that bypassed the worker.
+    pub(super) fn count_repeated(&self, range: ByteRange) {
+        let due = {
+            let mut reads = self.reads();
+            reads.repeated.push(range);
+            reads.repeated.len() >= REPEATED_MAX
+        };
+        if due {
+            self.report_repeated();
+        }
+    }
+
+    pub(super) fn report_repeated(&self) {
+        let ranges = take(&mut self.reads().repeated);
+        if !ranges.is_empty() {
+            self.worker.record_reads(RepeatedReads {
+                mount: self.path.mount.clone(),
+                content: self.content.id,
+                ranges,
+                observer: Some(Arc::clone(&self.account) as _),
+            });
+        }
     }
 
     pub(super) fn reads(&self) -> MutexGuard<'_, ReadHistory> {
         self.reads.lock()
+    }
+}
+
+impl Drop for FileHandle {
+    fn drop(&mut self) {
+        self.report_repeated();
     }
 }

@@ -403,7 +403,7 @@ fn check(extent: &Extent, medium: ReadMedium) -> CheckResult {
         if !is_read {
             return CheckResult::NotInMemory;
         }
-        if let VerifyResult::Bad(pages) = PageRun(extent).verify(step, bytes) {
+        if let VerifyResult::Bad(pages) = PageRun::of(extent, None).verify(step, bytes) {
             bad.extend(pages);
         }
         start = step.end;

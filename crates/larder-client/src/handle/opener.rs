@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use larder_core::{ContentId, FileContent, FileStatus, Path, Result};
-use larder_protocol::wire::message::StatRequest;
+use larder_protocol::wire::{message::StatRequest, service::ReadService};
 use parking_lot::Mutex;
 use tokio::runtime;
 
@@ -21,6 +21,7 @@ use crate::{
 /// Creates file handles.
 #[derive(Debug)]
 pub(crate) struct FileOpener {
+    worker: Arc<dyn ReadService>,
     mounts: Arc<MountTable>,
     authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
@@ -37,6 +38,7 @@ impl FileOpener {
         tree: &Arc<DirectoryTree>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            worker: Arc::clone(&resources.worker.reads),
             mounts: Arc::clone(&resources.mounts),
             authorizer: Arc::clone(authorizer),
             delegated: Arc::clone(delegated),
@@ -89,6 +91,7 @@ impl FileOpener {
             status,
             mounts_revision,
             runtime: runtime::Handle::current(),
+            worker: Arc::clone(&self.worker),
             reads: Mutex::default(),
             model: OnceLock::new(),
             access,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads through an open file.
+//! Reads through an open file: from cached windows if possible, otherwise from the worker.
 
 use std::{mem::take, pin::pin, sync::Arc};
 
@@ -26,12 +26,20 @@ use crate::{
     prefetch::{OpenModels, Prefetcher},
     read::next_chunk,
     resources::Resources,
+    window::{self, WindowCache},
     worker_link::WorkerLink,
 };
+
+enum ChunkResult {
+    Bytes(usize),
+    /// A page of this extent failed verification.
+    Corrupt(ByteRange),
+}
 
 /// Serves positioned reads through file handles.
 #[derive(Debug)]
 pub(crate) struct HandleReader {
+    windows: WindowCache,
     worker: Arc<WorkerLink<dyn ReadService>>,
     mounts: Arc<MountTable>,
     rights: Arc<AccessControl>,
@@ -50,6 +58,7 @@ impl HandleReader {
         models: &Arc<OpenModels>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            windows: WindowCache::new(&resources.budget),
             worker: WorkerLink::new(&resources.worker.reads, &resources.clock),
             mounts: Arc::clone(&resources.mounts),
             rights: Arc::clone(&resources.rights),
@@ -72,7 +81,7 @@ impl HandleReader {
         let Some(range) = handle.resolve(offset, into.len()) else { return Ok(0) };
         let into = &mut into[..slice_length(range)];
         handle.access.add_bytes_sent(range.length());
-        let ahead = Self::plan_ahead(handle, range);
+        let Some(ahead) = self.try_fast_read(handle, range, into) else { return Ok(into.len()) };
         // Poll once before blocking: a read of cached pages completes on the first poll, which
         // avoids parking the thread.
         let entered = handle.runtime.enter();
@@ -98,17 +107,46 @@ impl HandleReader {
         if let Some(guard) = &handle.guard {
             guard.throttle(&self.rights, &self.clock, &handle.path, range.length()).await?;
         }
-        let usual = Self::plan_ahead(handle, range);
-        self.read_from_worker(handle, range, ahead.unwrap_or(usual), into).await
+        match self.try_fast_read(handle, range, into) {
+            Some(usual) => self.read_from_worker(handle, range, ahead.unwrap_or(usual), into).await,
+            None => Ok(into.len()),
+        }
     }
 
-    /// Records a read, and returns its readahead length.
-    fn plan_ahead(handle: &FileHandle, range: ByteRange) -> u64 {
-        let ahead = handle.record_read(range);
-        if ahead == 0 || handle.model.get().is_some() {
-            return ahead;
+    /// Fast path: serves recently read ranges from windows, bypassing the worker. Returns `None` on
+    /// success, otherwise the readahead length for the slow path.
+    fn try_fast_read(&self, handle: &FileHandle, range: ByteRange, into: &mut [u8]) -> Option<u64> {
+        let (ahead, window) = handle.record_read(range);
+        if window.is_some_and(|window| window.read(range, into))
+            || self.read_windows(handle, range, into)
+        {
+            handle.count_repeated(range);
+            return None;
         }
-        ahead.min(OpenModels::first_read_ahead_max(&handle.path, handle.status.length, range))
+        if ahead > 0 && handle.model.get().is_none() {
+            let length = handle.status.length;
+            return Some(ahead.min(OpenModels::first_read_ahead_max(&handle.path, length, range)));
+        }
+        Some(ahead)
+    }
+
+    /// Reads `range` through windows in the shared cache, which other handles may have added.
+    /// Returns whether it succeeded.
+    fn read_windows(&self, handle: &FileHandle, range: ByteRange, into: &mut [u8]) -> bool {
+        let (mut at, mut rest) = (range.start, into);
+        let length = handle.status.length;
+        let size = window::size(length);
+        while at < range.end {
+            let end = range.end.min((at / size + 1) * size);
+            let (here, remaining) = rest.split_at_mut(slice_length(ByteRange::new(at, end)));
+            let Some(window) = self.windows.get(handle.content, at) else { return false };
+            if !window.read(ByteRange::new(at, end), here) {
+                return false;
+            }
+            handle.remember(&window);
+            (at, rest) = (end, remaining);
+        }
+        true
     }
 
     async fn read_from_worker(
@@ -120,6 +158,7 @@ impl HandleReader {
     ) -> Result<usize> {
         handle.note_path();
         handle.check_mount(&self.mounts)?;
+        handle.report_repeated();
         self.transfers.charge(handle.guard.as_ref(), &handle.path);
         let ahead = ahead.min(self.prefetcher.window_max(Predictor::Sequential));
         self.fill(handle, range, ahead, into).await?;
@@ -147,7 +186,7 @@ impl HandleReader {
                 self.prefetch_after_read(handle, range, head.outcome);
             }
             let done = usize::try_from(rest.start - range.start).expect("within the slice");
-            let corrupt = self.copy_body(body, &mut rest, &mut into[done..]).await?;
+            let corrupt = self.copy_body(handle, body, &mut rest, &mut into[done..]).await?;
             handle.access.record_read(range.length() - done as u64, head.outcome_so_far());
             match corrupt {
                 None => return Ok(()),
@@ -183,7 +222,7 @@ impl HandleReader {
         // Read the body only on a cache hit. Otherwise it is dropped without being polled, so it
         // starts no fetch and updates no metrics.
         if reply.head.outcome == CacheOutcome::Hit {
-            self.copy_body(reply.body, &mut range, into).await.ok()?;
+            self.copy_body(handle, reply.body, &mut range, into).await.ok()?;
             handle.access.record_read(requested.length(), reply.head.outcome_so_far());
         }
         // Record the read only if it completed. Otherwise the caller retries on the regular path,
@@ -212,6 +251,7 @@ impl HandleReader {
     /// the range of its extent.
     async fn copy_body(
         &self,
+        handle: &FileHandle,
         mut body: Body,
         rest: &mut ByteRange,
         mut into: &mut [u8],
@@ -228,18 +268,13 @@ impl HandleReader {
                 // later polls run on threads that may.
                 tokio::task::yield_now().await;
             }
-            let too_long = || Error::internal("the worker sent more bytes than requested");
-            let (target, after) =
-                into.split_at_mut_checked(chunk.length() as usize).ok_or_else(too_long)?;
-            match chunk {
-                Chunk::Bytes(streamed) => target.copy_from_slice(&streamed.bytes),
-                Chunk::Resident { extent, part } => {
-                    if let VerifyResult::Bad(_) = PageRun(&extent).read(part, target) {
-                        return Ok(Some(extent.range));
-                    }
+            match self.copy_chunk(handle, chunk, into)? {
+                ChunkResult::Bytes(count) => {
+                    rest.start += count as u64;
+                    into = &mut into[count..];
                 }
+                ChunkResult::Corrupt(extent) => return Ok(Some(extent)),
             }
-            (rest.start, into) = (rest.start + target.len() as u64, after);
         }
         Ok(None)
     }
@@ -277,8 +312,42 @@ impl HandleReader {
         }
         handle.model.get().inspect(|model| model.record_miss(range));
     }
+
+    /// Copies a chunk to the start of `into`.
+    fn copy_chunk(
+        &self,
+        handle: &FileHandle,
+        chunk: Chunk,
+        into: &mut [u8],
+    ) -> Result<ChunkResult> {
+        match chunk {
+            Chunk::Bytes(streamed) => {
+                let count = streamed.bytes.len();
+                let target = into.get_mut(..count).ok_or_else(too_long)?;
+                target.copy_from_slice(&streamed.bytes);
+                Ok(ChunkResult::Bytes(count))
+            }
+            Chunk::Resident { extent, part } => {
+                let count = usize::try_from(part.length()).expect("chunks fit in memory");
+                let target = into.get_mut(..count).ok_or_else(too_long)?;
+                let window = self.windows.insert(handle.content, &extent, part);
+                window.iter().for_each(|window| handle.remember(window));
+                let blocks = window.as_ref().map(|window| &*window.blocks);
+                let map = window.as_ref().and_then(|window| window.map(part));
+                let run = PageRun { map: map.as_deref(), ..PageRun::of(&extent, blocks) };
+                Ok(match run.read(part, target) {
+                    VerifyResult::Good => ChunkResult::Bytes(count),
+                    VerifyResult::Bad(_) => ChunkResult::Corrupt(extent.range),
+                })
+            }
+        }
+    }
 }
 
 fn slice_length(range: ByteRange) -> usize {
     usize::try_from(range.length()).expect("no longer than a slice in memory")
+}
+
+fn too_long() -> Error {
+    Error::internal("the worker sent more bytes than requested")
 }

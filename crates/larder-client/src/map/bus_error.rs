@@ -12,7 +12,7 @@
 
 use std::{
     ffi::c_int,
-    ptr::with_exposed_provenance,
+    ptr::{copy_nonoverlapping, with_exposed_provenance},
     slice::from_raw_parts,
     sync::{
         OnceLock,
@@ -25,7 +25,7 @@ use larder_core::{
     signal::ChainedHandler,
 };
 
-/// The CPU prefetch distance in bytes while checksumming.
+/// The CPU prefetch distance in bytes while copying and checksumming.
 const AHEAD: usize = 2 * BLOCK;
 const BLOCK: usize = BLOCK_SIZE as usize;
 
@@ -38,6 +38,41 @@ thread_local! {
 }
 
 static BUS: ChainedHandler = ChainedHandler::new(libc::SIGBUS);
+
+/// Copies mapped bytes; returns `false` if any were unreadable.
+///
+/// # Safety
+/// `from` must point to `into.len()` bytes within one file mapping, whose provenance is exposed and
+/// which stays mapped during the call.
+#[expect(unsafe_code, reason = "the mapped file may be modified concurrently")]
+pub(super) unsafe fn copy(from: usize, into: &mut [u8]) -> bool {
+    let length = into.len();
+    // SAFETY: guaranteed by the caller. No reference to the mapped bytes is created, so concurrent
+    // modification is harmless.
+    let copy = || unsafe {
+        copy_nonoverlapping(with_exposed_provenance(from), into.as_mut_ptr(), length);
+    };
+    guarded(from, length, copy).is_some()
+}
+
+/// Copies mapped bytes and returns the CRC-32C of the copy; `None` if any were unreadable. Each
+/// block is checksummed while the next is prefetched, so this is barely slower than [`copy`].
+///
+/// # Safety
+/// The requirements of [`copy`] apply.
+#[expect(unsafe_code, reason = "the mapped file may be modified concurrently")]
+pub(super) unsafe fn copy_with_checksum(from: usize, into: &mut [u8]) -> Option<u32> {
+    guarded(from, into.len(), || {
+        let blocks = (from..).step_by(BLOCK).zip(into.chunks_mut(BLOCK));
+        blocks.fold(0, |checksum, (from, block)| {
+            // SAFETY: guaranteed by the caller, as in `copy`.
+            unsafe {
+                copy_nonoverlapping(with_exposed_provenance(from), block.as_mut_ptr(), block.len());
+            };
+            crc32c_with_prefetch(checksum, block, from.wrapping_add(AHEAD))
+        })
+    })
+}
 
 /// Returns the CRC-32C of mapped bytes; `None` if any were unreadable.
 ///

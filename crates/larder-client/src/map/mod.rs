@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Verifies and sends cached bytes through memory mappings, which avoids a copy.
+//! Reads local files through memory mappings, which avoids a system call per read.
 //!
 //! Used only for recently read bytes, which are in the page cache: a major page fault would block
 //! the thread and is slower than a `read`. Mapped bytes are no more trustworthy than those from
-//! `read`, so the caller must verify them.
+//! `read`, so the caller must verify the copy.
 //!
 //! A mapping keeps its file open, so it is owned by the open file ([`OpenFile::companion`]) and
 //! dropped with it. An evicted file thus frees its blocks immediately, even if a [`LazyMmap`] still
@@ -51,10 +51,20 @@ impl LazyMmap {
         Self { file, bytes, map: OnceLock::new() }
     }
 
+    /// Returns whether the mapping covers this range of this file.
+    pub(crate) fn covers(&self, file: &Weak<OpenFile>, bytes: &Range<u64>) -> bool {
+        self.file.ptr_eq(file) && self.bytes.start <= bytes.start && bytes.end <= self.bytes.end
+    }
+
     /// Returns the mapping, creating it on first use; `None` if mapping failed or the file was
     /// closed.
     pub(crate) fn map(&self) -> Option<Arc<FileMmap>> {
         self.map.get_or_init(|| self.make().unwrap_or_default()).upgrade()
+    }
+
+    /// Returns whether mapping has been attempted.
+    pub(crate) fn is_mapped(&self) -> bool {
+        self.map.get().is_some()
     }
 
     fn make(&self) -> Option<Weak<FileMmap>> {
@@ -131,6 +141,32 @@ impl FileMmap {
         (is_inside && !self.is_broken.load(Ordering::Relaxed)).then_some(at)
     }
 
+    /// Copies the bytes at file offset `offset`. Returns `false` on failure, leaving `into`
+    /// unspecified.
+    pub(crate) fn copy(&self, offset: u64, into: &mut [u8]) -> bool {
+        let Some(at) = self.find(offset, into.len()) else { return false };
+        // SAFETY: these bytes are within the map, which lasts as long as `self`.
+        #[expect(unsafe_code, reason = "the mapped file may be modified concurrently")]
+        let is_whole = unsafe { bus_error::copy(self.start + at, into) };
+        if !is_whole {
+            self.is_broken.store(true, Ordering::Relaxed);
+        }
+        is_whole
+    }
+
+    /// Copies the bytes at file offset `offset` and returns the CRC-32C of the copy; `None` on
+    /// failure.
+    pub(crate) fn copy_with_checksum(&self, offset: u64, into: &mut [u8]) -> Option<u32> {
+        let at = self.find(offset, into.len())?;
+        // SAFETY: these bytes are within the map, which lasts as long as `self`.
+        #[expect(unsafe_code, reason = "the mapped file may be modified concurrently")]
+        let checksum = unsafe { bus_error::copy_with_checksum(self.start + at, into) };
+        if checksum.is_none() {
+            self.is_broken.store(true, Ordering::Relaxed);
+        }
+        checksum
+    }
+
     /// Returns the CRC-32C of this range of the file; `None` if it is unreadable. The caller must
     /// hold the extent, so that the page store does not modify the range.
     pub(crate) fn checksum(&self, bytes: Range<u64>) -> Option<u32> {
@@ -196,27 +232,37 @@ mod tests {
     }
 
     #[test]
-    fn reads_only_within_the_mapping() {
+    fn copies_only_within_the_mapping() {
         let (bytes, file) = file();
         let mappable = mappable(&file, 5000..bytes.len());
         let map = mappable.map().expect("mapped");
         for (from, length) in [(5000, 1), (8191, 2), (MIB, 3 * MIB), (4 * MIB, 100)] {
+            let mut into = vec![0; length];
+            assert!(map.copy(from as u64, &mut into));
+            assert!(into == bytes[from..from + length]);
+            into.fill(0);
             let (from, checksum) = (from as u64, crc32c(&bytes[from..from + length]));
+            assert_eq!(map.copy_with_checksum(from, &mut into), Some(checksum));
+            assert_eq!(crc32c(&into), checksum);
             assert_eq!(map.checksum(from..from + length as u64), Some(checksum));
         }
-        assert_eq!(map.checksum(4 * MIB as u64..4 * MIB as u64 + 101), None);
-        assert_eq!(map.checksum(0..1), None);
+        assert!(!map.copy(4 * MIB as u64, &mut [0; 101]));
+        assert!(!map.copy(0, &mut [0; 1]));
+        assert!(!map.copy(u64::MAX, &mut [0; 1]));
     }
 
     #[test]
-    fn truncation_fails_the_read_without_crashing() {
+    fn truncation_fails_the_copy_without_crashing() {
         let (_, file) = file();
         let mappable = mappable(&file, 0..4 * MIB);
         let map = mappable.map().expect("mapped");
-        assert!(map.checksum(0..2 * MIB as u64).is_some());
+        let mut into = vec![0; 2 * MIB];
+        assert!(map.copy(0, &mut into));
         file.set_len(MIB as u64).expect("truncate");
-        assert_eq!(map.checksum(0..2 * MIB as u64), None, "half of the range is now past the end");
-        assert_eq!(map.checksum(0..10), None, "a broken mapping is not reused");
+        assert!(!map.copy(0, &mut into), "half of the range is now past the end");
+        assert!(!map.copy(0, &mut into[..10]), "a broken mapping is not reused");
+        let other = self::mappable(&file, 0..4 * MIB);
+        assert_eq!(other.map().expect("mapped").copy_with_checksum(0, &mut into), None);
     }
 
     /// Runs itself in a child process, since the signal kills the process.

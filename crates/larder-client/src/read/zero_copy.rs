@@ -43,7 +43,8 @@ impl BodyReader {
             verified.invalidate();
             return None;
         }
-        let verify = || matches!(PageRun(extent).verify_mapped(pages, &map), VerifyResult::Good);
+        let verify =
+            || matches!(PageRun::of(extent, None).verify_mapped(pages, &map), VerifyResult::Good);
         let is_good = metadata.map_or_else(verify, |it| {
             verified.verify_cached(pages, &it, &self.source.clock, verify)
         });

@@ -15,8 +15,9 @@ use futures::{StreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_client::{Filesystem, FilesystemParts};
 use larder_core::{
-    ByteRange, Clock, Error, Extent, FileStatus, Freshness, Key, MemoryBudget, Metrics, MountName,
-    OpenFile, PAGE_SIZE, PageIndex, Path, Result, UnixMillis, Version, crc32c, page,
+    ByteRange, Clock, Error, Extent, FileStatus, Freshness, Generations, Key, MemoryBudget,
+    Metrics, MountName, OpenFile, PAGE_SIZE, PageIndex, Path, Result, UnixMillis, Version, crc32c,
+    page,
 };
 use larder_protocol::{
     mounts::MountRecord,
@@ -24,8 +25,8 @@ use larder_protocol::{
         body::{Chunk, StreamedBytes},
         message::{
             CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
-            PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, StatReply, StatRequest,
-            WholeFileRequest,
+            PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
+            StatRequest, WholeFileRequest,
         },
         service::{MetadataService, ReadService},
     },
@@ -46,6 +47,10 @@ pub(crate) struct MockWorker {
     pub(crate) unversioned: Mutex<Vec<&'static str>>,
     /// Whether files are also offered as complete local files.
     pub(crate) whole: Mutex<bool>,
+    /// If set, extents carry a validity stamp from these generations.
+    pub(crate) generations: Mutex<Option<Arc<Generations>>>,
+    /// The number of repeated reads reported, and their total bytes.
+    pub(crate) repeated: Mutex<(u64, u64)>,
 }
 
 #[derive(Debug, Clone)]
@@ -137,6 +142,7 @@ impl MockWorker {
             range: whole,
             checksums: Box::new([checksum]),
             hold: None,
+            validity: self.generations.lock().unwrap().as_ref().map(|all| all.current(0)),
         };
         Chunk::Resident { extent, part }
     }
@@ -171,6 +177,12 @@ impl ReadService for MockWorker {
         Ok(ReadReply { head, body: stream::iter(chunks).boxed() })
     }
 
+    fn record_reads(&self, reads: RepeatedReads) {
+        let mut repeated = self.repeated.lock().unwrap();
+        let bytes: u64 = reads.ranges.iter().map(|range| range.length()).sum();
+        *repeated = (repeated.0 + reads.ranges.len() as u64, repeated.1 + bytes);
+    }
+
     async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
         let entry = self.entry(&request.path)?;
         if entry.status.version != request.status.version || !*self.whole.lock().unwrap() {
@@ -178,7 +190,14 @@ impl ReadService for MockWorker {
         }
         let range = ByteRange::new(0, entry.status.length);
         let checksums = entry.bytes.chunks(PAGE).map(crc32c).collect();
-        Ok(Some(Extent { file: entry.file, offset: 0, range, checksums, hold: None }))
+        Ok(Some(Extent {
+            file: entry.file,
+            offset: 0,
+            range,
+            checksums,
+            hold: None,
+            validity: None,
+        }))
     }
 
     async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {

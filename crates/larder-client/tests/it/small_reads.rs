@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tests of reads of less than a page, which must detect corruption too.
+//! Tests of repeated sub-page reads: each read verifies the bytes it returns, the worker is queried
+//! only once, and corruption is detected.
 
 use std::{os::unix::fs::FileExt, sync::Arc};
 
 use larder_client::{Caller, FileHandle, Filesystem};
-use larder_core::{PageIndex, Random};
+use larder_core::{Generations, PageIndex, Random};
 
 use crate::mock_worker::{MockWorker, PAGE, filesystem, noise, path};
 
@@ -19,9 +20,10 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn new() -> Self {
+    async fn new(generations: Option<Arc<Generations>>) -> Self {
         let (worker, bytes) = (Arc::new(MockWorker::default()), noise(LENGTH));
         worker.put("file", &bytes);
+        *worker.generations.lock().unwrap() = generations;
         let filesystem = filesystem(&worker);
         let handle = filesystem.open(&Caller::larder(), &path("file")).await.unwrap();
         Self { worker, filesystem, bytes, handle }
@@ -36,10 +38,76 @@ impl Fixture {
         assert!(&into[..expected.len()] == expected, "wrong bytes of {length} at {offset}");
     }
 
+    fn flip(&self, at: usize) {
+        self.worker.file("file").write_all_at(&[!self.bytes[at]], at as u64).unwrap();
+    }
+
+    fn request_count(&self) -> usize {
+        self.worker.reads.lock().unwrap().len()
+    }
+
     /// The pages that were reported as bad, over all reads.
     fn reported(&self) -> Vec<PageIndex> {
         let reads = self.worker.reads.lock().unwrap();
         reads.iter().flat_map(|request| request.suspects.clone()).collect()
+    }
+}
+
+#[tokio::test]
+async fn worker_is_queried_once_and_counts_every_read() {
+    let generations = Arc::new(Generations::new(1));
+    let fixture = Fixture::new(Some(Arc::clone(&generations))).await;
+    for offset in [2 * PAGE, 2 * PAGE + 1, 2 * PAGE + 4095, 3 * PAGE - 1] {
+        for length in [1, 100, 4096, 4097, 9000] {
+            fixture.read(offset, length.min(3 * PAGE - offset)).await;
+        }
+    }
+    fixture.read(2 * PAGE, PAGE).await;
+    assert_eq!(fixture.request_count(), 1);
+    generations.invalidate_all();
+    fixture.read(2 * PAGE, 4096).await;
+    assert_eq!(fixture.request_count(), 2, "the window was invalidated");
+    fixture.read(2 * PAGE, 4096).await;
+    assert_eq!(fixture.request_count(), 2);
+    drop(fixture.handle);
+    let (reads, bytes) = *fixture.worker.repeated.lock().unwrap();
+    assert_eq!(reads, 4 * 5 + 1 - 1 + 1);
+    assert_eq!(bytes as usize, (1 + 100 + 4096 + 4097 + 9000) * 3 - 1 + 5 + PAGE + 4096);
+}
+
+#[tokio::test]
+async fn extents_without_validity_are_requested_each_time() {
+    let fixture = Fixture::new(None).await;
+    for _ in 0..3 {
+        fixture.read(2 * PAGE + 5, 100).await;
+    }
+    assert_eq!(fixture.request_count(), 3);
+}
+
+#[tokio::test]
+async fn closed_file_is_requested_again() {
+    let fixture = Fixture::new(Some(Arc::new(Generations::new(1)))).await;
+    fixture.read(2 * PAGE, 100).await;
+    // Replace the file, which drops the last reference to the old one.
+    fixture.worker.put("file", &fixture.bytes);
+    fixture.read(2 * PAGE, 100).await;
+    assert_eq!(fixture.request_count(), 2);
+}
+
+#[tokio::test]
+async fn small_read_verifies_only_touched_blocks() {
+    for generations in [Some(Arc::new(Generations::new(1))), None] {
+        let fixture = Fixture::new(generations).await;
+        fixture.read(2 * PAGE + 5000, 100).await;
+        // Corrupt a block that is not read.
+        fixture.flip(2 * PAGE + 9000);
+        fixture.read(2 * PAGE + 5000, 100).await;
+        fixture.read(2 * PAGE + 12_288, 4096).await;
+        assert_eq!(fixture.reported(), []);
+        // Corrupt a block that is read, outside the requested bytes.
+        fixture.flip(2 * PAGE + 4096);
+        fixture.read(2 * PAGE + 8000, 100).await;
+        assert_eq!(fixture.reported(), [PageIndex(2)]);
     }
 }
 
@@ -57,9 +125,12 @@ async fn soak_flips_under_small_reads() {
 /// Flips a random bit `count` times, each time reading the affected page in small parts.
 async fn flips(count: u64) {
     let random = Random::seeded(count);
-    let fixture = Fixture::new().await;
+    let fixture = Fixture::new(Some(Arc::new(Generations::new(1)))).await;
     let resident = |page: usize| page.is_multiple_of(2);
-
+    // Read each page once, so that all block checksums are derived.
+    for page in (0..5).filter(|page| resident(*page)) {
+        fixture.read(page * PAGE, 1).await;
+    }
     for flip in 1..=count {
         let at = loop {
             let at = random.below(LENGTH as u64) as usize;

@@ -1,14 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Larder's checksum: CRC-32C (Castagnoli, RFC 3720 appendix B.4), computed when a page is cached
 //! and verified on every read. Uses hardware instructions when available.
+//!
+//! Each page has one checksum. To avoid verifying 32 KiB for every repeated small read,
+//! [`BlockChecksums`] holds a checksum per block. The page checksum is derived from the block
+//! checksums, so a single pass verifies both.
 
 #[cfg(target_arch = "x86_64")]
 mod prefetch;
 
 use crc_fast::{CrcAlgorithm, Digest, checksum};
 
-/// The unit in which mapped bytes are checksummed.
+use crate::PAGE_SIZE;
+
+/// The block size: the smallest part of a page that can be verified on its own.
 pub const BLOCK_SIZE: u64 = 4 << 10;
+
+/// The number of blocks in a full page.
+const PAGE_BLOCKS: usize = (PAGE_SIZE / BLOCK_SIZE) as usize;
 
 /// The polynomial of CRC-32C, bits reflected.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -18,13 +27,43 @@ const ONE: u32 = 1 << 31;
 /// Lookup tables, one for each byte of a CRC, that shift the CRC past one block of data.
 static BLOCK_SHIFT_TABLES: [[u32; 256]; 4] = block_shift_tables();
 
+/// CRC-32C of each block of one page, the last of which may be shorter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlockChecksums {
+    page: u32,
+    blocks: [u32; PAGE_BLOCKS],
+}
+
+impl BlockChecksums {
+    /// Computes the block checksums of `page`, which must be 1 to 32,768 bytes long.
+    pub fn compute(page: &[u8]) -> Self {
+        let mut sums = Self { page: 0, blocks: [0; PAGE_BLOCKS] };
+        for (sum, block) in sums.blocks.iter_mut().zip(page.chunks(BLOCK_SIZE as usize)) {
+            *sum = crc32c(block);
+            sums.page = combine(sums.page, *sum, block.len() as u64);
+        }
+        sums
+    }
+
+    /// Returns the checksum of the entire page.
+    pub fn page(&self) -> u32 {
+        self.page
+    }
+
+    /// Returns the checksum of the block with index `at`.
+    pub fn block(&self, at: usize) -> Option<u32> {
+        self.blocks.get(at).copied()
+    }
+}
+
 /// CRC-32C of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     low_half(checksum(CrcAlgorithm::Crc32Iscsi, bytes))
 }
 
-/// Extends the CRC-32C `front` (0 for no data) with `block`, which is at most [`BLOCK_SIZE`] bytes.
-/// Meanwhile, prefetches the memory at address `next` into the CPU cache.
+/// Extends the CRC-32C `front` (0 for no data) with `block`, which is at most [`BLOCK_SIZE`] bytes
+/// that were just copied. Meanwhile, prefetches the memory at address `next` into the CPU cache for
+/// the next copy.
 pub fn crc32c_with_prefetch(front: u32, block: &[u8], next: usize) -> u32 {
     #[cfg(target_arch = "x86_64")]
     if let Ok(block) = block.try_into()
@@ -104,7 +143,7 @@ fn low_half(sum: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{crc32c, crc32c_of_parts, crc32c_with_prefetch};
+    use super::{BLOCK_SIZE, BlockChecksums, crc32c, crc32c_of_parts, crc32c_with_prefetch};
 
     /// The test vectors of RFC 3720 appendix B.4.
     #[test]
@@ -134,5 +173,19 @@ mod tests {
                 assert_eq!(sum, crc32c(&bytes[..end]), "{start}..{end}");
             }
         }
+    }
+
+    #[test]
+    fn page_checksum_is_derived_from_block_checksums() {
+        let bytes: Vec<u8> = (0..32_768_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
+        for length in [1, 4095, 4096, 4097, 8192, 20_000, 32_767, 32_768] {
+            let page = &bytes[..length];
+            let sums = BlockChecksums::compute(page);
+            assert_eq!(sums.page(), crc32c(page), "{length} bytes");
+            for (at, block) in page.chunks(BLOCK_SIZE as usize).enumerate() {
+                assert_eq!(sums.block(at), Some(crc32c(block)), "block {at} of {length} bytes");
+            }
+        }
+        assert_eq!(BlockChecksums::compute(&bytes).block(8), None);
     }
 }

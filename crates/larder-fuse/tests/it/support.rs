@@ -22,8 +22,8 @@ use larder_client::{
     message::{
         CacheOutcome, CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest,
         LeaveReport, ListEntry, ListPage, ListReply, ListRequest, ListStart, PartReply,
-        PartRequest, ReadHead, ReadReply, ReadRequest, StatReply, StatRequest, WholeFileRequest,
-        WorkerReport,
+        PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest,
+        WholeFileRequest, WorkerReport,
     },
 };
 use larder_core::{
@@ -230,6 +230,8 @@ impl ReadService for MockStore {
         Ok(ReadReply { head, body })
     }
 
+    fn record_reads(&self, _reads: RepeatedReads) {}
+
     async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {
         let key = request.path.key.as_str();
         let Some((file, hold)) = self.local.lock().unwrap().get(key).cloned() else {
@@ -241,7 +243,7 @@ impl ReadService for MockStore {
         let bytes = self.objects.lock().unwrap()[key].bytes.clone();
         let range = ByteRange::new(0, bytes.len() as u64);
         let checksums = bytes.chunks(PAGE_SIZE as usize).map(crc32c).collect();
-        Ok(Some(Extent { file, offset: 0, range, checksums, hold: Some(hold) }))
+        Ok(Some(Extent { file, offset: 0, range, checksums, hold: Some(hold), validity: None }))
     }
 
     async fn record_whole_file_read(&self, _: WholeFileRequest) -> Result<()> {

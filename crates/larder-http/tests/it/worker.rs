@@ -13,8 +13,8 @@ use larder_client::{
     message::{
         CacheOutcome, CacheRequest, DiskReport, DiskState, Explanation, FreeReply, FreeRequest,
         LeafRequest, LeaveReport, ListEntry, ListPage, ListReply, ListRequest, MountReport,
-        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RuleReport, StatReply,
-        StatRequest, WholeFileRequest, WorkerReport,
+        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, RuleReport,
+        StatReply, StatRequest, WholeFileRequest, WorkerReport,
     },
 };
 use larder_core::{Error, Extent, FileStatus, Key, Path, Priority, Result, UnixMillis, Version};
@@ -73,6 +73,8 @@ impl ReadService for MockWorker {
         };
         Ok(ReadReply { head, body })
     }
+
+    fn record_reads(&self, _reads: RepeatedReads) {}
 
     async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
         Ok(None)

@@ -259,7 +259,7 @@ mod tests {
         job::JobUpdate,
         message::{
             LeafRequest, ListReply, ListRequest, PartReply, PartRequest, ReadReply, ReadRequest,
-            StatReply, StatRequest, WholeFileRequest,
+            RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         },
         service::{MetadataService, ReadService},
     };
@@ -278,6 +278,7 @@ mod tests {
         async fn read(&self, _: ReadRequest) -> Result<ReadReply> {
             unsupported()
         }
+        fn record_reads(&self, _: RepeatedReads) {}
         async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
             unsupported()
         }

@@ -102,6 +102,7 @@ impl Catalogue {
     /// Moves a content to `class`. Its stored segment records get the new class only when they are
     /// next written.
     pub(crate) fn classify(&mut self, content: ContentId, class: ContentClass) {
+        self.invalidate_readers(content);
         if self.classify_small(content, class) {
             return;
         }
@@ -221,6 +222,7 @@ impl Catalogue {
 
     /// Replaces all class rules.
     pub(crate) fn set_classes(&mut self, rules: &[ClassRule]) -> larder_core::Result<()> {
+        self.generations.invalidate_all();
         self.classes.set(rules)
     }
 }

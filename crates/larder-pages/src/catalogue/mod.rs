@@ -27,7 +27,7 @@ pub(crate) mod segment;
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
-use larder_core::{Clock, ContentId, Metrics, SegmentIndex};
+use larder_core::{Clock, ContentId, Generations, Metrics, SegmentIndex};
 
 pub(crate) use self::entry::{ContentEntry, RemovedContent, SegmentEntry};
 use crate::{
@@ -50,6 +50,10 @@ use crate::{
 /// One extra block charged per segment for the file system's extent tree. A fragmented file needs
 /// at most one such block per segment (ext4 fits 340 extents in a block).
 pub(crate) const SEGMENT_OVERHEAD: u64 = BLOCK;
+
+/// Number of generation counters. Contents are hashed onto them, and an eviction invalidates the
+/// `GenerationStamp` tokens of all contents that share a counter.
+const GENERATIONS: usize = 256;
 
 const NONE: u32 = u32::MAX;
 
@@ -82,6 +86,12 @@ pub(crate) struct Catalogue {
     incarnations: u64,
     /// Total number of segment reads.
     pub(crate) reads: u64,
+    /// Lets readers without a pin detect removals. Every removal first advances the content's
+    /// generation.
+    pub(crate) generations: Arc<Generations>,
+    /// Set when the store is closing. The generation counters then stop advancing, so no new stamps
+    /// are issued.
+    pub(crate) closing: bool,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Clock,
 }
@@ -108,6 +118,8 @@ impl Catalogue {
             memory_max: u64::MAX,
             incarnations: 0,
             reads: 0,
+            generations: Arc::new(Generations::new(GENERATIONS)),
+            closing: false,
             metrics,
             clock,
         }
@@ -270,6 +282,7 @@ impl Catalogue {
         if self.segments[slot as usize].pins > 0 {
             return None;
         }
+        self.invalidate_readers(key.content);
         let before = self.weight(slot);
         let evicted = self.policy_handle(slot).evicted(&mut self.policy, section)?;
         let here = self.pages_in(slot);
@@ -308,6 +321,7 @@ impl Catalogue {
     /// unlinked the file and called [`Catalogue::unlinked`], and the last pin is released.
     pub(crate) fn remove(&mut self, content: ContentId) -> Option<PendingDeletion> {
         let at = self.by_content.remove(&content)?;
+        self.invalidate_readers(content);
         let resident = self.residents[at as usize];
         let mut removed = PendingDeletion {
             directory: resident.directory,
@@ -345,6 +359,7 @@ impl Catalogue {
     /// and then release that many bytes.
     pub(crate) fn drop_pages(&mut self, key: IndexKey, pages: &PageSet) -> u64 {
         let Some(slot) = self.slot_of(key) else { return 0 };
+        self.invalidate_readers(key.content);
         let before = self.weight(slot);
         let (kept, class) = (self.pages_in(slot).minus(pages), self.class_of(slot));
         self.set_pages(slot, &kept);

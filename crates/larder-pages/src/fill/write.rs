@@ -356,6 +356,7 @@ impl BatchWrite<'_> {
             Err(failed) => failed,
         };
         let reason = self.handle_error(directory, &failed);
+        self.shared.catalogue().invalidate_readers(self.key.content);
         // Punch out the partially written pages. The reservation is released even if this fails,
         // because the directory then goes out of service.
         if let Err(error) = punch(self.shared.root(directory), self.key, &self.set) {

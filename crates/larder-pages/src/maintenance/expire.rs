@@ -6,7 +6,8 @@
 //! miss immediately ([`Catalogue::find_readable`](crate::catalogue::Catalogue::find_readable)).
 //!
 //! A sweep locks the catalogue for one batch at a time. The thread then sleeps 100 times as long as
-//! the sweep took, up to a minute.
+//! the sweep took, up to a minute. Once a second, the thread also invalidates all
+//! [`GenerationStamp`](larder_core::GenerationStamp) tokens.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ use crate::{
     state::SharedState,
 };
 
-/// The minimum interval between sweeps.
+/// The minimum interval between sweeps, and the longest that readers can reuse an extent without a
+/// new lookup.
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum ticks between sweeps, however long a sweep takes.
 const SLEEP_TICKS_MAX: u32 = 60;
@@ -35,6 +37,9 @@ const TRIM_MAX: u32 = 1024;
 pub(crate) fn run(shared: &SharedState) {
     let mut ticks_left = 1;
     while !shared.queue.sleep_or_closed(TICK) {
+        // Force repeat readers to do a lookup once per tick, so that the eviction policy sees their
+        // reads.
+        shared.catalogue().generations.invalidate_all();
         ticks_left -= 1;
         if ticks_left == 0 {
             let started = shared.clock.elapsed();

@@ -34,6 +34,11 @@ impl Catalogue {
         self.slab_table.slab(number.slab()).class().slot_bytes()
     }
 
+    /// Returns the class of a small file.
+    pub(super) fn class_of_small(&self, number: SlotId) -> ClassNumber {
+        self.slab_table.class_of(number).class
+    }
+
     /// Returns the content that a small file's page belongs to.
     pub(crate) fn content_of_small(&self, number: SlotId) -> ContentId {
         self.slab_table.small(number).entry().page.content

@@ -29,8 +29,13 @@ pub(crate) fn get(
 ) -> Option<RangePart> {
     let index = PageIndex::at(part.start);
     let range = index.range(content.length);
-    let pinned =
-        shared.catalogue().pin_small(SmallPage::new(content.id, index), range.length(), access)?;
+    let (pinned, validity) = {
+        let mut catalogue = shared.catalogue();
+        let page = SmallPage::new(content.id, index);
+        let pinned = catalogue.pin_small(page, range.length(), access)?;
+        let class = catalogue.class_of_small(pinned.number);
+        (pinned, catalogue.validity(content.id, class))
+    };
     let hold = Pin::new(shared, PinTarget::Small(pinned.number));
     let file = match shared.slab_descriptor(&pinned) {
         Ok(file) => file,
@@ -46,6 +51,7 @@ pub(crate) fn get(
         range,
         checksums: [pinned.entry.checksum].into(),
         hold: Some(Arc::new(hold)),
+        validity,
     };
     Some(RangePart::Resident { extent, part })
 }

@@ -403,6 +403,7 @@ impl Catalogue {
 
     pub(super) fn unlist_small(&mut self, number: SlotId, why: RemovalCause) {
         let page = self.slab_table.small(number).entry().page;
+        self.invalidate_readers(page.content);
         let directory = self.slab_table.slab(number.slab()).directory;
         let (slot, lane) = (NodeId::small(number.0), self.small_lane(number));
         match why {

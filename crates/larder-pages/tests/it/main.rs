@@ -18,4 +18,5 @@ mod rules;
 mod scrub;
 mod small;
 mod store;
+mod validity;
 mod whole_file;

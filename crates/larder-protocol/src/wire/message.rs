@@ -3,7 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, FileStatus, PageIndex, Path, Predictor, RangeSpec};
+use larder_core::{
+    ByteRange, ContentId, FileStatus, MountName, PageIndex, Path, Predictor, RangeSpec,
+};
 use serde::{Deserialize, Serialize};
 
 use super::advice::CapacityAdvice;
@@ -59,6 +61,22 @@ impl ReadRequest {
 pub trait ReadObserver: std::fmt::Debug + Send + Sync {
     /// Records one read of `bytes`, of which `store_bytes` came from the store.
     fn observe(&self, outcome: CacheOutcome, bytes: u64, store_bytes: u64);
+
+    /// Records `reads` cache hits with a total of `bytes`.
+    fn observe_hits(&self, reads: u64, bytes: u64);
+}
+
+/// Reads that a client served from its cached extents, reported so that the worker can count them.
+#[derive(Debug, Clone)]
+pub struct RepeatedReads {
+    /// The mount that was read.
+    pub mount: MountName,
+    /// The file version that was read.
+    pub content: ContentId,
+    /// The byte range of each read.
+    pub ranges: Vec<ByteRange>,
+    /// An observer to notify of the reads.
+    pub observer: Option<Arc<dyn ReadObserver>>,
 }
 
 /// A request for a local file that contains one entire file version.

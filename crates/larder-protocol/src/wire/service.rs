@@ -21,7 +21,8 @@ use super::{
     message::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
         ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
-        ReadReply, ReadRequest, StatReply, StatRequest, WholeFileRequest, WorkerReport,
+        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+        WorkerReport,
     },
     move_lock::{MoveGuard, MoveKind},
     prefetch::{PrefetchRequest, Prefetched},
@@ -88,6 +89,8 @@ impl Services {
 pub trait ReadService: Send + Sync + Debug {
     /// Reads a range of one version of a file.
     async fn read(&self, request: ReadRequest) -> Result<ReadReply>;
+    /// Records reads that the client served from its cached extents. Does not block.
+    fn record_reads(&self, reads: RepeatedReads);
     /// Returns a local file that is an exact copy of one version, as a single extent at offset 0.
     /// Returns `None` if the worker has no such file to offer. Never queries the store. As with any
     /// extent, the caller must verify the checksums.

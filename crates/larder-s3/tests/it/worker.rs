@@ -25,8 +25,8 @@ use larder_protocol::wire::{
     body::{Chunk, StreamedBytes},
     message::{
         CacheOutcome, LeafRequest, ListEntry, ListPage, ListReply, ListRequest, ListStart,
-        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, StatReply, StatRequest,
-        WholeFileRequest,
+        PartReply, PartRequest, ReadHead, ReadReply, ReadRequest, RepeatedReads, StatReply,
+        StatRequest, WholeFileRequest,
     },
     service::{MetadataService, ReadService},
 };
@@ -100,6 +100,7 @@ impl MockWorker {
                 range,
                 checksums: pages.map(crc32c).collect(),
                 hold: None,
+                validity: None,
             };
             let part = range.overlap(part)?;
             Some(Ok(Chunk::Resident { extent, part }))
@@ -192,6 +193,8 @@ impl ReadService for MockWorker {
         }
         Ok(ReadReply { head, body: futures::stream::iter(chunks).boxed() })
     }
+
+    fn record_reads(&self, _reads: RepeatedReads) {}
 
     async fn whole_file(&self, _: WholeFileRequest) -> Result<Option<Extent>> {
         Ok(None)

@@ -161,6 +161,11 @@ impl MountCounters {
         }
     }
 
+    /// Counts `reads` cache hits.
+    pub(crate) fn record_hits(&self, reads: u64) {
+        self.reads[&CacheOutcome::Hit].inc_by(reads);
+    }
+
     /// Returns the number of reads with this outcome.
     pub(crate) fn reads(&self, outcome: CacheOutcome) -> u64 {
         self.reads[&outcome].get()

@@ -67,7 +67,7 @@ impl Drop for ReadMeter {
     }
 }
 
-fn classify(status: CacheOutcome, bytes: u64, store_bytes: u64) -> CacheOutcome {
+pub(super) fn classify(status: CacheOutcome, bytes: u64, store_bytes: u64) -> CacheOutcome {
     match (store_bytes, status) {
         // Count as revalidated: the metadata was not cached on this node, but all data came from a
         // cache.

@@ -9,10 +9,13 @@ use larder_core::{
 };
 use larder_pages::{PageStore, SegmentRead};
 use larder_protocol::wire::message::{
-    CacheOutcome, ReadHead, ReadReply, ReadRequest, WholeFileRequest,
+    CacheOutcome, ReadHead, ReadReply, ReadRequest, RepeatedReads, WholeFileRequest,
 };
 
-use super::{cursor::ContentReader, meter::ReadMeter};
+use super::{
+    cursor::ContentReader,
+    meter::{ReadMeter, classify},
+};
 use crate::{
     advisor::CacheSizeAdvisor,
     miss::Fetcher,
@@ -135,6 +138,31 @@ impl Reader {
         })??;
         tracing::warn!(path = %request.path, dropped, "pages failed checksum verification");
         Ok(())
+    }
+
+    /// Counts reads that a client served without contacting the worker, by reusing extents it had
+    /// received within the last second. They are not reported to the cache size advisor, since they
+    /// would be hits at any cache size.
+    pub(crate) fn count_repeated(&self, repeated: &RepeatedReads) {
+        // The mount may have been removed in the meantime.
+        let Ok(mount) = self.mounts.get(&repeated.mount) else { return };
+        let (mut hits, mut hit_bytes) = (0, 0);
+        let observer = repeated.observer.as_deref();
+        for range in &repeated.ranges {
+            let (bytes, store_bytes) =
+                (range.length(), self.fetcher.unread().claim_bytes(repeated.content, *range));
+            if store_bytes == 0 {
+                (hits, hit_bytes) = (hits + 1, hit_bytes + bytes);
+                continue;
+            }
+            let outcome = classify(CacheOutcome::Hit, bytes, store_bytes);
+            mount.counters.record_read(outcome);
+            mount.counters.record_bytes(bytes, store_bytes);
+            observer.inspect(|it| it.observe(outcome, bytes, store_bytes));
+        }
+        mount.counters.record_hits(hits);
+        mount.counters.record_bytes(hit_bytes, 0);
+        observer.inspect(|it| it.observe_hits(hits, hit_bytes));
     }
 
     /// Exposes a fully cached version as a single local file to clients on this machine.

@@ -16,7 +16,8 @@ use larder_protocol::wire::{
     message::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeafRequest, LeaveReport,
         ListReply, ListRequest, LoadReply, LoadRequest, OmittedReport, PartReply, PartRequest,
-        ReadReply, ReadRequest, StatReply, StatRequest, WholeFileRequest, WorkerReport,
+        ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
+        WorkerReport,
     },
     move_lock::{MoveGuard, MoveKind},
     prefetch::{PrefetchRequest, Prefetched},
@@ -39,6 +40,10 @@ impl ReadService for Worker {
     async fn read(&self, request: ReadRequest) -> Result<ReadReply> {
         self.catch_up.wait().await;
         self.reader.handle_read(request, &self.trees).await
+    }
+
+    fn record_reads(&self, reads: RepeatedReads) {
+        self.reader.count_repeated(&reads);
     }
 
     async fn whole_file(&self, request: WholeFileRequest) -> Result<Option<Extent>> {

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of read results and of the store requests that reads cause.
 
-use larder_core::{ByteRange, ErrorKind, Freshness, PAGE_SIZE, PageIndex, RangeSpec};
+use larder_core::{ByteRange, ErrorKind, Freshness, MountName, PAGE_SIZE, PageIndex, RangeSpec};
 use larder_protocol::{
     mounts::Prices,
     wire::{
-        message::{CacheOutcome, FreeRequest, LoadRequest, StatRequest},
-        service::{AdminService, LoadService, MetadataService},
+        message::{CacheOutcome, FreeRequest, LoadRequest, RepeatedReads, StatRequest},
+        service::{AdminService, LoadService, MetadataService, ReadService},
     },
 };
 
@@ -230,6 +230,21 @@ async fn report_shows_cache_savings() {
     assert_eq!((point.reads, point.reads_hit), (2, 1));
     assert_eq!(point.hit_ratio_by_requests(), Some(0.5));
     assert_eq!((point.streamed_read_bytes, point.loaded_bytes), (1000, 400_000));
+    let again = RepeatedReads {
+        mount: path("whole").mount,
+        content: larder_core::ContentId(0),
+        ranges: vec![ByteRange::new(0, 100), ByteRange::new(0, 100), ByteRange::new(0, 300)],
+        observer: None,
+    };
+    fixture.worker.record_reads(again.clone());
+    fixture.worker.record_reads(RepeatedReads { mount: MountName::new("gone").unwrap(), ..again });
+    let repeated = mount().await;
+    assert_eq!(
+        (repeated.reads, repeated.reads_hit),
+        (5, 4),
+        "repeated client-side reads count as hits"
+    );
+    assert_eq!(repeated.cache_read_bytes, point.cache_read_bytes + 500);
 }
 
 /// Fetching the second page is cheaper than a separate request for it.

@@ -86,7 +86,7 @@ fn parse(
             Chunk::Resident { extent, part } => {
                 let start = bytes.len();
                 bytes.resize(start + part.length() as usize, 0);
-                let read = PageRun(&extent).read(part, &mut bytes[start..]);
+                let read = PageRun::of(&extent, None).read(part, &mut bytes[start..]);
                 if !matches!(read, VerifyResult::Good) {
                     return Err(Error::corrupt("a cached page of the header is corrupt"));
                 }
