@@ -11,7 +11,7 @@ use crate::{corrupt_parquet::CorruptParquetFiles, mount_table::MountTable};
 
 /// The state that several components share. Components do not hold this struct: each constructor
 /// clones the fields it needs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Resources {
     pub(crate) worker: Services,
     pub(crate) mounts: Arc<MountTable>,

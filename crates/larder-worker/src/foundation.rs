@@ -17,7 +17,7 @@ use crate::{
 
 /// The components that keep this node's cached state consistent and route requests to peers. This
 /// struct is used only during construction: each higher-level component clones the fields it needs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Foundation {
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) router: Arc<PeerRouter>,

@@ -12,7 +12,7 @@ use crate::{advisor::CacheSizeAdvisor, mount::WorkerMounts};
 
 /// The worker's stores, mounts and services. Components do not hold this struct: each constructor
 /// clones the fields it needs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Resources {
     pub(crate) id: WorkerId,
     pub(crate) mounts: Arc<WorkerMounts>,

@@ -39,13 +39,9 @@ pub(crate) struct Authorizer {
 
 impl Authorizer {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        Arc::new(Self {
-            access_log: OnceLock::new(),
-            usage: UsageTracker::default(),
-            mounts: Arc::clone(&resources.mounts),
-            rights: Arc::clone(&resources.rights),
-            clock: resources.clock.clone(),
-        })
+        let Resources { mounts, rights, clock, .. } = resources.clone();
+        let usage = UsageTracker::default();
+        Arc::new(Self { access_log: OnceLock::new(), usage, mounts, rights, clock })
     }
 
     /// Returns the access control state, which holds the named access keys and their policies.

@@ -40,12 +40,9 @@ pub(crate) struct TransferLimiter {
 
 impl TransferLimiter {
     pub(crate) fn new(resources: &Resources, authorizer: &Arc<Authorizer>) -> Arc<Self> {
-        Arc::new(Self {
-            worker: Arc::clone(&resources.worker.loads),
-            mounts: Arc::clone(&resources.mounts),
-            clock: resources.clock.clone(),
-            authorizer: Arc::clone(authorizer),
-        })
+        let Resources { mounts, clock, .. } = resources.clone();
+        let (worker, authorizer) = (Arc::clone(&resources.worker.loads), Arc::clone(authorizer));
+        Arc::new(Self { worker, mounts, clock, authorizer })
     }
 
     /// Creates the guard for a caller that is being admitted; `None` if the caller is unrestricted.

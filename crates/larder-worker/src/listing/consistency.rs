@@ -56,15 +56,10 @@ impl PlanGuard {
         listing: &ListingState,
         foundation: &Foundation,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            announced: AnnouncedVersions::default(),
-            mounts: Arc::clone(&resources.mounts),
-            clock: resources.clock.clone(),
-            served: Arc::clone(&listing.served),
-            metadata: Arc::clone(&foundation.metadata),
-            router: Arc::clone(&foundation.router),
-            invalidator: Arc::clone(&foundation.invalidator),
-        })
+        let Resources { mounts, clock, .. } = resources.clone();
+        let Foundation { metadata, router, invalidator, .. } = foundation.clone();
+        let (announced, served) = (AnnouncedVersions::default(), Arc::clone(&listing.served));
+        Arc::new(Self { announced, mounts, clock, served, metadata, router, invalidator })
     }
 
     /// Records the file versions in a cached listing page that is about to be served to a query

@@ -24,12 +24,8 @@ pub(crate) struct MetadataCache {
 
 impl MetadataCache {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        Arc::new(Self { mounts, meta, pages, clock })
     }
 
     /// Returns the last metadata that the store reported for a file, regardless of its age.

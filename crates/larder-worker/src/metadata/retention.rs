@@ -27,13 +27,8 @@ pub(crate) struct MetadataSweeper {
 
 impl MetadataSweeper {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        Arc::new(Self {
-            sweep: MetadataSweep::default(),
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        Arc::new(Self { sweep: MetadataSweep::default(), mounts, meta, pages, clock })
     }
 
     /// Counts a metadata write and starts a background sweep if one is due.

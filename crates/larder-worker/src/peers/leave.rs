@@ -44,14 +44,9 @@ pub(crate) struct Handover {
 
 impl Handover {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
-        Arc::new(Self {
-            progress: HandoverState::default(),
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-            router: Arc::clone(&foundation.router),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        let (progress, router) = (HandoverState::default(), Arc::clone(&foundation.router));
+        Arc::new(Self { progress, mounts, meta, pages, clock, router })
     }
 
     /// Starts the handover on the first call, and returns its progress.

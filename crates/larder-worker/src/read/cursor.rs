@@ -51,14 +51,9 @@ impl ContentReader {
         foundation: &Foundation,
         fetcher: &Arc<Fetcher>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            pages: Arc::clone(&resources.pages),
-            advisor: Arc::clone(&resources.advisor),
-            clock: resources.clock.clone(),
-            rules: Arc::clone(&foundation.rules),
-            replaced: Arc::clone(&foundation.replaced),
-            fetcher: Arc::clone(fetcher),
-        })
+        let Resources { pages, advisor, clock, .. } = resources.clone();
+        let Foundation { rules, replaced, .. } = foundation.clone();
+        Arc::new(Self { pages, advisor, clock, rules, replaced, fetcher: Arc::clone(fetcher) })
     }
 
     /// Creates a cursor over `range` of one file version, which was resolved at `checked`.

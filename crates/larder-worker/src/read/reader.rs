@@ -55,15 +55,10 @@ impl Reader {
         opener: &Arc<Opener>,
         contents: &Arc<ContentReader>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            pages: Arc::clone(&resources.pages),
-            advisor: Arc::clone(&resources.advisor),
-            clock: resources.clock.clone(),
-            fetcher: Arc::clone(fetcher),
-            opener: Arc::clone(opener),
-            contents: Arc::clone(contents),
-        })
+        let Resources { mounts, pages, advisor, clock, .. } = resources.clone();
+        let (fetcher, opener) = (Arc::clone(fetcher), Arc::clone(opener));
+        let contents = Arc::clone(contents);
+        Arc::new(Self { mounts, pages, advisor, clock, fetcher, opener, contents })
     }
 
     pub(crate) async fn handle_read(

@@ -35,15 +35,10 @@ impl ReplacedVersions {
         metadata: &Arc<MetadataCache>,
         copies: &Arc<Copies>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            readers: ActiveReaders::default(),
-            listeners: Listeners::default(),
-            mounts: Arc::clone(&resources.mounts),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-            metadata: Arc::clone(metadata),
-            copies: Arc::clone(copies),
-        })
+        let Resources { mounts, pages, clock, .. } = resources.clone();
+        let (readers, listeners) = (ActiveReaders::default(), Listeners::default());
+        let (metadata, copies) = (Arc::clone(metadata), Arc::clone(copies));
+        Arc::new(Self { readers, listeners, mounts, pages, clock, metadata, copies })
     }
 
     /// Notifies listeners and removes the pages of a replaced version once it has no readers.

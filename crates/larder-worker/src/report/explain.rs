@@ -35,15 +35,9 @@ impl Explainer {
         foundation: &Foundation,
         fetcher: &Arc<Fetcher>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-            router: Arc::clone(&foundation.router),
-            rules: Arc::clone(&foundation.rules),
-            fetcher: Arc::clone(fetcher),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        let Foundation { router, rules, .. } = foundation.clone();
+        Arc::new(Self { mounts, meta, pages, clock, router, rules, fetcher: Arc::clone(fetcher) })
     }
 
     pub(crate) async fn handle_explain(&self, path: &Path) -> Result<Explanation> {

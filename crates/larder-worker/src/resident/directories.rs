@@ -21,12 +21,8 @@ pub(crate) struct CacheDirectories {
 
 impl CacheDirectories {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            pages: Arc::clone(&resources.pages),
-            advisor: Arc::clone(&resources.advisor),
-            clock: resources.clock.clone(),
-        })
+        let Resources { mounts, pages, advisor, clock, .. } = resources.clone();
+        Arc::new(Self { mounts, pages, advisor, clock })
     }
 
     pub(crate) async fn handle_cache(

@@ -33,14 +33,9 @@ pub(crate) struct Evictor {
 
 impl Evictor {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-            router: Arc::clone(&foundation.router),
-            copies: Arc::clone(&foundation.copies),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        let Foundation { router, copies, .. } = foundation.clone();
+        Arc::new(Self { mounts, meta, pages, clock, router, copies })
     }
 
     /// Frees cached data on all nodes. If the future is dropped, this node stops after its current

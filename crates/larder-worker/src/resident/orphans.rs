@@ -35,12 +35,8 @@ pub(crate) struct OrphanRemover {
 
 impl OrphanRemover {
     pub(crate) fn new(resources: &Resources) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-        })
+        let Resources { mounts, meta, pages, clock, .. } = resources.clone();
+        Arc::new(Self { mounts, meta, pages, clock })
     }
 
     /// Removes orphaned pages and all on-disk remnants of deleted metadata. Returns one message for

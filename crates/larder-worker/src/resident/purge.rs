@@ -46,15 +46,10 @@ impl Purger {
         foundation: &Foundation,
         evictor: &Arc<Evictor>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            meta: Arc::clone(&resources.meta),
-            clock: resources.clock.clone(),
-            replaced: Arc::clone(&foundation.replaced),
-            sinks: Arc::clone(&foundation.sinks),
-            copies: Arc::clone(&foundation.copies),
-            evictor: Arc::clone(evictor),
-        })
+        let Resources { mounts, meta, clock, .. } = resources.clone();
+        let Foundation { replaced, sinks, copies, .. } = foundation.clone();
+        let evictor = Arc::clone(evictor);
+        Arc::new(Self { mounts, meta, clock, replaced, sinks, copies, evictor })
     }
 
     /// Removes the pages and metadata of all files that `path` covers, and waits for pending disk

@@ -72,13 +72,10 @@ impl Copies {
         rules: &Arc<RuleEngine>,
         sinks: &Arc<PageSinks>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            table: Mutex::default(),
-            pages: Arc::clone(&resources.pages),
-            clock: resources.clock.clone(),
-            rules: Arc::clone(rules),
-            sinks: Arc::clone(sinks),
-        })
+        let Resources { pages, clock, .. } = resources.clone();
+        let (table, rules) = (Mutex::default(), Arc::clone(rules));
+        let sinks = Arc::clone(sinks);
+        Arc::new(Self { table, pages, clock, rules, sinks })
     }
 
     /// Returns the content that has the most of `content`'s pages: itself, or the source that it

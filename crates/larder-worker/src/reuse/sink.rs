@@ -50,13 +50,8 @@ pub(crate) struct PendingWrites(mpsc::Sender<Infallible>, mpsc::Receiver<Infalli
 
 impl PageSinks {
     pub(crate) fn new(resources: &Resources, rules: &Arc<RuleEngine>) -> Arc<Self> {
-        Arc::new(Self {
-            pages: Arc::clone(&resources.pages),
-            budget: resources.budget.clone(),
-            clock: resources.clock.clone(),
-            rules: Arc::clone(rules),
-            fences: Fences::default(),
-        })
+        let Resources { pages, budget, clock, .. } = resources.clone();
+        Arc::new(Self { pages, budget, clock, rules: Arc::clone(rules), fences: Fences::default() })
     }
 
     /// Returns a sink for `path`, or `None` if a rule excludes it from the cache.

@@ -39,14 +39,10 @@ impl LeafResolver {
         lister: &Arc<Lister>,
         stats: &Arc<StatResolver>,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            mounts: Arc::clone(&resources.mounts),
-            rules: Arc::clone(&foundation.rules),
-            metadata: Arc::clone(&foundation.metadata),
-            invalidator: Arc::clone(&foundation.invalidator),
-            lister: Arc::clone(lister),
-            stats: Arc::clone(stats),
-        })
+        let Foundation { rules, metadata, invalidator, .. } = foundation.clone();
+        let (mounts, lister) = (Arc::clone(&resources.mounts), Arc::clone(lister));
+        let stats = Arc::clone(stats);
+        Arc::new(Self { mounts, rules, metadata, invalidator, lister, stats })
     }
 
     /// Returns a file's metadata if its name can be resolved without listing the directory.

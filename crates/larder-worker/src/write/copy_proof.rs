@@ -52,11 +52,8 @@ pub(super) struct CachedSource {
 
 impl CopySources {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
-        Arc::new(Self {
-            digests: Digests::new(resources, &foundation.copies),
-            metadata: Arc::clone(&foundation.metadata),
-            copies: Arc::clone(&foundation.copies),
-        })
+        let Foundation { metadata, copies, .. } = foundation.clone();
+        Arc::new(Self { digests: Digests::new(resources, &foundation.copies), metadata, copies })
     }
 
     /// Returns the last known version of a file, if any of its pages are cached.

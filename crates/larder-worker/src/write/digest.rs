@@ -42,12 +42,9 @@ pub(super) struct PendingDigest {
 
 impl Digests {
     pub(super) fn new(resources: &Resources, copies: &Arc<Copies>) -> Arc<Self> {
-        Arc::new(Self {
-            pages: Arc::clone(&resources.pages),
-            copies: Arc::clone(copies),
-            clock: resources.clock.clone(),
-            running: Semaphore::new(RUNNING_MAX),
-        })
+        let Resources { pages, clock, .. } = resources.clone();
+        let copies = Arc::clone(copies);
+        Arc::new(Self { pages, copies, clock, running: Semaphore::new(RUNNING_MAX) })
     }
 
     /// Starts to hash `range` of a content.

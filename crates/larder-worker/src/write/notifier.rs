@@ -44,15 +44,11 @@ pub(crate) struct Notifier {
 
 impl Notifier {
     pub(crate) fn new(resources: &Resources, interests: &Arc<Interests>) -> Arc<Self> {
-        Arc::new(Self {
-            log: Mutex::default(),
-            redelivering: Mutex::default(),
-            in_flight: Arc::default(),
-            mounts: Arc::clone(&resources.mounts),
-            clock: resources.clock.clone(),
-            router: Arc::clone(&interests.router),
-            interests: Arc::clone(interests),
-        })
+        let Resources { mounts, clock, .. } = resources.clone();
+        let (log, redelivering) = (Mutex::default(), Mutex::default());
+        let (in_flight, router) = (Arc::default(), Arc::clone(&interests.router));
+        let interests = Arc::clone(interests);
+        Arc::new(Self { log, redelivering, in_flight, mounts, clock, router, interests })
     }
 
     /// Sends an operation on `keys` to an audience, and waits for those that are reachable. A peer

@@ -26,12 +26,8 @@ pub(crate) struct WriteCache {
 
 impl WriteCache {
     pub(crate) fn new(resources: &Resources, foundation: &Foundation) -> Arc<Self> {
-        Arc::new(Self {
-            names: Random::new(),
-            clock: resources.clock.clone(),
-            sinks: Arc::clone(&foundation.sinks),
-            copies: Arc::clone(&foundation.copies),
-        })
+        let Foundation { sinks, copies, .. } = foundation.clone();
+        Arc::new(Self { names: Random::new(), clock: resources.clock.clone(), sinks, copies })
     }
 
     /// Wraps `body` so that it is cached as it is uploaded, if the rules allow caching the file.
