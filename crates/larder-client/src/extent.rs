@@ -7,9 +7,10 @@
 use std::{fs::File, io::IoSliceMut, os::unix::fs::FileExt, sync::Arc};
 
 use larder_core::{
-    ByteRange, Error, Extent, OpenFile, PageIndex, Result,
+    ByteRange, Extent, OpenFile, PageIndex, Result,
     checksum::BLOCK_SIZE,
     request::{self, Wait},
+    unblock,
 };
 use rustix::io::Errno;
 
@@ -88,11 +89,11 @@ async fn load_blocking(
     offset: u64,
 ) -> Result<(Buffer, usize)> {
     let (file, _waiting) = (Arc::clone(file), request::wait(Wait::Disk));
-    let task = tokio::task::spawn_blocking(move || {
+    unblock(move || {
         let filled = read_to_end(&file, buffer.as_mut_slice(), filled, offset);
         (buffer, filled)
-    });
-    task.await.map_err(|error| Error::internal("disk read task failed").with_source(error))
+    })
+    .await
 }
 
 /// Reads until `into` is full, the file ends or the disk fails, and returns the filled length. A

@@ -9,7 +9,7 @@ use larder_client::rights::{
     self,
     key_store::{ForgottenNode, KeyStoreCluster},
 };
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result, optional};
 use larder_protocol::member::WorkerId;
 use larder_replication::{Message, Peer, Reply, Transport};
 use serde::{Serialize, de::DeserializeOwned};
@@ -79,10 +79,7 @@ impl Transport for Cluster {
             return Ok(None);
         }
         // The release of a node that has not answered a heartbeat yet is unknown.
-        match self.send_sealed(address, REPLICATE, message).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            reply => reply.map(Some),
-        }
+        optional(self.send_sealed(address, REPLICATE, message).await)
     }
 }
 

@@ -233,6 +233,20 @@ impl StdError for Error {
     }
 }
 
+/// Turns `NotFound` into `None`.
+pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Runs `work` on a thread that may block. A panic there becomes an error.
+pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let failed = |error| Error::internal("a blocking task did not finish").with_source(error);
+    tokio::task::spawn_blocking(work).await.map_err(failed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

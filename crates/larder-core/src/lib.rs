@@ -47,7 +47,7 @@ pub use attribute::Attribute;
 pub use checksum::crc32c;
 pub use clock::{Clock, Timestamp, UnixMillis};
 pub use credentials::Credentials;
-pub use error::{Error, ErrorKind, Result};
+pub use error::{Error, ErrorKind, Result, optional, unblock};
 pub use extent::{Extent, GenerationStamp, Generations, NO_PUNCH_BIT};
 pub use fence::{Fence, WeakFence};
 pub use file_id::{ContentId, FileContent, FileId};

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use futures::{TryStreamExt, future::BoxFuture, stream::BoxStream};
-use larder_core::{ByteRange, Error, Result};
+use larder_core::{ByteRange, Error, Result, unblock};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, SemaphorePermit, oneshot},
@@ -114,13 +114,11 @@ impl RangeReader {
     ) -> Result<ParseResult<T>> {
         let (mut file, _waiting) = Self::new(length, fetch, WINDOW_MIN);
         let thread = THREADS.acquire().await;
-        let joined = tokio::task::spawn_blocking(move || {
+        unblock(move || {
             let (_thread, result) = (thread, parse(&mut file));
             file.failure.map_or(Ok(result), Err)
-        });
-        joined.await.map_err(|error| {
-            Error::internal("format check panicked or was cancelled").with_source(error)
-        })?
+        })
+        .await?
     }
 
     /// Waits until `bytes` of memory are available and reserves them. A file may hold only one

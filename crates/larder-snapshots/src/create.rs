@@ -11,7 +11,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, MissingAttributes, Result, SnapshotName,
-    StoreKind, UnixMillis, path::SNAPSHOTS,
+    StoreKind, UnixMillis, optional, path::SNAPSHOTS,
 };
 use larder_ufs::{ListEntry, NewFile, WritePrecondition, skipped::SkipSummary};
 use tokio::{
@@ -26,7 +26,7 @@ use crate::{
     keep::CopyKeeper,
     manifest::{BLOCK, Entries, ManifestEntry, ManifestIndex, key_of, pack, unpack},
     request::{Finding, SnapshotInfo},
-    store::{CONCURRENCY, SnapshotStore, optional},
+    store::{CONCURRENCY, SnapshotStore},
 };
 
 /// Maximum number of changed files named in a manifest.

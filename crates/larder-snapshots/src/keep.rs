@@ -11,7 +11,9 @@
 
 use std::cmp::Reverse;
 
-use larder_core::{Attributes, Error, ErrorKind, FileStatus, Key, PosixMetadata, Result, Version};
+use larder_core::{
+    Attributes, Error, ErrorKind, FileStatus, Key, PosixMetadata, Result, Version, optional,
+};
 use larder_ufs::{WritePrecondition, metadata::mtime, mount::CopyOrigin, priority::Urgency};
 use tokio::sync::OnceCell;
 
@@ -19,7 +21,7 @@ use crate::{
     attributes::has_private_parent,
     checksum::Checksum,
     manifest::{Manifest, ManifestEntry},
-    store::{SnapshotStore, optional},
+    store::SnapshotStore,
 };
 
 /// How many recent manifests are opened, and how many of those are searched for checksums.

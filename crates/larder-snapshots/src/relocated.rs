@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
-use larder_core::{Error, FileStatus, Key, Result, Version};
+use larder_core::{Error, FileStatus, Key, Result, Version, optional};
 use larder_ufs::{
     Fingerprint,
     metadata::{is_file, is_same_date},
@@ -21,7 +21,6 @@ use quick_cache::sync::Cache;
 use crate::{
     checksum::Checksum,
     manifest::{ManifestEntry, key_of},
-    store::optional,
     view::SnapshotView,
 };
 

@@ -18,7 +18,9 @@ use futures::{
 };
 use larder_atomic_file::{AtomicFile, Durability};
 use larder_client::{Filesystem, MountRecord, SnapshotDiscoverer};
-use larder_core::{Error, FileStatus, Key, MountName, Path, Result, SnapshotName, StoreKind};
+use larder_core::{
+    Error, FileStatus, Key, MountName, Path, Result, SnapshotName, StoreKind, optional,
+};
 use larder_ufs::mount::{MountedStore, StoreView};
 use tokio::sync::mpsc;
 
@@ -32,7 +34,7 @@ use crate::{
     pinned_id::PinnedManifestId,
     remove::{plan_removal, remove},
     request::{EventSender, SnapshotEvent, SnapshotInfo, SnapshotRequest},
-    store::{SnapshotStore, optional},
+    store::SnapshotStore,
     view::SnapshotView,
 };
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use larder_core::{Attributes, Error, ErrorKind, Key, Result, UnixMillis, path::SNAPSHOTS};
+use larder_core::{Attributes, Error, Key, Result, UnixMillis, optional, path::SNAPSHOTS};
 use larder_ufs::{
     ListRequest, ListStart, NewFile, UnderStorage, list_visible,
     mount::MountedStore,
@@ -23,13 +23,6 @@ pub(crate) const CONCURRENCY: usize = 64;
 pub(crate) struct SnapshotStore {
     pub(crate) mounted: MountedStore,
     pub(crate) store: Arc<dyn UnderStorage>,
-}
-
-pub(crate) fn optional<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 impl SnapshotStore {

@@ -25,7 +25,7 @@ use larder_client::{
     message::CacheOutcome,
     rights::{AccessRequest, Scope, action},
 };
-use larder_core::{Error, ErrorKind, Key, MountName, Path, Result};
+use larder_core::{Error, Key, MountName, Path, Result, optional};
 use larder_ufs::hub::records::{self, Commit};
 use quick_cache::sync::Cache;
 use serde_json::json;
@@ -305,13 +305,6 @@ fn list_access(mount: &MountName) -> AccessRequest<'_> {
 
 fn entry_not_found() -> Response {
     error_response(StatusCode::NOT_FOUND, "EntryNotFound", "No such file")
-}
-
-fn optional<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 async fn read_to_end(stream: ReadStream) -> Result<Vec<u8>> {

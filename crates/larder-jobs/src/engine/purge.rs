@@ -9,7 +9,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use larder_client::MountRecord;
-use larder_core::{Error, Path, Result};
+use larder_core::{Path, Result, unblock};
 use larder_protocol::wire::job::{Job, JobUpdate};
 
 use crate::{
@@ -30,10 +30,7 @@ impl Jobs {
         scheduler.pins.purge(&path).await?;
         scheduler.flush().await;
         let _guard = self.0.store.writing.lock().await;
-        let done = tokio::task::spawn_blocking(move || scheduler.purge(&path)).await;
-        done.map_err(|error| {
-            Error::internal("purge task panicked or was cancelled").with_source(error)
-        })?
+        unblock(move || scheduler.purge(&path)).await?
     }
 }
 

@@ -13,6 +13,7 @@ use larder_client::write::FetchReply;
 use larder_core::{
     Error, ErrorKind, FileStatus, Result,
     link::{EntryOperation, SymlinkEntry},
+    optional,
 };
 
 use crate::location::{
@@ -66,10 +67,7 @@ impl Location {
     }
 
     pub(crate) async fn remove_link(&self, key: &str) -> Result<()> {
-        match self.by_name(key, EntryOperation::RemoveLink).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map(drop),
-        }
+        optional(self.by_name(key, EntryOperation::RemoveLink).await).map(drop)
     }
 
     pub(crate) async fn by_name(

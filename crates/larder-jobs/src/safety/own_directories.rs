@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use larder_core::{Error, Result};
+use larder_core::{Result, unblock};
 
 use crate::{
     location::{
@@ -36,10 +36,7 @@ pub(crate) async fn hide_internal_directories(
         for own in own {
             if !directory.starts_with(canonicalize_existing(&own).await) {
                 let store = store.clone();
-                let result = tokio::task::spawn_blocking(move || store.hide_directory(&own)).await;
-                result.map_err(|it| {
-                    Error::internal("job task panicked or was cancelled").with_source(it)
-                })?;
+                unblock(move || store.hide_directory(&own)).await?;
             }
         }
     }

@@ -14,7 +14,7 @@ use std::{
 use futures::FutureExt;
 use larder_client::dataset::RoomRequest;
 use larder_client::{Caller, Filesystem, FrontEndKind, Grant, Principal};
-use larder_core::{Error, Key, Path, Result, UnixMillis};
+use larder_core::{Error, Key, Path, Result, UnixMillis, unblock};
 use larder_protocol::{
     member::WorkerId,
     wire::{
@@ -303,9 +303,7 @@ impl Pins {
         let changed = applied.changed.iter().cloned().collect();
         let pinned = CachePolicy { tables, directories, rules: rules.clone(), changed };
         let filesystem = Arc::clone(&self.filesystem);
-        let set =
-            tokio::task::spawn_blocking(move || filesystem.admin().set_cache_policy(pinned)).await;
-        set.map_err(|error| Error::internal("pinning tables panicked").with_source(error))??;
+        unblock(move || filesystem.admin().set_cache_policy(pinned)).await??;
         applied.changed.clear();
         applied.rules = Some(rules);
         Ok(())

@@ -5,9 +5,10 @@
 //! parents prepared before it is written, once for each directory.
 
 use larder_core::{
-    Attribute, Attributes, ErrorKind, Key, Path, Result,
+    Attribute, Attributes, Key, Path, Result,
     attribute::{Lookups, StoreDefaults, StoreFamily, field},
     link::EntryOperation,
+    optional,
 };
 
 use crate::{
@@ -112,10 +113,7 @@ impl Copier {
 /// Returns the attributes of a local directory, or `None` if it does not exist.
 async fn attributes(location: &Location, directory: &str) -> Result<Option<Attributes>> {
     let key = Key::new(&format!("{}{directory}", location.prefix()))?;
-    match location.look_up_attributes(key, None, Lookups::default()).await {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
+    optional(location.look_up_attributes(key, None, Lookups::default()).await)
 }
 
 fn mode_of(directory: &Attributes) -> u16 {

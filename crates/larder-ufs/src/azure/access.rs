@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use http::{HeaderMap, Method};
-use larder_core::{Error, ErrorKind, FileStatus, Result};
+use larder_core::{Error, FileStatus, Result, optional};
 
 use super::store::Azure;
 use crate::{
@@ -59,10 +59,7 @@ impl Azure {
     }
 
     async fn find(&self, name: &str) -> Result<Option<HeaderMap>> {
-        match self.get_properties(name).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            found => found.map(Some),
-        }
+        optional(self.get_properties(name).await)
     }
 
     /// Returns whether `name` had to be changed. Only a superuser may give a file away.

@@ -8,6 +8,7 @@ use futures::{StreamExt, stream};
 use larder_async_trait::async_trait;
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, PosixMetadata, Random, Result, Version, fence,
+    optional,
 };
 
 use super::{
@@ -50,13 +51,6 @@ fn validated_path(name: &str) -> Result<&str> {
     path_of(name).ok_or_else(|| {
         Error::invalid(format!("HDFS cannot store the name {name:?}; avoid `:` and `//`"))
     })
-}
-
-fn optional<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 fn full_status(inode: &HdfsInode) -> FileStatus {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use larder_core::{
-    ByteRange, Clock, Error, Extent, FileContent, FileStatus, MissingAttributes, Path, RangeSpec,
-    Result, SEGMENT_SIZE, page::SMALL_FILE_MAX,
+    ByteRange, Clock, Extent, FileContent, FileStatus, MissingAttributes, Path, RangeSpec, Result,
+    SEGMENT_SIZE, page::SMALL_FILE_MAX, unblock,
 };
 use larder_pages::{PageStore, SegmentRead};
 use larder_protocol::wire::message::{
@@ -127,10 +127,7 @@ impl Reader {
     ) -> Result<()> {
         let content = mount.content(&request.path.key, status);
         let (pages, suspects) = (Arc::clone(&self.pages), request.suspects.clone());
-        let task = tokio::task::spawn_blocking(move || pages.verify(content, &suspects));
-        let dropped = task.await.map_err(|error| {
-            Error::internal("page verification was aborted").with_source(error)
-        })??;
+        let dropped = unblock(move || pages.verify(content, &suspects)).await??;
         tracing::warn!(path = %request.path, dropped, "pages failed checksum verification");
         Ok(())
     }

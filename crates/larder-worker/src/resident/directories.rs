@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use larder_core::{ByteSize, Clock, Error, Result};
+use larder_core::{ByteSize, Clock, Result, unblock};
 use larder_pages::{DirectoryOptions, PageStore};
 use larder_protocol::wire::message::{CacheChange, CacheRequest, DiskReport};
 
@@ -31,17 +31,15 @@ impl CacheDirectories {
     ) -> Result<Vec<DiskReport>> {
         let this = Arc::clone(self);
         // Opening a directory blocks on disk I/O.
-        let task = tokio::task::spawn_blocking(move || {
+        unblock(move || {
             let directory = PathBuf::from(&request.directory);
             change(&this.pages, request)?;
             // Hide the cache directory from all mounts, since it may be inside a mounted local
             // directory.
             this.mounts.all().for_each(|mount| mount.storage.hide_directory(&directory));
             Ok(())
-        });
-        task.await.map_err(|error| {
-            Error::internal("the cache directory change was aborted").with_source(error)
-        })??;
+        })
+        .await??;
         self.update_advisor_capacity();
         let now = self.clock.now();
         Ok(self.pages.usage().iter().map(|disk| disks::report(disk, now)).collect())

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, Error, Key, Path, Result};
+use larder_core::{Clock, Key, Path, Result, unblock};
 use larder_meta::{MetaStore, MetadataEntry, PathState};
 use larder_pages::PageStore;
 use larder_protocol::wire::message::{FreeReply, FreeRequest};
@@ -61,12 +61,7 @@ impl Evictor {
     ) -> Result<FreeReply> {
         let mount = self.mounts.get(&request.path.mount)?;
         let this = Arc::clone(self);
-        let task =
-            tokio::task::spawn_blocking(move || this.free_blocking(&mount, &request, is_wanted));
-        task.await.map_err(|error| {
-            Error::internal("the background task that frees cached data panicked or was cancelled")
-                .with_source(error)
-        })?
+        unblock(move || this.free_blocking(&mount, &request, is_wanted)).await?
     }
 
     fn free_blocking(

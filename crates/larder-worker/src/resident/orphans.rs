@@ -12,7 +12,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use larder_core::{Clock, Error, Result};
+use larder_core::{Clock, Result, unblock};
 use larder_meta::{MetaStore, PathState, SweepCursor};
 use larder_pages::PageStore;
 
@@ -49,8 +49,7 @@ impl OrphanRemover {
         }
         let this = Arc::clone(self);
         let task = move || this.remove_orphans().and_then(|()| this.meta.rewrite());
-        let done = tokio::task::spawn_blocking(task).await;
-        let done = done.unwrap_or_else(|_| Err(Error::internal("the purge was aborted")));
+        let done = unblock(task).await.flatten();
         let directories = self.pages.unaccounted_directories().into_iter().map(|it| {
             let why = match it.is_failed {
                 true => "has failed; resume it with `larder cache resume`, or erase its disk",

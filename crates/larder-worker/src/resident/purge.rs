@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{Clock, Error, Path, Result, SnapshotName};
+use larder_core::{Clock, Path, Result, SnapshotName, unblock};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::message::FreeReply;
 
@@ -62,8 +62,7 @@ impl Purger {
             this.purge_blocking(&path, &mut freed)?;
             this.purge_blocking(&path, &mut freed).map(|()| freed)
         };
-        let done = tokio::task::spawn_blocking(task).await;
-        done.map_err(|error| Error::internal("the purge was aborted").with_source(error))?
+        unblock(task).await?
     }
 
     fn purge_blocking(&self, path: &Path, freed: &mut FreeReply) -> Result<()> {

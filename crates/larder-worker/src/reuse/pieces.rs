@@ -6,7 +6,9 @@ use std::{os::unix::fs::FileExt, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use larder_core::{ByteRange, Error, Extent, FileContent, PAGE_SIZE, Result, crc32c, page};
+use larder_core::{
+    ByteRange, Error, Extent, FileContent, PAGE_SIZE, Result, crc32c, page, unblock,
+};
 use larder_pages::{PageStore, RangePart};
 use larder_protocol::wire::write::ByteStream;
 
@@ -73,8 +75,7 @@ pub(crate) fn read_cached(
     }
     let end = chunks.last()?.1.end;
     let bytes = stream::iter(chunks).map(|(extent, chunk)| async move {
-        let read = tokio::task::spawn_blocking(move || read_verified(&extent, chunk)).await;
-        read.map_err(|error| Error::internal("a cache read was aborted").with_source(error))?
+        unblock(move || read_verified(&extent, chunk)).await?
     });
     Some((bytes.buffered(CHUNKS_AHEAD).boxed(), end))
 }

@@ -12,7 +12,7 @@ use larder_client::{
     MountRecord,
     rights::key_store::{CacheQuotas, PurgeResult, PurgeTarget},
 };
-use larder_core::{Error, Key, MountName, Path, Result};
+use larder_core::{Error, Key, MountName, Path, Result, unblock};
 use larder_jobs::Jobs;
 use larder_mounts::UnfinishedWork;
 use larder_overview::StatsRecorder;
@@ -73,15 +73,15 @@ impl PurgeTargets {
         let on_disk = || StagingBacklog::new(self.state.join(STAGING), self.state.join(UPLOADS));
         let waiting = self.waiting.get().cloned().unwrap_or_else(|| Arc::new(on_disk()));
         let journal = self.state.join(UPLOAD_JOURNAL);
-        let task = tokio::task::spawn_blocking(move || {
+        unblock(move || {
             let (bytes, mut unsaved) = waiting.purge(|path| scope.covers(path))?;
             let started = larder_ufs::journaled_uploads(&journal).into_iter();
             unsaved.extend(started.filter_map(|it| Some(scope.covered_object(&it)?.to_string())));
             unsaved.sort();
             unsaved.dedup();
             Ok((bytes, unsaved))
-        });
-        task.await.map_err(|_| Error::internal("the purge task did not finish"))?
+        })
+        .await?
     }
 }
 

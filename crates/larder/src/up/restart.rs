@@ -19,7 +19,7 @@ use std::{
 
 use futures::FutureExt;
 use larder_control::{MountContinuity, ServerRun};
-use larder_core::{Error, Random, Result};
+use larder_core::{Error, Random, Result, unblock};
 use larder_http::RestartHook;
 use larder_keeper::KeeperLink;
 use tokio::{
@@ -164,8 +164,6 @@ impl Restarter {
         let (keeper, accepted) = (self.keeper.clone(), self.accepted.clone());
         // One task does both steps, so that a client that disconnects cannot separate them.
         let prepare = move || keeper.prepare_handover().map(|()| accepted.cancel());
-        tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|error| {
-            Err(Error::internal("starting the keeper panicked").with_source(error))
-        })
+        unblock(prepare).await.flatten()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{ByteSize, Error};
+use larder_core::{ByteSize, unblock};
 use larder_pages::{DirectoryOptions, PageStoreOptions, ScrubOptions};
 use larder_worker::{Worker, WorkerParts};
 
@@ -49,10 +49,7 @@ pub(super) fn page_store(
 }
 
 pub(super) async fn open(parts: WorkerParts) -> Result<Arc<Worker>, CliError> {
-    let opened = tokio::task::spawn_blocking(move || Worker::open(parts)).await;
-    let opened = opened.unwrap_or_else(|error| {
-        Err(Error::internal("opening the cache panicked").with_source(error))
-    });
+    let opened = unblock(move || Worker::open(parts)).await.flatten();
     opened.map_err(|error| CliError::from_location_error(&error))
 }
 

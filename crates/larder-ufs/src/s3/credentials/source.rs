@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result, unblock};
 use reqsign_aws_v4::{Credential, ECSCredentialProvider};
 use reqsign_core::{Context, ProvideCredential};
 
@@ -152,8 +152,7 @@ async fn read_keys(
     read: ReadKeys,
 ) -> Result<Option<Credential>> {
     let (profile, files) = (profile.to_owned(), files.clone());
-    let keys = tokio::task::spawn_blocking(move || read(&profile, &files)).await;
-    let keys = keys.map_err(|_| Error::internal("failed to read the profile file"))?;
+    let keys = unblock(move || read(&profile, &files)).await?;
     Ok(keys.map_err(Error::denied)?.map(|keys| Credential {
         access_key_id: keys.id,
         secret_access_key: keys.secret,

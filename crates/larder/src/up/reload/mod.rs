@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::access::AccessLogEntry;
 use larder_control::ReloadReport;
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, unblock};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -234,8 +234,5 @@ impl Reloader {
 async fn unblock<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| {
-        Error::internal("reloading the configuration panicked").with_source(error)
-    })?
+    unblock(work).await?
 }
