@@ -10,15 +10,13 @@
 //! Only the metadata lookups that a request depends on are exempt: permission to create `a/b`
 //! allows looking up `a/` and `a/b` for that purpose, without permission to list them.
 
-use std::ops::Deref;
-
 use larder_rights::AccessRequest;
 
 use crate::{Caller, Permissions};
 
 /// A caller, together with the permissions that [`authorize`](crate::Filesystem::authorize) granted
 /// for its current request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Deref)]
 pub struct Grant(Caller);
 
 impl Grant {
@@ -48,14 +46,6 @@ impl Grant {
 
     pub(crate) fn allow_lookup(&mut self, mount: &str, key: &str) {
         self.0.permissions.allow_lookup(mount, key);
-    }
-}
-
-impl Deref for Grant {
-    type Target = Caller;
-
-    fn deref(&self) -> &Caller {
-        &self.0
     }
 }
 

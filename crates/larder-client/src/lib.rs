@@ -52,13 +52,13 @@ mod worker_link;
 mod writer;
 
 pub use access::{Caller, FrontEndKind, Permissions, Principal};
-pub use auth::LookupGrant;
+pub use auth::{Authorizer, DelegatedAuth, LookupGrant, Visibility};
 pub use buckets::BucketCallback;
 pub use directory::{DirectoryEntry, DirectoryPage, LookupResult, Node};
 pub use discover::SnapshotDiscoverer;
 pub use filesystem::{Filesystem, FilesystemParts, LinkContent, LinkRequest};
 pub use grant::Grant;
-pub use handle::{FileHandle, LocalFile, LocalHold, ReadMedium};
+pub use handle::{FileHandle, HandleReader, LocalFile, LocalFiles, LocalHold, ReadMedium};
 pub use larder_rights as rights;
 pub use map::MappedBytes;
 pub use mount_table::{MountChange, MountListener};

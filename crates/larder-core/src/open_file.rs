@@ -10,15 +10,16 @@ use std::{
     any::Any,
     fmt,
     fs::File,
-    ops::Deref,
     os::fd::{AsFd, BorrowedFd},
     sync::OnceLock,
 };
 
 /// An open file shared by all of its readers.
+#[derive(derive_more::Deref)]
 pub struct OpenFile {
     // Declared first so that it is dropped before the file is closed.
     companion: OnceLock<Box<dyn Any + Send + Sync>>,
+    #[deref]
     file: File,
 }
 
@@ -33,14 +34,6 @@ impl OpenFile {
     /// type.
     pub fn companion<T: Any + Send + Sync>(&self, make: impl FnOnce(&File) -> T) -> Option<&T> {
         self.companion.get_or_init(|| Box::new(make(&self.file))).downcast_ref()
-    }
-}
-
-impl Deref for OpenFile {
-    type Target = File;
-
-    fn deref(&self) -> &File {
-        &self.file
     }
 }
 

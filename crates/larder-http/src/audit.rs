@@ -116,7 +116,7 @@ pub(crate) fn with_access_log(
     filesystem: &Filesystem,
     prefix: &'static str,
 ) -> Router {
-    match filesystem.access_log() {
+    match filesystem.authorizer().access_log() {
         Some(log) => router.layer(from_fn_with_state((Arc::clone(log), prefix), log_request)),
         None => router,
     }

@@ -219,7 +219,7 @@ impl StatsRecorder {
             let before = last.insert(labels.mount.clone(), all).unwrap_or_default();
             period.mounts.insert(labels.mount, all.since(before));
         }
-        let used = self.filesystem.usage().take();
+        let used = self.filesystem.authorizer().usage().take();
         for (account, counts) in &used {
             period.top.count(account, *counts);
             let mount = report.mounts.iter().find(|it| it.record.name.as_str() == account.mount);

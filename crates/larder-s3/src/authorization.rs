@@ -29,7 +29,12 @@ pub(crate) async fn admit(
     call: &S3Call,
     headers: &HeaderMap,
 ) -> Result<Grant, ErrorReply> {
-    state.filesystem.throttle(&caller).await.map_err(|error| ErrorReply::from_error(&error))?;
+    state
+        .filesystem
+        .authorizer()
+        .throttle(&caller)
+        .await
+        .map_err(|error| ErrorReply::from_error(&error))?;
     state
         .filesystem
         .discover(call.address.bucket())
@@ -64,6 +69,7 @@ pub(crate) async fn authorize(
         let access = AccessRequest { action, mount, scope };
         state
             .filesystem
+            .authorizer()
             .extend_grant(&mut grant, &access)
             .map_err(|error| ErrorReply::from_error(&error))?;
     }
@@ -98,14 +104,14 @@ fn authorize_operation(
         ListBuckets | DeleteObjects => Ok(Grant::deferred(caller.clone())),
         // Require only access to the mount, because clients send these before any other request.
         HeadBucket | GetBucketLocation | CreateBucket => {
-            filesystem.authorize_mount(caller, &access)
+            filesystem.visibility().authorize_mount(caller, &access)
         }
         // Deny these listings if the policy hides some names, because the store's reply would
         // reveal them.
         ListObjectVersions | ListMultipartUploads
             if filesystem.identity(caller).is_some_and(|it| it.hides_some(&access)) =>
         {
-            filesystem.enforce_decision(caller, &access, PolicyDecision::default())?;
+            filesystem.authorizer().enforce_decision(caller, &access, PolicyDecision::default())?;
             Ok(Grant::deferred(caller.clone()))
         }
         Resource(it) => filesystem
@@ -121,10 +127,15 @@ async fn authorize_source(state: &S3State, grant: &mut Grant, source: CopySource
     let action = action_of(Operation::GetObject, version_id.is_some());
     state
         .filesystem
+        .authorizer()
         .extend_grant(grant, &AccessRequest { action, mount: &bucket, scope: Scope::File(&key) })?;
     let key = Key::new(&key)?;
     let key = version_id.map_or(Ok(key.clone()), |id| key.with_version(&id))?;
-    state.filesystem.authorize_at_store(grant, &Path::new(MountName::new(&bucket)?, key)).await
+    state
+        .filesystem
+        .delegated()
+        .authorize_at_store(grant, &Path::new(MountName::new(&bucket)?, key))
+        .await
 }
 
 fn action_of(operation: Operation, has_version: bool) -> &'static str {

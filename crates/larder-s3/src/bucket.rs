@@ -49,7 +49,7 @@ pub(crate) async fn list(
     let is_wanted = |name: &str| {
         name.starts_with(prefix)
             && name > after
-            && state.filesystem.lists_mount(&checked.caller, name)
+            && state.filesystem.visibility().lists_mount(&checked.caller, name)
     };
     let mut page: Vec<&MountRecord> =
         mounts.iter().filter(|it| is_wanted(it.name.as_str())).collect();

@@ -57,7 +57,7 @@ impl ClientInfo {
         address: Option<IpAddr>,
         head: impl FnOnce() -> RequestHead<'a>,
     ) -> Self {
-        let entry = state.filesystem.access_log().map(|log| {
+        let entry = state.filesystem.authorizer().access_log().map(|log| {
             let RequestHead { id, method, target, user_agent, operation, address: requested } =
                 head();
             let request = LoggedRequest {

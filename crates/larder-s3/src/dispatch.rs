@@ -53,7 +53,7 @@ impl Dispatcher {
     /// Handles one request. With the access log on, a write runs in its own task: the store may
     /// complete it after the client has disconnected, and the log needs the outcome.
     pub(crate) async fn handle(self, request: Request<Incoming>) -> Result<Reply, Infallible> {
-        if request.method().is_safe() || self.state.filesystem.access_log().is_none() {
+        if request.method().is_safe() || self.state.filesystem.authorizer().access_log().is_none() {
             return self.reply_to(request).await;
         }
         match tokio::spawn(self.reply_to(request)).await {

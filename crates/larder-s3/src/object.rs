@@ -204,7 +204,12 @@ pub(crate) async fn get_fast(
     range: Option<&(String, RangeSpec)>,
 ) -> Result<FastReadResult, ErrorReply> {
     let path = path_of(address)?;
-    state.filesystem.throttle(caller).await.map_err(|error| ErrorReply::from_error(&error))?;
+    state
+        .filesystem
+        .authorizer()
+        .throttle(caller)
+        .await
+        .map_err(|error| ErrorReply::from_error(&error))?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
     let options = ReadOptions {
         span,

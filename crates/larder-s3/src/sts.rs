@@ -166,6 +166,7 @@ fn enforce(
     let access = AccessRequest { action, mount: "role", scope: Scope::File(role) };
     state
         .filesystem
+        .authorizer()
         .enforce_decision(caller, &access, decision)
         .map_err(|error| ErrorReply::from_error(&error))
 }

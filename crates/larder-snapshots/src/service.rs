@@ -250,7 +250,7 @@ impl Snapshots {
             SnapshotRequest::Remove(name) => {
                 let name = SnapshotName::parse(&name)?;
                 let (record, snapshot_store, view) = self.find(&name)?;
-                self.filesystem.check_writable(&record.name)?;
+                self.filesystem.authorizer().check_writable(&record.name)?;
                 self.lease
                     .run_exclusive(
                         &snapshot_store,
@@ -264,7 +264,7 @@ impl Snapshots {
             SnapshotRequest::Removal(name) => {
                 let name = SnapshotName::parse(&name)?;
                 let (record, snapshot_store, view) = self.find(&name)?;
-                self.filesystem.check_writable(&record.name)?;
+                self.filesystem.authorizer().check_writable(&record.name)?;
                 listener
                     .send(SnapshotEvent::Removal(plan_removal(&snapshot_store, &view.name).await?))
                     .await;
@@ -312,7 +312,7 @@ impl Snapshots {
     /// snapshot of, and its store.
     async fn prepare_creation(&self, name: &SnapshotName) -> Result<(MountRecord, SnapshotStore)> {
         let (record, snapshot_store, _) = self.find(name)?;
-        self.filesystem.check_writable(&record.name)?;
+        self.filesystem.authorizer().check_writable(&record.name)?;
         if PinnedManifestId::of(&self.state, &record, name.label()).id().await.is_some() {
             return Err(name_taken(name.label()));
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use larder_core::{Attributes, Error, Key, Result, UnixMillis, optional, path::SNAPSHOTS};
+use larder_core::{Attributes, Error, Key, Result, UnixMillis, path::SNAPSHOTS};
 use larder_ufs::{
     ListRequest, ListStart, NewFile, UnderStorage, list_visible,
     mount::MountedStore,

@@ -21,7 +21,7 @@ impl Draft {
     pub fn authorize_writer(&self, writer: &Caller) -> Result<()> {
         let filesystem = &self.staging.filesystem;
         if filesystem.identity(writer).is_some() {
-            filesystem.reauthorize(writer, &upload_to(&self.path()))?;
+            filesystem.authorizer().reauthorize(writer, &upload_to(&self.path()))?;
         }
         // Assigning the same user would journal the draft twice for each write.
         let mut state = self.lock();
@@ -33,7 +33,12 @@ impl Draft {
 
     /// Returns whether the user who last modified the draft has lost permission to upload it.
     pub fn is_revoked(&self) -> bool {
-        !self.staging.filesystem.evaluate(&self.writer(), &upload_to(&self.path())).allowed
+        !self
+            .staging
+            .filesystem
+            .authorizer()
+            .evaluate(&self.writer(), &upload_to(&self.path()))
+            .allowed
     }
 
     /// Returns the grant for uploading the draft.

@@ -110,9 +110,9 @@ impl Vfs {
         let (filesystem, grant, path) =
             (self.filesystem(), current_grant(), self.entry_path(name, "")?);
         if self.parent_path(name)?.is_some() {
-            return filesystem.authorize_lookup(&grant, &path).await;
+            return filesystem.visibility().authorize_lookup(&grant, &path).await;
         }
-        match filesystem.shows_mount(&grant, path.mount.as_str()) {
+        match filesystem.visibility().shows_mount(&grant, path.mount.as_str()) {
             true => Ok(LookupGrant { grant, shows_file: false }),
             false => Err(Error::not_found("no such mount")),
         }
@@ -123,8 +123,13 @@ impl Vfs {
         let grant = filesystem.authorize(&current_grant(), &access_request(LIST, directory))?;
         let (mount, prefix) = (&directory.mount, directory.key.as_str());
         if self.is_restricted(&grant) {
-            Box::pin(filesystem.authorize_listing_at_store(&grant, mount, prefix, Some("/")))
-                .await?;
+            Box::pin(filesystem.delegated().authorize_listing_at_store(
+                &grant,
+                mount,
+                prefix,
+                Some("/"),
+            ))
+            .await?;
         }
         Ok(grant)
     }
@@ -140,7 +145,9 @@ impl Vfs {
         let (filesystem, caller) = (self.filesystem(), current_grant());
         let Some(identity) = filesystem.identity(&caller) else { return true };
         let Some(directory) = directory else {
-            return filesystem.lists_mount(&caller, &SnapshotName::encode_user_input(name));
+            return filesystem
+                .visibility()
+                .lists_mount(&caller, &SnapshotName::encode_user_input(name));
         };
         let key = [directory.key.as_str(), name, if is_directory { "/" } else { "" }].concat();
         !identity.hides(&access_request(LIST, directory), &key, &caller.context())
@@ -166,7 +173,7 @@ impl Vfs {
         if matches!(entry_action, EntryAction::Link) {
             self.check_may_link(&grant, &path)?;
         }
-        self.filesystem().throttle(&grant).await.map(|()| grant)
+        self.filesystem().authorizer().throttle(&grant).await.map(|()| grant)
     }
 
     pub(crate) async fn authorize_rename(
@@ -189,7 +196,7 @@ impl Vfs {
             self.extend(&mut grant, action, path)?;
             if is_directory {
                 let scope = Scope::Prefix(path.key.as_str());
-                filesystem.extend_grant(
+                filesystem.authorizer().extend_grant(
                     &mut grant,
                     &AccessRequest { scope, ..access_request(action, path) },
                 )?;
@@ -207,7 +214,7 @@ impl Vfs {
                 self.check_may_link(&grant, &to)?;
             }
         }
-        filesystem.throttle(&grant).await.map(|()| grant)
+        filesystem.authorizer().throttle(&grant).await.map(|()| grant)
     }
 
     /// Returns the permissions needed to create a link at `path`. A native link gives access to its
@@ -221,11 +228,13 @@ impl Vfs {
     }
 
     fn may_link(&self, grant: &Grant, path: &Path) -> bool {
-        self.link_permissions(path).all(|it| self.filesystem().evaluate(grant, &it).allowed)
+        self.link_permissions(path)
+            .all(|it| self.filesystem().authorizer().evaluate(grant, &it).allowed)
     }
 
     fn check_may_link(&self, grant: &Grant, path: &Path) -> Result<()> {
-        self.link_permissions(path).try_for_each(|it| self.filesystem().reauthorize(grant, &it))
+        self.link_permissions(path)
+            .try_for_each(|it| self.filesystem().authorizer().reauthorize(grant, &it))
     }
 
     /// Authorizes the open of a draft, or of a file for writing. Reading a stored version is
@@ -278,11 +287,11 @@ impl Vfs {
     }
 
     fn extend(&self, grant: &mut Grant, action: &str, path: &Path) -> Result<()> {
-        self.filesystem().extend_grant(grant, &access_request(action, path))?;
+        self.filesystem().authorizer().extend_grant(grant, &access_request(action, path))?;
         if matches!(action, GET | LIST) {
             Ok(())
         } else {
-            self.filesystem().check_direct_write(grant, &path.mount)
+            self.filesystem().authorizer().check_direct_write(grant, &path.mount)
         }
     }
 }

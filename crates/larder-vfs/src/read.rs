@@ -116,7 +116,12 @@ impl StoredRead {
 
     /// Reads the range if all of it is cached, and returns the byte count. Poll this only once.
     pub async fn read_cached(&self, into: &mut [u8]) -> Option<usize> {
-        self.vfs.namespace.filesystem().read_resident(&self.file.handle, self.offset, into).await
+        self.vfs
+            .namespace
+            .filesystem()
+            .handles()
+            .read_resident(&self.file.handle, self.offset, into)
+            .await
     }
 
     /// Reads the range and returns the byte count, or `None` if it is declined as the read-around
@@ -139,7 +144,7 @@ impl StoredRead {
                     }
                 }
             }
-            match filesystem.read_with_ahead(&file.handle, *offset, into, ahead).await {
+            match filesystem.handles().read_into(&file.handle, *offset, into, ahead).await {
                 Err(error) if is_outdated(&error) => {
                     Box::pin(self.read_moved(into, error)).await.map(Some)
                 }

@@ -37,7 +37,7 @@ impl Vfs {
         };
         let filesystem = self.namespace.filesystem();
         let explain = pin!(async {
-            let grant = filesystem.authorize_known(&current_grant(), &path).await?;
+            let grant = filesystem.visibility().authorize_known(&current_grant(), &path).await?;
             filesystem.explain(&grant, &path).await
         });
         let found = self.serve(request, explain).await?;

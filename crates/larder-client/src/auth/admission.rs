@@ -13,7 +13,10 @@ use crate::{
 
 impl Authorizer {
     /// Checks up front that the mount is writable, before a bulk write starts.
-    pub(crate) fn check_writable(&self, mount: &MountName) -> Result<()> {
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown mount, `Denied` for a read-only mount.
+    pub fn check_writable(&self, mount: &MountName) -> Result<()> {
         self.mounts.with_mount(mount, MountRecord::check_writable)?
     }
 
@@ -45,7 +48,11 @@ impl Authorizer {
     }
 
     /// Checks that Larder may use the mount's own credentials to make changes for this caller.
-    pub(crate) fn check_direct_write(&self, caller: &Caller, mount: &MountName) -> Result<()> {
+    ///
+    /// # Errors
+    /// `Denied` if the mount delegates authorization to its store, which can only authorize
+    /// forwarded requests.
+    pub fn check_direct_write(&self, caller: &Caller, mount: &MountName) -> Result<()> {
         match self.signer(caller, mount.as_str()) {
             Some(_) => Err(Error::denied(format!(
                 "mount '{mount}' delegates authorization for this key to its store; use \

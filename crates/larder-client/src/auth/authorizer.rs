@@ -29,7 +29,7 @@ const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Evaluates policies, admits calls, and owns the access log and the usage counters.
 #[derive(Debug)]
-pub(crate) struct Authorizer {
+pub struct Authorizer {
     access_log: OnceLock<Arc<AccessLog>>,
     pub(super) usage: UsageTracker,
     pub(super) mounts: Arc<MountTable>,
@@ -62,7 +62,7 @@ impl Authorizer {
     }
 
     /// Evaluates the caller's policies without logging.
-    pub(crate) fn evaluate(&self, caller: &Caller, request: &AccessRequest<'_>) -> PolicyDecision {
+    pub fn evaluate(&self, caller: &Caller, request: &AccessRequest<'_>) -> PolicyDecision {
         match self.identity(caller) {
             Some(identity) => self.evaluate_identity(&identity, caller, request),
             None => PolicyDecision { allowed: true, statement: None },
@@ -97,12 +97,11 @@ impl Authorizer {
         self.extend_grant(&mut grant, request).map(|()| grant)
     }
 
-    /// Authorizes an additional access that a request needs, and adds the permission to its grant.
-    pub(crate) fn extend_grant(
-        &self,
-        grant: &mut Grant,
-        request: &AccessRequest<'_>,
-    ) -> Result<()> {
+    /// Authorizes an additional access that a request needs, and adds the permission to `grant`.
+    ///
+    /// # Errors
+    /// As [`crate::Filesystem::authorize`]; the grant is then unchanged.
+    pub fn extend_grant(&self, grant: &mut Grant, request: &AccessRequest<'_>) -> Result<()> {
         if let Some(identity) = self.identity(grant) {
             self.enforce_decision(
                 grant,
@@ -115,14 +114,17 @@ impl Authorizer {
     }
 
     /// Checks that a caller still has a permission. Only a denial is logged.
-    pub(crate) fn reauthorize(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<()> {
+    pub fn reauthorize(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<()> {
         let decision = self.evaluate(caller, request);
         if decision.allowed { Ok(()) } else { self.enforce_decision(caller, request, decision) }
     }
 
     /// Logs a policy decision that the caller has already evaluated, and fails if it is a denial.
     /// Does not create a grant.
-    pub(crate) fn enforce_decision(
+    ///
+    /// # Errors
+    /// `Denied` unless the decision allows the request.
+    pub fn enforce_decision(
         &self,
         caller: &Caller,
         request: &AccessRequest<'_>,
@@ -146,7 +148,10 @@ impl Authorizer {
     }
 
     /// Counts a request against its key's rate limit, and waits until it may proceed.
-    pub(crate) async fn throttle(&self, caller: &Caller) -> Result<()> {
+    ///
+    /// # Errors
+    /// `Exhausted` if the wait would be too long.
+    pub async fn throttle(&self, caller: &Caller) -> Result<()> {
         let Some(identity) = self.identity(caller) else { return Ok(()) };
         let max_wait =
             if caller.front_end == FrontEndKind::S3 { THROTTLE_WAIT_MAX } else { Duration::MAX };
@@ -166,7 +171,7 @@ impl Authorizer {
     }
 
     /// Returns the usage tracker.
-    pub(crate) fn usage(&self) -> &UsageTracker {
+    pub fn usage(&self) -> &UsageTracker {
         &self.usage
     }
 
@@ -184,13 +189,13 @@ impl Authorizer {
     }
 
     /// Enables access logging. Only the first call has an effect.
-    pub(crate) fn set_access_log(&self, log: AccessLog) {
+    pub fn set_access_log(&self, log: AccessLog) {
         // Keep the first log: a second one would write to the same file.
         let _ = self.access_log.set(Arc::new(log));
     }
 
     /// Returns the access log, if it is enabled.
-    pub(crate) fn access_log(&self) -> Option<&Arc<AccessLog>> {
+    pub fn access_log(&self) -> Option<&Arc<AccessLog>> {
         self.access_log.get()
     }
 }

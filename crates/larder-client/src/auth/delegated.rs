@@ -52,7 +52,7 @@ impl Default for DelegatedAuthCache {
 
 /// Asks the backing store whether a caller may read or list, and caches successful checks.
 #[derive(Debug)]
-pub(crate) struct DelegatedAuth {
+pub struct DelegatedAuth {
     auth_cache: DelegatedAuthCache,
     worker: Arc<WorkerLink<dyn MetadataService>>,
     forwarder: Arc<dyn WriteService>,
@@ -74,12 +74,15 @@ impl DelegatedAuth {
     }
 
     /// Checks with the store that the caller may read a file, if authorization is delegated.
-    pub(crate) async fn authorize_at_store(&self, caller: &Caller, path: &Path) -> Result<()> {
+    ///
+    /// # Errors
+    /// `Denied` or `NotFound` from the store; `Unavailable` if it gives no usable response.
+    pub async fn authorize_at_store(&self, caller: &Caller, path: &Path) -> Result<()> {
         self.check_with_store(caller, AuthTarget::File(path.clone()), None).await
     }
 
     /// Checks with the store that the caller may list a prefix, if authorization is delegated.
-    pub(crate) async fn authorize_listing_at_store(
+    pub async fn authorize_listing_at_store(
         &self,
         caller: &Caller,
         mount: &MountName,

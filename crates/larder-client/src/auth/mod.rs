@@ -14,8 +14,8 @@ mod transfer_guard;
 mod visibility;
 
 pub(crate) use admission::unauthorized;
-pub(crate) use authorizer::Authorizer;
-pub(crate) use delegated::DelegatedAuth;
+pub use authorizer::Authorizer;
+pub use delegated::DelegatedAuth;
 pub(crate) use transfer_guard::{TransferGuard, TransferLimiter};
 pub use visibility::LookupGrant;
-pub(crate) use visibility::Visibility;
+pub use visibility::Visibility;

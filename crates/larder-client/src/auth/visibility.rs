@@ -25,7 +25,7 @@ pub struct LookupGrant {
 
 /// Decides which mounts and names a caller may see.
 #[derive(Debug)]
-pub(crate) struct Visibility {
+pub struct Visibility {
     mounts: Arc<MountTable>,
     authorizer: Arc<Authorizer>,
     delegated: Arc<DelegatedAuth>,
@@ -46,11 +46,7 @@ impl Visibility {
 
     /// Authorizes a request that targets a mount rather than a file in it. If no policy statement
     /// matches, a caller with any permission inside the mount still gets a lookup-only grant.
-    pub(crate) fn authorize_mount(
-        &self,
-        caller: &Caller,
-        request: &AccessRequest<'_>,
-    ) -> Result<Grant> {
+    pub fn authorize_mount(&self, caller: &Caller, request: &AccessRequest<'_>) -> Result<Grant> {
         let exists = || self.mounts.mounts().iter().any(|it| it.name.as_str() == request.mount);
         if self.authorizer.evaluate(caller, request) != PolicyDecision::default()
             || !(exists() && self.has_any_permission(caller, request.mount))
@@ -68,11 +64,10 @@ impl Visibility {
     }
 
     /// Authorizes the lookup of a name, whose key is given without a final slash.
-    pub(crate) async fn authorize_lookup(
-        &self,
-        caller: &Caller,
-        file: &Path,
-    ) -> Result<LookupGrant> {
+    ///
+    /// # Errors
+    /// `Denied` if the caller may see neither a file nor a directory of that name.
+    pub async fn authorize_lookup(&self, caller: &Caller, file: &Path) -> Result<LookupGrant> {
         let mut grant = Grant::of(caller);
         let Some(identity) = self.authorizer.identity(caller) else {
             return Ok(LookupGrant { grant, shows_file: true });
@@ -109,7 +104,7 @@ impl Visibility {
 
     /// Authorizes a lookup of `path`, which is already known to be a directory (trailing slash) or
     /// a file.
-    pub(crate) async fn authorize_known(&self, caller: &Caller, path: &Path) -> Result<Grant> {
+    pub async fn authorize_known(&self, caller: &Caller, path: &Path) -> Result<Grant> {
         let key = path.key.as_str();
         let name = Path::new(path.mount.clone(), Key::new(key.strip_suffix('/').unwrap_or(key))?);
         if name.key.is_root() {
@@ -128,7 +123,7 @@ impl Visibility {
 
     /// Returns whether the caller has any permission within a mount. Assumes that it does if the
     /// mount delegates the caller's authorization to its store.
-    pub(crate) fn has_any_permission(&self, caller: &Caller, mount: &str) -> bool {
+    pub fn has_any_permission(&self, caller: &Caller, mount: &str) -> bool {
         self.authorizer
             .identity(caller)
             .is_none_or(|it| it.has_access_below(mount, "", &caller.context()))
@@ -136,7 +131,7 @@ impl Visibility {
     }
 
     /// Returns whether a mount is visible to the caller.
-    pub(crate) fn shows_mount(&self, caller: &Caller, mount: &str) -> bool {
+    pub fn shows_mount(&self, caller: &Caller, mount: &str) -> bool {
         let all = AccessRequest { action: action::LIST_MOUNTS, mount: "", scope: Scope::Mount };
         self.authorizer.evaluate(caller, &all).allowed || self.has_any_permission(caller, mount)
     }
@@ -144,7 +139,7 @@ impl Visibility {
     /// Returns whether a mount appears in the caller's list of mounts. A snapshot may contain a
     /// prefix that belongs to another access key, so it appears only if the caller may list the
     /// entire snapshot.
-    pub(crate) fn lists_mount(&self, caller: &Caller, mount: &str) -> bool {
+    pub fn lists_mount(&self, caller: &Caller, mount: &str) -> bool {
         let is_snapshot =
             self.authorizer.identity(caller).is_some_and(|it| it.origin(mount) != mount);
         let all = AccessRequest {

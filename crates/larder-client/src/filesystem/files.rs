@@ -3,7 +3,7 @@
 
 use std::{fs::File, sync::Arc, time::Duration};
 
-use larder_core::{ByteRange, FileStatus, MountName, OpenFile, Path, RangeSpec, Result};
+use larder_core::{FileStatus, MountName, OpenFile, Path, RangeSpec, Result};
 use larder_protocol::wire::{
     message::{
         CacheOutcome, ListReply, ListRequest, PartReply, PartRequest, StatReply, StatRequest,
@@ -18,7 +18,7 @@ use crate::{
     Caller, Grant, Writer,
     auth::unauthorized,
     directory::{DirectoryPage, LookupResult, Node},
-    handle::{FileHandle, LocalFile, ReadMedium},
+    handle::FileHandle,
     read::{ReadOptions, ReadStream},
 };
 
@@ -57,7 +57,7 @@ impl Filesystem {
 
     /// Returns the creation time of a mount's bucket, if the store reports it.
     pub async fn created(&self, caller: &Caller, mount: &MountName) -> Result<Option<String>> {
-        if !self.shows_mount(caller, mount.as_str()) {
+        if !self.visibility.shows_mount(caller, mount.as_str()) {
             return Err(unauthorized(mount));
         }
         self.worker.stores.bucket_creation_date(mount).await
@@ -220,48 +220,7 @@ impl Filesystem {
         self.handles.read_into(handle, offset, into, None)
     }
 
-    /// Like [`Filesystem::read_into`], for a caller that may know the access pattern better. If
-    /// `ahead` is given, a cache miss fetches that many more bytes instead of the usual readahead.
-    pub fn read_with_ahead(
-        &self,
-        handle: &FileHandle,
-        offset: u64,
-        into: &mut [u8],
-        ahead: Option<u64>,
-    ) -> impl Future<Output = Result<usize>> {
-        self.handles.read_into(handle, offset, into, ahead)
-    }
-
-    /// Returns whether all of `range` is cached on this node. Never contacts the store.
-    pub fn is_cached(&self, handle: &FileHandle, range: ByteRange) -> impl Future<Output = bool> {
-        self.handles.is_cached(handle, range)
-    }
-
-    /// Reads at `offset` into `into` if the entire range is cached, and returns the byte count.
-    /// Never contacts the store. The future is ready on the first poll unless it has to read from
-    /// disk, in which case the caller should drop it.
-    pub fn read_resident(
-        &self,
-        handle: &FileHandle,
-        offset: u64,
-        into: &mut [u8],
-    ) -> impl Future<Output = Option<usize>> {
-        self.handles.read_resident(handle, offset, into)
-    }
-
-    /// Returns the version of `handle` as a verified local file for direct reads, if this machine
-    /// has one that the caller `accepts`. Never contacts the store. The first poll may take about
-    /// 0.1 ms.
-    pub fn local_file(
-        &self,
-        handle: &FileHandle,
-        medium: ReadMedium,
-        accepts: impl FnOnce(&File) -> bool,
-    ) -> impl Future<Output = Option<LocalFile>> {
-        self.local.local_file(handle, medium, accepts)
-    }
-
-    /// Returns the file that [`Filesystem::local_file`] would verify.
+    /// Returns the file that `LocalFiles::local_file` would verify.
     pub async fn unverified_local_file(&self, handle: &FileHandle) -> Option<Arc<OpenFile>> {
         let (path, status) = (handle.path().clone(), handle.status().clone());
         Some(self.worker.reads.whole_file(WholeFileRequest { path, status }).await.ok()??.file)
@@ -271,19 +230,6 @@ impl Filesystem {
     /// it is held, or another reader may be using it. Blocks.
     pub fn give_up_local_file(&self, file: &File) -> Result<bool> {
         self.worker.admin.give_up_file(file)
-    }
-
-    /// Records that `handle` is read through this process, although a local file was wanted. If a
-    /// file that is mostly cached is read that way again and again, the rest of it is fetched.
-    pub fn record_regular_open(&self, handle: &FileHandle) {
-        self.local.record_regular_open(handle);
-    }
-
-    /// Records that the file returned by [`Filesystem::local_file`] is now being read directly. The
-    /// statistics count all its bytes as served, and the cache size advice counts one read of the
-    /// entire file.
-    pub fn count_local(&self, handle: &FileHandle) -> impl Future<Output = ()> {
-        self.local.count_local(handle)
     }
 
     /// Writes an entire file and returns its metadata once the store has it. From then on it is
@@ -308,5 +254,15 @@ impl Filesystem {
     /// Returns the writer, for multipart uploads, forwarded requests, links, buckets and jobs.
     pub fn writer(&self) -> &Arc<Writer> {
         &self.writer
+    }
+
+    /// Returns the component that finds cache files for direct reads.
+    pub fn local(&self) -> &crate::LocalFiles {
+        &self.local
+    }
+
+    /// Returns the component that reads through file handles.
+    pub fn handles(&self) -> &crate::HandleReader {
+        &self.handles
     }
 }

@@ -154,7 +154,7 @@ enum CheckResult {
 /// Finds and verifies cache files that can be read directly, for example by the kernel with FUSE
 /// passthrough.
 #[derive(Debug)]
-pub(crate) struct LocalFiles {
+pub struct LocalFiles {
     checked: Arc<CheckedFiles>,
     completer: FileCompleter,
     corrupt_parquet: Arc<CorruptParquetFiles>,
@@ -176,8 +176,9 @@ impl LocalFiles {
     }
 
     /// Returns the version of `handle` as a verified local file for direct reads, if this machine
-    /// has one. Never contacts the store. The first poll may take about 0.1 ms.
-    pub(crate) async fn local_file(
+    /// has one that the caller `accepts`. Never contacts the store. The first poll may take about
+    /// 0.1 ms.
+    pub async fn local_file(
         &self,
         handle: &FileHandle,
         medium: ReadMedium,
@@ -199,8 +200,9 @@ impl LocalFiles {
         }
     }
 
-    /// Records that `handle` is read through this process, although a local file was wanted.
-    pub(crate) fn record_regular_open(&self, handle: &FileHandle) {
+    /// Records that `handle` is read through this process, although a local file was wanted. If a
+    /// file that is mostly cached is read that way again and again, the rest of it is fetched.
+    pub fn record_regular_open(&self, handle: &FileHandle) {
         if may_read_directly(handle) {
             self.completer.record_open(handle);
         }
@@ -209,7 +211,7 @@ impl LocalFiles {
     /// Records that the file returned by [`Self::local_file`] is now being read directly. The
     /// statistics count all its bytes as served, and the cache size advice counts one read of the
     /// entire file.
-    pub(crate) async fn count_local(&self, handle: &FileHandle) {
+    pub async fn count_local(&self, handle: &FileHandle) {
         let (path, status) = (handle.path().clone(), handle.status().clone());
         self.metrics.passthrough_bytes.inc_by(status.length);
         let counted = self.worker.record_whole_file_read(WholeFileRequest { path, status });

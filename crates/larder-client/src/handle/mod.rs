@@ -13,7 +13,7 @@ mod reader;
 
 pub(crate) use completion::FileCompleter;
 pub use file::FileHandle;
-pub(crate) use local::LocalFiles;
+pub use local::LocalFiles;
 pub use local::{LocalFile, LocalHold, ReadMedium};
 pub(crate) use opener::FileOpener;
-pub(crate) use reader::HandleReader;
+pub use reader::HandleReader;

@@ -38,7 +38,7 @@ enum ChunkResult {
 
 /// Serves positioned reads through file handles.
 #[derive(Debug)]
-pub(crate) struct HandleReader {
+pub struct HandleReader {
     windows: WindowCache,
     worker: Arc<WorkerLink<dyn ReadService>>,
     mounts: Arc<MountTable>,
@@ -91,10 +91,10 @@ impl HandleReader {
         first.unwrap_or_else(|| handle.runtime.block_on(rest))
     }
 
-    /// Async version of [`Self::read_at`]. Ready on the first poll if all pages are resident
+    /// Async version of `read_at`. Ready on the first poll if all pages are resident
     /// and in memory. Later polls may wait for the disk, so run them on threads that may block.
     /// `ahead` overrides the readahead length.
-    pub(crate) async fn read_into(
+    pub async fn read_into(
         &self,
         handle: &FileHandle,
         offset: u64,
@@ -198,7 +198,7 @@ impl HandleReader {
     /// Reads at `offset` into `into` if the entire range is cached, and returns the byte count.
     /// Never contacts the store. The future is ready on the first poll unless it has to read from
     /// disk, in which case the caller should drop it.
-    pub(crate) async fn read_resident(
+    pub async fn read_resident(
         &self,
         handle: &FileHandle,
         offset: u64,
@@ -242,7 +242,7 @@ impl HandleReader {
 
     /// Returns whether all of `range` is cached. The reply's body is not polled, so nothing is
     /// fetched or counted.
-    pub(crate) async fn is_cached(&self, handle: &FileHandle, range: ByteRange) -> bool {
+    pub async fn is_cached(&self, handle: &FileHandle, range: ByteRange) -> bool {
         let reply = self.worker.read(handle.request(range, 0, Vec::new())).await;
         reply.is_ok_and(|reply| reply.head.outcome == CacheOutcome::Hit)
     }

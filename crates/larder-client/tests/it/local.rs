@@ -18,6 +18,7 @@ async fn local_file_is_returned_only_while_intact() {
         *worker.whole.lock().unwrap() = false;
         assert!(
             filesystem
+                .local()
                 .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
                 .await
                 .is_none(),
@@ -26,6 +27,7 @@ async fn local_file_is_returned_only_while_intact() {
         *worker.whole.lock().unwrap() = true;
         for _ in 0..3 {
             let found = filesystem
+                .local()
                 .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
                 .await
                 .unwrap();
@@ -36,6 +38,7 @@ async fn local_file_is_returned_only_while_intact() {
         local.write_all_at(&[!byte[0]], at).unwrap();
         assert!(
             filesystem
+                .local()
                 .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
                 .await
                 .is_none(),
@@ -47,6 +50,7 @@ async fn local_file_is_returned_only_while_intact() {
         local.write_all_at(&byte, at).unwrap();
         assert!(
             filesystem
+                .local()
                 .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
                 .await
                 .is_some(),
@@ -55,6 +59,7 @@ async fn local_file_is_returned_only_while_intact() {
         local.set_len(length as u64 + 1).unwrap();
         assert!(
             filesystem
+                .local()
                 .local_file(&handle, larder_client::ReadMedium::Memory, |_| true)
                 .await
                 .is_none(),

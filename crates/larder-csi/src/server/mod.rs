@@ -58,7 +58,7 @@ impl Volumes {
             ))
         };
         filesystem.discover(directory.mount.as_str()).await?;
-        if !filesystem.shows_mount(&caller, directory.mount.as_str()) {
+        if !filesystem.visibility().shows_mount(&caller, directory.mount.as_str()) {
             return Err(denied());
         }
         filesystem.mount(&directory.mount).map_err(|error| {
@@ -67,7 +67,7 @@ impl Volumes {
         if directory.key.is_root() {
             return Ok(());
         }
-        match filesystem.authorize_lookup(&caller, directory).await {
+        match filesystem.visibility().authorize_lookup(&caller, directory).await {
             Err(error) if error.kind() == ErrorKind::Denied => Err(denied()),
             authorized => authorized.map(drop),
         }

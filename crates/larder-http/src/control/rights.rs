@@ -126,7 +126,13 @@ async fn decisions(
         } else {
             Scope::File(name)
         };
-        (action, context.filesystem.evaluate(&caller, &AccessRequest { action, mount, scope }))
+        (
+            action,
+            context
+                .filesystem
+                .authorizer()
+                .evaluate(&caller, &AccessRequest { action, mount, scope }),
+        )
     };
     Ok(Json([action::GET, action::PUT, action::DELETE, action::LIST].map(evaluate).into()))
 }

@@ -126,7 +126,7 @@ impl HubApi {
             transport: request.extensions.get().copied().unwrap_or_default(),
             ..Caller::new(FrontEndKind::S3, principal)
         };
-        filesystem.throttle(&caller).await?;
+        filesystem.authorizer().throttle(&caller).await?;
         let mounts = self.mounts(filesystem, &caller, route).await?;
         if mounts.is_empty() {
             return Ok(error_response(StatusCode::NOT_FOUND, "RepoNotFound", NO_REPOSITORY));
@@ -188,7 +188,7 @@ impl HubApi {
         let is_visible = |it: &MountedRepository| {
             it.commit.is_public
                 || (caller.principal != Principal::Anonymous
-                    && filesystem.has_any_permission(caller, it.name.as_str()))
+                    && filesystem.visibility().has_any_permission(caller, it.name.as_str()))
         };
         Ok(current.into_iter().flatten().filter(is_visible).collect())
     }

@@ -39,7 +39,7 @@ impl Scheduler {
     }
 
     fn entry(&self, operation: &str, job: &Job) -> Option<AccessLogEntry> {
-        let entry = AccessLogEntry::event(self.filesystem.access_log()?, operation);
+        let entry = AccessLogEntry::event(self.filesystem.authorizer().access_log()?, operation);
         // Jobs started through the dashboard API have no user; the API request's own entry records
         // the access key.
         if job.uid != u32::MAX {

@@ -45,7 +45,7 @@ impl JobContext {
     pub(crate) fn check_writable(&self, location: &str) -> Result<()> {
         match is_local(location) {
             true => Ok(()),
-            false => self.filesystem.check_writable(&location.parse::<Path>()?.mount),
+            false => self.filesystem.authorizer().check_writable(&location.parse::<Path>()?.mount),
         }
     }
 }

@@ -19,17 +19,12 @@ use crate::{
 const EVICTIONS_MAX: u32 = 4096;
 
 /// The reason why a fill stops.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::From)]
 pub(super) enum FillAbort {
+    #[from]
     Rejected(PutRejection),
     /// The content belongs to another directory, whose threads must write it.
     OtherDirectory(LaneIndex),
-}
-
-impl From<PutRejection> for FillAbort {
-    fn from(reason: PutRejection) -> Self {
-        Self::Rejected(reason)
-    }
 }
 
 /// Queues a page for its directory's fill threads, or rejects it immediately.

@@ -142,21 +142,10 @@ fn fill(shared: &SharedState, directory: LaneIndex, batch: FillBatch) {
 }
 
 /// The reason why a batch was not written.
+#[derive(derive_more::From)]
 enum WriteError {
     Disk(io::Error),
     Index(Error),
-}
-
-impl From<io::Error> for WriteError {
-    fn from(error: io::Error) -> Self {
-        Self::Disk(error)
-    }
-}
-
-impl From<Error> for WriteError {
-    fn from(error: Error) -> Self {
-        Self::Index(error)
-    }
 }
 
 /// The write of one batch to disk.

@@ -175,7 +175,7 @@ pub struct LoadPart {
 }
 
 /// The result of loading a file or a part of it.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, derive_more::AddAssign)]
 pub struct LoadReply {
     /// The size of the file or part in bytes.
     pub length: u64,
@@ -183,14 +183,6 @@ pub struct LoadReply {
     pub fetched_bytes: u64,
     /// Bytes that could not be cached because of a lack of space or a failing disk.
     pub not_kept_bytes: u64,
-}
-
-impl std::ops::AddAssign for LoadReply {
-    fn add_assign(&mut self, other: Self) {
-        self.length += other.length;
-        self.fetched_bytes += other.fetched_bytes;
-        self.not_kept_bytes += other.not_kept_bytes;
-    }
 }
 
 /// A request to evict a file, or everything below a prefix, from the cache.

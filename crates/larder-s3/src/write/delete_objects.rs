@@ -36,8 +36,12 @@ pub(super) async fn handle(
             if object.version_id.is_some() { DELETE_VERSION } else { action::DELETE };
         let access = |action| AccessRequest { action, mount, scope };
         let authorized = bypass
-            .map_or(Ok(()), |action| state.filesystem.reauthorize(&grant, &access(action)))
-            .and_then(|()| state.filesystem.extend_grant(&mut grant, &access(delete_action)));
+            .map_or(Ok(()), |action| {
+                state.filesystem.authorizer().reauthorize(&grant, &access(action))
+            })
+            .and_then(|()| {
+                state.filesystem.authorizer().extend_grant(&mut grant, &access(delete_action))
+            });
         let Err(error) = authorized else { return true };
         let fields =
             [("Key", &*object.key), ("Code", "AccessDenied"), ("Message", error.message())];

@@ -67,7 +67,12 @@ impl Vfs {
             _ => return Err(Error::invalid("not a symbolic link")),
         };
         if !self.namespace.is_object_store(path) {
-            let grant = self.namespace.filesystem().authorize_known(&current_grant(), path).await?;
+            let grant = self
+                .namespace
+                .filesystem()
+                .visibility()
+                .authorize_known(&current_grant(), path)
+                .await?;
             let link =
                 with_grant(grant, self.namespace.entry_operation(path, EntryOperation::ReadLink))
                     .await?;

@@ -76,7 +76,7 @@ impl Vfs {
         let request = AccessRequest { action: DELETE, mount: path.mount.as_str(), scope };
         if let Some(drafts) = &self.drafts
             && error.kind() == ErrorKind::Denied
-            && self.namespace.filesystem().evaluate(&current_grant(), &request).allowed
+            && self.namespace.filesystem().authorizer().evaluate(&current_grant(), &request).allowed
             && draft.keep_aside_if_refused()
         {
             drafts.remove(draft);

@@ -3,7 +3,6 @@
 
 use std::{
     fmt::Debug,
-    ops::Deref,
     sync::{Arc, Weak},
 };
 
@@ -15,9 +14,10 @@ pub(crate) trait DraftCloser: Debug + Send + Sync + 'static {
 }
 
 /// Keeps a draft from being retired, as a program does that has it open.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct DraftHold {
     closer: Weak<dyn DraftCloser>,
+    #[deref]
     draft: Arc<Draft>,
     access: OpenMode,
 }
@@ -31,14 +31,6 @@ impl DraftHold {
     /// Takes over an open of `draft` that is counted already.
     pub(crate) fn own(closer: &Arc<impl DraftCloser>, draft: Arc<Draft>, access: OpenMode) -> Self {
         Self { closer: Arc::downgrade(closer) as _, draft, access }
-    }
-}
-
-impl Deref for DraftHold {
-    type Target = Arc<Draft>;
-
-    fn deref(&self) -> &Arc<Draft> {
-        &self.draft
     }
 }
 

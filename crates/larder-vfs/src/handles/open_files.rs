@@ -161,14 +161,14 @@ impl PendingOpen {
                 is_wanted = accepts(file);
                 is_wanted
             };
-            local = Box::pin(filesystem.local_file(handle, medium, accepts)).await;
+            local = Box::pin(filesystem.local().local_file(handle, medium, accepts)).await;
             local.as_ref().inspect(|_| self.files.inodes.set_exposed(inode, true));
         }
         let is_passthrough = self.mode.insert(modes.acquire(inode, local)).is_some();
         if is_passthrough {
-            filesystem.count_local(handle).await;
+            filesystem.local().count_local(handle).await;
         } else if is_wanted {
-            filesystem.record_regular_open(handle);
+            filesystem.local().record_regular_open(handle);
         }
         is_passthrough
     }

@@ -105,7 +105,11 @@ impl OpenFiles {
         let space = || self.staging.as_ref()?.space().ok();
         length <= DOWNLOADED_MAX
             || (space().is_some_and(|it| length <= it.f_bavail * it.f_frsize / 2)
-                && self.filesystem().is_cached(&file.handle, ByteRange::new(0, length)).await)
+                && self
+                    .filesystem()
+                    .handles()
+                    .is_cached(&file.handle, ByteRange::new(0, length))
+                    .await)
     }
 
     /// Makes all further reads use `copy`, unless there is a copy already. Both have the same data.

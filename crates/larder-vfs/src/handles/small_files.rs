@@ -104,7 +104,7 @@ impl OpenFiles {
         // Cached data is served even while all permits wait for the store.
         if permits.available_permits() == 0
             && let Poll::Ready(Some(_)) =
-                poll!(Box::pin(filesystem.read_resident(&stored.handle, 0, &mut bytes)))
+                poll!(Box::pin(filesystem.handles().read_resident(&stored.handle, 0, &mut bytes)))
         {
             self.hold(file, bytes.into());
             return Ok(());

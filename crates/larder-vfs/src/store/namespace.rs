@@ -156,7 +156,7 @@ impl Namespace {
                 return Err(Error::is_a_directory("cannot open a directory as a file"));
             }
         };
-        self.filesystem.throttle(&current_grant()).await?;
+        self.filesystem.authorizer().throttle(&current_grant()).await?;
         match self.filesystem.open(&current_grant(), path).await {
             Ok(handle) if handle.status().version == status.version => return Ok(handle),
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),

@@ -6,7 +6,7 @@
 //! with the square of the further reads, and at most by 64 files for each. So the worst case is a
 //! reader that stops at 3/64 of a tree, and has paid for all of it: 22 times its own files.
 
-use std::{collections::HashMap, ops::AddAssign, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use larder_core::{Key, Path};
 use tokio::sync::Notify;
@@ -29,7 +29,7 @@ const RUNS_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 16;
 
 /// A number of files, and their bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, derive_more::AddAssign)]
 pub(super) struct Amount {
     pub(super) files: u64,
     pub(super) bytes: u64,
@@ -167,12 +167,6 @@ impl Tree {
     /// its siblings.
     fn evidence(&self) -> u64 {
         self.read.files.saturating_sub(self.busiest)
-    }
-}
-
-impl AddAssign for Amount {
-    fn add_assign(&mut self, other: Self) {
-        (self.files, self.bytes) = (self.files + other.files, self.bytes + other.bytes);
     }
 }
 

@@ -32,8 +32,9 @@ impl ServerComponents {
     /// Dropping the components would not do: they refer to each other, and tasks refer to them.
     pub(super) async fn flush(&self) {
         let filesystem = Arc::clone(&self.filesystem);
-        let access_log =
-            tokio::task::spawn_blocking(move || filesystem.access_log().map(|log| log.close()));
+        let access_log = tokio::task::spawn_blocking(move || {
+            filesystem.authorizer().access_log().map(|log| log.close())
+        });
         let _ = tokio::join!(super::worker::close(Arc::clone(&self.worker)), access_log);
     }
 }

@@ -16,15 +16,18 @@ async fn cache_only_reads_never_contact_the_store() {
     let handle = filesystem.open(&Caller::larder(), &path("file")).await.unwrap();
     let requests = fixture.faults.calls(Operation::Read);
     let mut into = vec![0; 400_000];
-    assert_eq!(filesystem.read_resident(&handle, 70_000, &mut into).await, None);
+    assert_eq!(filesystem.handles().read_resident(&handle, 70_000, &mut into).await, None);
     assert_eq!(fixture.wait_until_idle().await, requests);
 
     filesystem.read_into(&handle, 70_000, &mut into[..100]).await.unwrap();
     fixture.wait_until_idle().await;
-    assert_eq!(filesystem.read_resident(&handle, 70_000, &mut into[..100]).await, Some(100));
+    assert_eq!(
+        filesystem.handles().read_resident(&handle, 70_000, &mut into[..100]).await,
+        Some(100)
+    );
     assert!(into[..100] == bytes[70_000..70_100]);
     assert_eq!(
-        filesystem.read_resident(&handle, 0, &mut into).await,
+        filesystem.handles().read_resident(&handle, 0, &mut into).await,
         None,
         "the range is only partly cached"
     );
@@ -32,9 +35,9 @@ async fn cache_only_reads_never_contact_the_store() {
     filesystem.read_into(&handle, 0, &mut into).await.unwrap();
     let requests = fixture.wait_until_idle().await;
     into.fill(0);
-    assert_eq!(filesystem.read_resident(&handle, 0, &mut into).await, Some(bytes.len()));
+    assert_eq!(filesystem.handles().read_resident(&handle, 0, &mut into).await, Some(bytes.len()));
     assert!(into[..bytes.len()] == bytes);
-    assert_eq!(filesystem.read_resident(&handle, 400_000, &mut into).await, Some(0));
+    assert_eq!(filesystem.handles().read_resident(&handle, 400_000, &mut into).await, Some(0));
     assert_eq!(fixture.wait_until_idle().await, requests);
 }
 
@@ -50,7 +53,7 @@ async fn cache_only_attempts_do_not_defeat_read_ahead() {
         let mut into = vec![0; STEP];
         for offset in (0..4 << 20).step_by(STEP) {
             let is_read = tries_cache_first
-                && filesystem.read_resident(&handle, offset, &mut into).await.is_some();
+                && filesystem.handles().read_resident(&handle, offset, &mut into).await.is_some();
             if !is_read {
                 filesystem.read_into(&handle, offset, &mut into).await.unwrap();
             }

@@ -103,7 +103,7 @@ impl FaultFilter {
         }
         if handle.status().length < FILE_LENGTH_MIN
             || is_shared_library(handle.path().key.name())
-            || filesystem.is_cached(handle, range).await
+            || filesystem.handles().is_cached(handle, range).await
             || self.update(FaultHistory::skips_request)
         {
             return ReadDecision::Serve;

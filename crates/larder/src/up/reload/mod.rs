@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use larder_client::access::AccessLogEntry;
 use larder_control::ReloadReport;
-use larder_core::{Error, Result, unblock};
+use larder_core::{Error, Result};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -198,7 +198,7 @@ impl Reloader {
     }
 
     fn log(&self, report: &ReloadReport) {
-        if let Some(log) = self.targets.components.filesystem.access_log() {
+        if let Some(log) = self.targets.components.filesystem.authorizer().access_log() {
             let entry = AccessLogEntry::event(log, "LARDER.RELOAD");
             // Omit the cause, which may quote a line from a file that contains secrets.
             if report.error.is_some() || !report.refused.is_empty() {
@@ -234,5 +234,5 @@ impl Reloader {
 async fn unblock<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    unblock(work).await?
+    larder_core::unblock(work).await?
 }
