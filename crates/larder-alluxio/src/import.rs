@@ -89,9 +89,7 @@ pub struct SkippedProperty {
 
 /// Converts properties files, of which later ones take precedence, and a mount table. A mount
 /// that `validate` rejects is left out and reported.
-///
-/// # Errors
-/// `Invalid` if a file cannot be parsed, or if a value that is needed is invalid.
+/// Fails with `Invalid` if a file cannot be parsed, or if a value that is needed is invalid.
 pub fn import(
     site_files: &[Input],
     mount_file: Option<&Input>,

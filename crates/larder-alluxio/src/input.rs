@@ -16,9 +16,7 @@ pub struct Input {
 
 impl Input {
     /// Reads and decodes `file`, which messages call `name`.
-    ///
-    /// # Errors
-    /// `Invalid` if it could not be opened or read, is too large, or is not text.
+    /// Fails with `Invalid` if it could not be opened or read, is too large, or is not text.
     pub fn read(name: String, file: io::Result<impl Read>) -> Result<Self> {
         let mut bytes = Vec::new();
         let read = file.and_then(|it| it.take(LENGTH_MAX.0 + 1).read_to_end(&mut bytes));

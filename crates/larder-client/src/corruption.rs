@@ -22,9 +22,7 @@ pub(crate) struct CorruptionRetries {
 impl CorruptionRetries {
     /// Counts a checksum failure in `extent`, and returns the pages to report to the worker as
     /// suspect. `position` is the read's current offset.
-    ///
-    /// # Errors
-    /// `Corrupt` if the retry limit for this extent is exceeded.
+    /// Fails with `Corrupt` if the retry limit for this extent is exceeded.
     pub(crate) fn suspects(
         &mut self,
         extent: ByteRange,

@@ -12,10 +12,8 @@ use rustix::{
 const TMPFS: u64 = 0x0102_1994;
 
 /// Calls `preadv2` with `RWF_NOWAIT`.
-///
-/// # Errors
-/// `AGAIN` if the read would block; `OPNOTSUPP` if the file system does not support the flag. Some
-/// kernels reject it for tmpfs, which has no disk, so a plain read is used there.
+/// Fails with `AGAIN` if the read would block; `OPNOTSUPP` if the file system does not support the
+/// flag. Some kernels reject it for tmpfs, which has no disk, so a plain read is used there.
 pub(crate) fn read(file: &File, slices: &mut [IoSliceMut<'_>], at: u64) -> Result<usize, Errno> {
     let read = preadv2(file, slices, at, ReadWriteFlags::NOWAIT);
     let is_in_memory = || fstatfs(file).is_ok_and(|system| system.f_type as u64 == TMPFS);

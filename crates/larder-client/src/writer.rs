@@ -82,18 +82,16 @@ impl Writer {
     }
 
     /// Removes a file. A missing file is not an error.
-    ///
-    /// # Errors
-    /// `Stale` if the removal's condition does not hold; otherwise as [`crate::Filesystem::write`].
+    /// Fails with `Stale` if the removal's condition does not hold; otherwise as
+    /// [`crate::Filesystem::write`].
     pub async fn remove(&self, grant: &Grant, path: Path, removal: Removal) -> Result<()> {
         let mut access = self.authorizer.admit(grant, Action::Remove, &path)?;
         access.run(self.worker.remove(path, removal)).await
     }
 
     /// Has the store copy `request.source`. Call it from [`crate::Filesystem::copy_by`].
-    ///
-    /// # Errors
-    /// `Unsupported` if the store can't make this copy; otherwise as [`crate::Filesystem::write`].
+    /// Fails with `Unsupported` if the store can't make this copy; otherwise as
+    /// [`crate::Filesystem::write`].
     pub async fn copy(&self, grant: &Grant, request: CopyRequest) -> Result<FileStatus> {
         self.authorizer.admit_source(grant, &request.from, &request.to)?;
         let mut access = self.authorizer.admit(grant, Action::Copy, &request.to)?;
@@ -103,9 +101,8 @@ impl Writer {
     }
 
     /// Runs a link or rename operation on a directory mount.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store does not support it; otherwise as [`crate::Filesystem::write`].
+    /// Fails with `Unsupported` if the store does not support it; otherwise as
+    /// [`crate::Filesystem::write`].
     pub async fn by_name(
         &self,
         grant: &Grant,
@@ -142,10 +139,8 @@ impl Writer {
     }
 
     /// Forwards an S3 request to an S3-compatible store.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store is not S3-compatible; `Denied` for a change to a read-only mount.
-    /// Also fails if the store does not respond.
+    /// Fails with `Unsupported` if the store is not S3-compatible; `Denied` for a change to a
+    /// read-only mount. Also fails if the store does not respond.
     pub async fn forward(
         &self,
         grant: &Grant,
@@ -202,9 +197,8 @@ impl Writer {
     }
 
     /// Creates or deletes the bucket named by the request's mount.
-    ///
-    /// # Errors
-    /// `Unsupported` unless all buckets of a store are mounted; otherwise as [`Self::forward`].
+    /// Fails with `Unsupported` unless all buckets of a store are mounted; otherwise as
+    /// [`Self::forward`].
     pub async fn change_bucket(
         &self,
         grant: &Grant,

@@ -34,9 +34,7 @@ impl DedicatedRuntime {
     }
 
     /// Runs `work` on the dedicated thread and waits for its result.
-    ///
-    /// # Errors
-    /// `Internal` if the task panics or is cancelled.
+    /// Fails with `Internal` if the task panics or is cancelled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,

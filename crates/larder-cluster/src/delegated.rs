@@ -32,9 +32,7 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
     fn configured_mounts(&self) -> String;
 
     /// Returns the serialized mounts that this node has adopted from another, if any.
-    ///
-    /// # Errors
-    /// `Unavailable` if this node depends on others for its mounts and has none.
+    /// Fails with `Unavailable` if this node depends on others for its mounts and has none.
     fn adopted_mounts(&self) -> Result<Option<String>>;
 
     /// Returns the JSON answer to a question from [`crate::MountPeers::ask_about_mounts`].
@@ -43,17 +41,13 @@ pub trait DelegatedRoutes: Debug + Send + Sync {
 
 impl Cluster {
     /// Delivers a message about file locks to `node`, and returns its reply. It has no timeout.
-    ///
-    /// # Errors
-    /// If the node is unknown or can't be reached.
+    /// Fails if the node is unknown or can't be reached.
     pub async fn send_lock_message(&self, node: WorkerId, message: Bytes) -> Result<Bytes> {
         self.post_message(&self.peer(node)?.address, LOCKS, message).await
     }
 
     /// Fetches the statistics of the node at `address` for the last `seconds` seconds.
-    ///
-    /// # Errors
-    /// If the node does not respond, or its reply is not a `T`.
+    /// Fails if the node does not respond, or its reply is not a `T`.
     pub async fn fetch_view<T: DeserializeOwned>(&self, address: &str, seconds: u32) -> Result<T> {
         self.send(&self.client, address, VIEW, &seconds).await
     }

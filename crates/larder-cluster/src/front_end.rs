@@ -114,9 +114,7 @@ pub struct LocalServices {
 
 impl PeerFrontEnd {
     /// Binds the listener. Requests are not served until [`PeerFrontEnd::run`] is called.
-    ///
-    /// # Errors
-    /// `Unavailable` if the address cannot be bound.
+    /// Fails with `Unavailable` if the address cannot be bound.
     pub fn bind(address: SocketAddr, key: ClusterKey) -> Result<Self> {
         let bound = TcpListener::bind(address).and_then(|listener| {
             rustix::net::listen(&listener, BACKLOG)?;
@@ -133,9 +131,7 @@ impl PeerFrontEnd {
     }
 
     /// Returns the address that the listener is bound to.
-    ///
-    /// # Errors
-    /// `Internal` if the OS does not report the address.
+    /// Fails with `Internal` if the OS does not report the address.
     pub fn address(&self) -> Result<SocketAddr> {
         let unknown =
             |error| Error::internal("failed to get the listener's address").with_source(error);

@@ -61,9 +61,7 @@ pub trait MountPeers: Send + Sync {
 
     /// Returns the mounts of the first peer that provides any, or none if no answer has any.
     /// A peer that has joined without mounts does not answer until it has some.
-    ///
-    /// # Errors
-    /// `Unavailable` if no peer answers within `wait`.
+    /// Fails with `Unavailable` if no peer answers within `wait`.
     async fn wait_for_peer_mounts(&self, wait: Duration) -> Result<PeerMounts>;
 
     /// Returns the mounts configured on the node at address `by`, if it responds. If `by` is empty,

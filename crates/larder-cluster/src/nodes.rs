@@ -108,9 +108,7 @@ pub(crate) struct PeerHandle {
 
 impl Cluster {
     /// Loads the persisted roster. Nothing is sent until [`Cluster::run`] is called.
-    ///
-    /// # Errors
-    /// `Internal` if TLS cannot be set up.
+    /// Fails with `Internal` if TLS cannot be set up.
     pub fn new(settings: ClusterSettings, about: NodeInfo) -> Result<Arc<Self>> {
         let tls = ClusterTls::new(&settings.key)?.client;
         let (client, heartbeat_client) = (client(tls.clone()), client(tls));

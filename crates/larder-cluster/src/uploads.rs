@@ -34,10 +34,8 @@ impl Cluster {
     }
 
     /// Returns the ids of all other members, reachable or not. Any of them may store upload parts.
-    ///
-    /// # Errors
-    /// `Unavailable` if this node may have peers that it has not discovered yet, or an ID does
-    /// not identify one node.
+    /// Fails with `Unavailable` if this node may have peers that it has not discovered yet, or an
+    /// ID does not identify one node.
     pub fn upload_nodes(&self) -> Result<Vec<WorkerId>> {
         self.check_has_joined()?;
         if let Some((id, _)) = self.members().confirmed_twins(self.settings.clock.elapsed()).next()

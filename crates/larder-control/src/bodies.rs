@@ -69,9 +69,7 @@ pub struct DirectoryIdentity {
 
 impl DirectoryIdentity {
     /// Returns the identity of the directory at `path`, as this process sees it.
-    ///
-    /// # Errors
-    /// If `path` does not exist or is inaccessible.
+    /// Fails if `path` does not exist or is inaccessible.
     pub fn from_path(path: &Path) -> io::Result<Self> {
         let metadata = path.metadata()?;
         let (path, device, inode) = (path.to_owned(), metadata.dev(), metadata.ino());

@@ -101,10 +101,8 @@ impl WeakFence {
 }
 
 /// Call this right before changing a store.
-///
-/// # Errors
-/// If the fence of the enclosing scope has expired. The error's kind is one that no layer retries
-/// or holds against the store.
+/// Fails if the fence of the enclosing scope has expired. The error's kind is one that no layer
+/// retries or holds against the store.
 pub fn check() -> Result<()> {
     match Fence::current() {
         Some(fence) if !fence.is_valid() => Err(refusal()),

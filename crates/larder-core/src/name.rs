@@ -37,9 +37,7 @@ pub struct SnapshotName {
 
 impl MountName {
     /// Validates `name`.
-    ///
-    /// # Errors
-    /// `Invalid` if it does not follow the rules of [`MountName`].
+    /// Fails with `Invalid` if it does not follow the rules of [`MountName`].
     pub fn new(name: &str) -> Result<Self> {
         let legal = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b".-_".contains(&c);
         let has_valid_start = name.bytes().next().is_some_and(|c| c.is_ascii_alphanumeric());
@@ -65,9 +63,8 @@ impl MountName {
 
 impl SnapshotName {
     /// Names a new snapshot of `origin`.
-    ///
-    /// # Errors
-    /// `Invalid` if `label` is not a valid mount name, contains the separator, or is too long.
+    /// Fails with `Invalid` if `label` is not a valid mount name, contains the separator, or is too
+    /// long.
     pub fn new(origin: &MountName, label: &str) -> Result<Self> {
         match MountName::new(&(Self::prefix(origin.as_str()) + label)) {
             Ok(mount_name) if MountName::new(label).is_ok() && !label.contains(SEPARATOR) => {
@@ -81,9 +78,7 @@ impl SnapshotName {
     }
 
     /// Parses the name under which a snapshot is mounted.
-    ///
-    /// # Errors
-    /// `Invalid` if `mount_name` has no separator, or no label after the last one.
+    /// Fails with `Invalid` if `mount_name` has no separator, or no label after the last one.
     pub fn parse(mount_name: &MountName) -> Result<Self> {
         match split(mount_name.as_str()) {
             // `origin` needs no validation: any non-empty prefix of a valid mount name is itself

@@ -43,9 +43,7 @@ pub struct Key(Arc<str>);
 
 impl Key {
     /// Validates `key`.
-    ///
-    /// # Errors
-    /// `Invalid` if it is longer than 1,024 bytes or contains a NUL.
+    /// Fails with `Invalid` if it is longer than 1,024 bytes or contains a NUL.
     pub fn new(key: &str) -> Result<Self> {
         if key.len() > KEY_LENGTH_MAX {
             let length = key.len();
@@ -65,9 +63,7 @@ impl Key {
     }
 
     /// Returns the key of a specific version of this file. Such a key is read-only.
-    ///
-    /// # Errors
-    /// `Invalid` if `id` is empty, too long or contains a NUL.
+    /// Fails with `Invalid` if `id` is empty, too long or contains a NUL.
     pub fn with_version(&self, id: &str) -> Result<Self> {
         if id.is_empty() || id.len() > VERSION_ID_MAX || id.contains('\0') {
             return Err(Error::invalid("invalid version id"));
@@ -76,9 +72,7 @@ impl Key {
     }
 
     /// Parses the output of [`Key::as_str`], which may include a version id.
-    ///
-    /// # Errors
-    /// `Invalid` if the key or the version id is invalid.
+    /// Fails with `Invalid` if the key or the version id is invalid.
     pub fn from_stored(text: &str) -> Result<Self> {
         match text.split_once('\0') {
             Some((name, id)) => Self::new(name)?.with_version(id),

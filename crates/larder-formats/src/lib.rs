@@ -43,9 +43,7 @@ pub enum CheckOutcome {
 }
 
 /// Checks a file, if its format is known.
-///
-/// # Errors
-/// `Corrupt`, describing the damage; otherwise the error from reading the file.
+/// Fails with `Corrupt`, describing the damage; otherwise the error from reading the file.
 pub async fn check(name: &str, length: u64, fetch: Fetch) -> Result<CheckOutcome> {
     let name = name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     // Skip AppleDouble files: macOS stores a file's metadata in a sidecar with the same name and a

@@ -95,10 +95,8 @@ enum DetachedMount {
 impl FuseFrontEnd {
     /// Mounts `filesystem` on the empty directory `mountpoint`. Operations that wait for a store
     /// run on `runtime`, which must have timers enabled and outlive the mount.
-    ///
-    /// # Errors
-    /// If the directory is missing, not empty or in use, FUSE is unavailable, or permission is
-    /// denied.
+    /// Fails if the directory is missing, not empty or in use, FUSE is unavailable, or permission
+    /// is denied.
     pub fn mount(
         settings: &Settings,
         mountpoint: &Path,
@@ -254,9 +252,7 @@ impl FuseFrontEnd {
 
     /// Returns duplicates of the descriptors that keep the mount alive, or `None` if it has no
     /// journal.
-    ///
-    /// # Errors
-    /// If this process has too many open files.
+    /// Fails if this process has too many open files.
     pub fn descriptors(&self) -> Result<Option<MountDescriptors>> {
         let duplicates = self.journal.descriptor().map(|journal| {
             let device = self.device.0.try_clone()?;
@@ -333,9 +329,7 @@ impl FuseFrontEnd {
 
     /// Unmounts the file system. Blocks for at most about ten seconds, even if files are open.
     /// Open files keep working until they are closed, but the mount point is freed.
-    ///
-    /// # Errors
-    /// If the mount cannot be detached. The message explains how to unmount it manually.
+    /// Fails if the mount cannot be detached. The message explains how to unmount it manually.
     pub fn unmount(mut self) -> Result<()> {
         self.finish()
     }

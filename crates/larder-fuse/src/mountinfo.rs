@@ -46,9 +46,7 @@ impl MountLine {
 }
 
 /// Returns all mounts. Of those at the same path, the topmost comes last.
-///
-/// # Errors
-/// If /proc is not mounted.
+/// Fails if /proc is not mounted.
 pub fn mount_table() -> Result<Vec<MountLine>> {
     let text = fs::read("/proc/self/mountinfo").map_err(|error| {
         Error::unavailable("cannot read /proc/self/mountinfo; is /proc mounted?").with_source(error)

@@ -65,9 +65,7 @@ struct ConnectedKeeper {
 impl KeeperLink {
     /// Connects to the keeper of the locked state directory, if one is running, and returns
     /// duplicates of its holdings.
-    ///
-    /// # Errors
-    /// If a keeper is running but does not hand over.
+    /// Fails if a keeper is running but does not hand over.
     pub fn open(state: &Path) -> Result<(Self, Holdings)> {
         let failed = |error: io::Error| {
             let pid = fs::read_to_string(state.join(LOCK)).unwrap_or_default();
@@ -156,9 +154,7 @@ impl KeeperLink {
     }
 
     /// Makes sure that a keeper holds everything for a successor.
-    ///
-    /// # Errors
-    /// If no keeper can be started.
+    /// Fails if no keeper can be started.
     pub fn prepare_handover(&self) -> Result<()> {
         let mut link = self.lock();
         link.is_handing_over = true;

@@ -50,9 +50,7 @@ impl MountLocks {
     }
 
     /// Restores the sessions of a previous process. Must be called inside a Tokio runtime.
-    ///
-    /// # Errors
-    /// If a record is damaged.
+    /// Fails if a record is damaged.
     pub fn restore(&self, records: &[Record]) -> Result<()> {
         for found in records.iter().filter(|it| it.slot.counter() == 0) {
             let session = self.create(found.key, found.read()?, Standing::Joined);

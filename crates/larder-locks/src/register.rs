@@ -157,9 +157,7 @@ impl Membership {
     }
 
     /// Sends a message to a session. Returns `None` if that has left or was evicted.
-    ///
-    /// # Errors
-    /// If it does not know the answer yet, or does not respond. It is then suspected.
+    /// Fails if it does not know the answer yet, or does not respond. It is then suspected.
     pub(crate) async fn ask(
         self: &Arc<Self>,
         to: Member,

@@ -92,9 +92,7 @@ impl Session {
 
     /// Sets a lock on the file `name`, or returns one that prevents it. If other nodes may have
     /// locked that span since this one did, `revalidate` runs first. May be cancelled.
-    ///
-    /// # Errors
-    /// If the session has ended or has too many locks, or no answer comes for 50 seconds.
+    /// Fails if the session has ended or has too many locks, or no answer comes for 50 seconds.
     pub async fn lock<F: Future<Output = Result<()>>>(
         &self,
         name: u64,
@@ -137,9 +135,7 @@ impl Session {
 
     /// Returns the fence under which the holders of locks may change a store, or `None` if the
     /// locks are not shared.
-    ///
-    /// # Errors
-    /// If the locks have lapsed, or the store does not confirm that they have not.
+    /// Fails if the locks have lapsed, or the store does not confirm that they have not.
     pub async fn fence(&self) -> Result<Option<Fence>> {
         let Some(membership) = &self.membership else { return Ok(None) };
         if membership.needs_renewal(USABLE_AGE_MAX)

@@ -38,9 +38,7 @@ impl MountRegistry {
     }
 
     /// Waits for the mounts of the other nodes, if this node has never had any.
-    ///
-    /// # Errors
-    /// If no node that knows them answers in time.
+    /// Fails if no node that knows them answers in time.
     pub async fn wait_for_first(&self) -> Result<()> {
         let is_new = self.adopted().is_none() && self.is_empty_joiner();
         let Some(nodes) = self.nodes.get().filter(|_| is_new) else { return Ok(()) };
@@ -96,9 +94,7 @@ impl MountRegistry {
     }
 
     /// Returns the adopted mounts as [`Self::advertised`] gave them, for a node that joins.
-    ///
-    /// # Errors
-    /// `Unavailable` if this node depends on others for its mounts and has none.
+    /// Fails with `Unavailable` if this node depends on others for its mounts and has none.
     pub fn relayed(&self) -> Result<Option<String>> {
         if self.is_empty_joiner() {
             return Err(Error::unavailable("it has not received any mounts either"));

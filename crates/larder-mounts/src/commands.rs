@@ -64,9 +64,7 @@ impl MountRegistry {
     }
 
     /// Returns the JSON answer to a question that another node's registry has sent.
-    ///
-    /// # Errors
-    /// If the cluster has no key, or the question is of a later release.
+    /// Fails if the cluster has no key, or the question is of a later release.
     pub async fn answer_peer(&self, question: &[u8]) -> Result<Vec<u8>> {
         self.require_cluster_key()?;
         let question = serde_json::from_slice(question)

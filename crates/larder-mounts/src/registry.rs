@@ -96,9 +96,7 @@ pub(crate) struct RegistryState {
 impl InitialMounts {
     /// Opens the stores of the configuration and of the saved mounts, without waiting for a store
     /// or another node.
-    ///
-    /// # Errors
-    /// If a configured mount is invalid, or the saved mounts are unreadable.
+    /// Fails if a configured mount is invalid, or the saved mounts are unreadable.
     pub fn open(
         node: NodeSettings,
         configured: Vec<Definition>,
@@ -172,9 +170,8 @@ impl MountRegistry {
     }
 
     /// Mounts the buckets of `*`, and probes the stores that the configuration does not name.
-    ///
-    /// # Errors
-    /// If the configuration has a `*` whose buckets cannot be listed, and `rejection` is fatal.
+    /// Fails if the configuration has a `*` whose buckets cannot be listed, and `rejection` is
+    /// fatal.
     pub async fn start(&self, rejection: Rejection) -> Result<()> {
         let _changing = self.changing.lock().await;
         let all = self.state().wanted(&self.map).remove("*");

@@ -44,9 +44,7 @@ impl Feeds {
     }
 
     /// Handles a request to the webhook. `message` is awaited only if one of `tokens` is valid.
-    ///
-    /// # Errors
-    /// `Denied` if no token is a feed's, `Invalid` if the message is not a notification.
+    /// Fails with `Denied` if no token is a feed's, `Invalid` if the message is not a notification.
     pub async fn receive(
         &self,
         tokens: &[String],

@@ -92,9 +92,7 @@ impl MountRecord {
     }
 
     /// Checks that the mount accepts writes.
-    ///
-    /// # Errors
-    /// `Denied`, with the remedy that suits the kind of store.
+    /// Fails with `Denied`, with the remedy that suits the kind of store.
     pub fn check_writable(&self) -> Result<()> {
         if self.is_writable {
             return Ok(());

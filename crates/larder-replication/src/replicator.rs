@@ -131,18 +131,14 @@ impl Replicator {
     }
 
     /// Sends records to one peer, without waiting for it to save them.
-    ///
-    /// # Errors
-    /// If the peer does not respond. Anti-entropy then delivers the change.
+    /// Fails if the peer does not respond. Anti-entropy then delivers the change.
     pub async fn push(&self, name: &str, peer: &Peer, records: &[Record]) -> Result<()> {
         let replica = self.replica(name)?;
         self.session(&*replica, peer)?.push(records, Delivery::Merge).await.map(drop)
     }
 
     /// Has one peer merge and commit records, and returns its receipt; see [`Replica::commit`].
-    ///
-    /// # Errors
-    /// If the peer does not respond as promptly as to a push, or fails to commit.
+    /// Fails if the peer does not respond as promptly as to a push, or fails to commit.
     pub async fn request_receipt(
         &self,
         name: &str,

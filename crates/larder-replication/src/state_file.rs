@@ -29,9 +29,7 @@ pub enum Stored<T> {
 }
 
 /// Reads a state file, and moves a damaged one aside.
-///
-/// # Errors
-/// If the file exists but can't be read.
+/// Fails if the file exists but can't be read.
 pub fn read<T: DeserializeOwned>(file: &Path) -> io::Result<Stored<T>> {
     let bytes = match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Stored::Missing),

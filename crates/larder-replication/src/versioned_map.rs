@@ -113,9 +113,7 @@ impl VersionedMap {
     }
 
     /// Returns the entry that results from an edit, for [`VersionedMap::merge`]. `id` is random.
-    ///
-    /// # Errors
-    /// `Invalid` if the value is too large or the map has too many keys.
+    /// Fails with `Invalid` if the value is too large or the map has too many keys.
     pub fn prepare(&self, key: &str, edit: Edit, now: UnixMillis, id: u64) -> Result<Entry> {
         let previous = self.get(key);
         if previous.is_none() && self.0.len() >= KEYS_MAX {

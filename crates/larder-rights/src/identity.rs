@@ -216,9 +216,7 @@ impl AccessControl {
     /// Returns the identity of a caller who signed a request. `credentials` are those of the named
     /// key that the caller used, either directly or through temporary credentials. Pass `None` if
     /// the temporary credentials were derived from owner credentials.
-    ///
-    /// # Errors
-    /// `Invalid` if the session policy can't be parsed.
+    /// Fails with `Invalid` if the session policy can't be parsed.
     pub fn signer_identity(
         &self,
         credentials: Option<Credentials>,
@@ -465,9 +463,7 @@ impl Identity {
     }
 
     /// Charges one request to the rate limit, and returns how long the request must wait.
-    ///
-    /// # Errors
-    /// `Exhausted` if the wait would exceed `max_wait`.
+    /// Fails with `Exhausted` if the wait would exceed `max_wait`.
     pub fn throttle_request(&self, clock: &Clock, max_wait: Duration) -> Result<Duration> {
         let Some((key, rate)) = self.key().zip(self.limits().requests_per_second) else {
             return Ok(Duration::ZERO);

@@ -174,9 +174,7 @@ impl S3Connection {
     }
 
     /// Waits for more bytes of a request head.
-    ///
-    /// # Errors
-    /// If the client disconnects, the idle timeout expires, or shutdown is signalled while no
+    /// Fails if the client disconnects, the idle timeout expires, or shutdown is signalled while no
     /// request is in progress.
     async fn receive(
         &mut self,

@@ -65,9 +65,8 @@ pub(crate) struct FastExchange<'a> {
 
 impl FastExchange<'_> {
     /// Serves the request and writes its access log entry and its timing.
-    ///
-    /// # Errors
-    /// If the connection is no longer usable: the client disconnected, or the body was truncated.
+    /// Fails if the connection is no longer usable: the client disconnected, or the body was
+    /// truncated.
     pub(crate) async fn serve(
         mut self,
         state: &S3State,
@@ -238,9 +237,7 @@ impl FastExchange<'_> {
 }
 
 /// Reads from the socket into the spare capacity of `received`.
-///
-/// # Errors
-/// `UnexpectedEof` if the client has closed its side.
+/// Fails with `UnexpectedEof` if the client has closed its side.
 pub(crate) fn poll_receive(
     socket: &mut ClientSocket,
     received: &mut BytesMut,

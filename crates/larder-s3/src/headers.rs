@@ -122,9 +122,7 @@ fn write_attributes(attributes: &Attributes, checksums: ChecksumMode, sink: &mut
 }
 
 /// Applies the `response-*` parameters of a request.
-///
-/// # Errors
-/// If an anonymous request uses them, or a value is not valid in a header.
+/// Fails if an anonymous request uses them, or a value is not valid in a header.
 pub(crate) fn apply_overrides(
     query: &Query,
     signed: Signed,

@@ -56,10 +56,8 @@ pub struct S3FrontEnd {
 
 impl S3FrontEnd {
     /// Binds the port. Connections wait in the backlog until [`S3FrontEnd::run`] is called.
-    ///
-    /// # Errors
-    /// `Invalid` if there is no key and anonymous access is off; `Unavailable` if the port is in
-    /// use or not permitted.
+    /// Fails with `Invalid` if there is no key and anonymous access is off; `Unavailable` if the
+    /// port is in use or not permitted.
     pub async fn bind(
         settings: Settings,
         keys: AccessKeys,
@@ -71,9 +69,8 @@ impl S3FrontEnd {
     }
 
     /// Like [`S3FrontEnd::bind`], with a socket that is already listening. Needs a runtime.
-    ///
-    /// # Errors
-    /// `Invalid` if there is no key and anonymous access is off, or the socket is unusable.
+    /// Fails with `Invalid` if there is no key and anonymous access is off, or the socket is
+    /// unusable.
     pub fn with_listener(
         listener: std::net::TcpListener,
         settings: Settings,

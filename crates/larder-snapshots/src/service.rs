@@ -51,9 +51,7 @@ pub trait SnapshotHost: Debug + Send + Sync {
     fn node(&self) -> u64;
 
     /// Returns the backing store of a mount.
-    ///
-    /// # Errors
-    /// `NotFound` if the mount is unknown.
+    /// Fails with `NotFound` if the mount is unknown.
     fn storage(&self, mount: &MountName) -> Result<MountedStore>;
 
     /// Returns the metadata that the store last reported for a file.
@@ -142,9 +140,7 @@ impl Snapshots {
     }
 
     /// Checks that a snapshot with this name can be created.
-    ///
-    /// # Errors
-    /// `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use.
+    /// Fails with `Denied` if the mount is read-only, `AlreadyExists` if the name is or was in use.
     pub fn check_creation<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             ensure_name_unused(&self.prepare_creation(name).await?.1, name.label()).await
@@ -170,9 +166,7 @@ impl Snapshots {
     }
 
     /// Returns a snapshot's description, and mounts the snapshot.
-    ///
-    /// # Errors
-    /// `NotFound` if the snapshot does not exist; also the errors of the store.
+    /// Fails with `NotFound` if the snapshot does not exist; also the errors of the store.
     pub fn describe<'a>(&'a self, name: &'a SnapshotName) -> BoxFuture<'a, Result<SnapshotInfo>> {
         Box::pin(async move {
             let (record, _, view) = self.find(name)?;

@@ -42,9 +42,7 @@ impl Staging {
 
     /// Links a backing file into the staging directory, until it is dropped or given to
     /// [`Draft::with_backing`]. Blocks, and reads all of it.
-    ///
-    /// # Errors
-    /// If the file has been deleted, or the disk fails.
+    /// Fails if the file has been deleted, or the disk fails.
     pub fn link(&self, file: &File) -> Result<StagedFile> {
         let (source, path) = (format!("/proc/self/fd/{}", file.as_raw_fd()), self.new_path());
         let writable = File::options().read(true).write(true).open(&source);

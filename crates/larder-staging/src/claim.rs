@@ -65,9 +65,7 @@ impl Claim {
     }
 
     /// Checks that the file may be written.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the claim was lost.
+    /// Fails with `AlreadyExists` if the claim was lost.
     pub(crate) fn check_writable(&self, path: &Path) -> Result<()> {
         match *self.lock() {
             ClaimState::Lost | ClaimState::LostEmpty => Err(name_conflict(path)),
@@ -79,9 +77,7 @@ impl Claim {
     }
 
     /// Checks that the file may be saved.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the claim was lost after data had been written.
+    /// Fails with `AlreadyExists` if the claim was lost after data had been written.
     pub(crate) fn check_savable(&self, path: &Path) -> Result<()> {
         if *self.lock() == ClaimState::Lost { Err(name_conflict(path)) } else { Ok(()) }
     }

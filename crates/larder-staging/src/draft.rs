@@ -162,9 +162,7 @@ pub(crate) struct DraftState {
 
 impl Draft {
     /// Creates a draft for a new, empty file that does not exist in the store.
-    ///
-    /// # Errors
-    /// If the file cannot be created on the staging disk.
+    /// Fails if the file cannot be created on the staging disk.
     pub fn create(
         staging: &Arc<Staging>,
         writer: &Grant,
@@ -350,10 +348,8 @@ impl Draft {
     }
 
     /// Registers an open of the draft.
-    ///
-    /// # Errors
-    /// `Stale` if the draft has ended ([`Draft::retire`]) or was abandoned. Its name then resolves
-    /// to something else.
+    /// Fails with `Stale` if the draft has ended ([`Draft::retire`]) or was abandoned. Its name
+    /// then resolves to something else.
     pub fn open(&self, access: OpenMode) -> Result<()> {
         let mut state = self.lock();
         if state.phase.is_retired() || state.phase.is_abandoned() {

@@ -20,9 +20,7 @@ use crate::{
 impl Draft {
     /// Writes `bytes` at `offset`. Returns `None` if the write cannot proceed yet; await
     /// [`Draft::ready`] and retry.
-    ///
-    /// # Errors
-    /// If the staging disk fails, or the draft has lost its claim to its name.
+    /// Fails if the staging disk fails, or the draft has lost its claim to its name.
     pub fn write(&self, offset: u64, bytes: &[u8], now: SystemTime) -> Result<Option<()>> {
         self.write_at(Some(offset), bytes, now, drop)
     }
@@ -245,9 +243,7 @@ impl DraftState {
 }
 
 /// Returns `offset + length`, which must fit in `off_t`.
-///
-/// # Errors
-/// `Invalid`, caused by [`io::ErrorKind::FileTooLarge`].
+/// Fails with `Invalid`, caused by [`io::ErrorKind::FileTooLarge`].
 pub fn checked_end(offset: u64, length: u64) -> Result<u64> {
     let end = offset.checked_add(length).filter(|end| i64::try_from(*end).is_ok());
     let cause = || io::Error::from(io::ErrorKind::FileTooLarge);

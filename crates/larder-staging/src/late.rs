@@ -39,9 +39,7 @@ impl Draft {
 
     /// If the next upload is late or follows one with an unknown outcome, checks that the store
     /// still has the version that it replaces. The caller holds the operation lock.
-    ///
-    /// # Errors
-    /// `Stale` if another client has changed the file. The draft is then abandoned.
+    /// Fails with `Stale` if another client has changed the file. The draft is then abandoned.
     pub async fn check_not_superseded(&self) -> Result<()> {
         let is_due = {
             let state = self.lock();

@@ -60,9 +60,7 @@ impl Draft {
 
     /// Replaces the draft's `base` with the version of `next`, unless that would lose data or the
     /// draft has another base by now. Must not be cancelled.
-    ///
-    /// # Errors
-    /// If reading from the store or writing to the staging disk fails.
+    /// Fails if reading from the store or writing to the staging disk fails.
     pub async fn rebase(
         self: &Arc<Self>,
         base: Option<FileStatus>,

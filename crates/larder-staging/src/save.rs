@@ -31,9 +31,7 @@ const CHANGE_POLL: Duration = Duration::from_secs(1);
 
 impl Draft {
     /// Uploads the draft's unsaved changes, if any. A removed file is not uploaded.
-    ///
-    /// # Errors
-    /// If the store fails. Transient errors are retried a few times first.
+    /// Fails if the store fails. Transient errors are retried a few times first.
     pub async fn save(self: &Arc<Self>, caller: &Caller, trigger: SaveTrigger) -> Result<()> {
         let path = self.path();
         request::note_path(path.mount.as_str(), &[path.key.name()]);

@@ -33,9 +33,7 @@ pub trait UploadPeers: Debug + Send + Sync {
     fn local_node(&self) -> u64;
 
     /// Returns the ids of all other members, reachable or not.
-    ///
-    /// # Errors
-    /// `Unavailable` if this node may have peers that it has not discovered yet.
+    /// Fails with `Unavailable` if this node may have peers that it has not discovered yet.
     fn other_nodes(&self) -> Result<Vec<u64>>;
 
     /// Delivers a message to [`Uploads::serve`] on a node, and returns its reply. Fails with

@@ -79,10 +79,8 @@ struct RemotePart {
 
 impl Uploads {
     /// Finds the upload with this id and path on any node.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such upload or its node has left the cluster; `Unavailable` if its
-    /// node does not respond.
+    /// Fails with `NotFound` if there is no such upload or its node has left the cluster;
+    /// `Unavailable` if its node does not respond.
     pub async fn locate(&self, mount: &MountRecord, id: &str, path: &Path) -> Result<UploadState> {
         // Look for the upload before checking for its completion. A completion is recorded before
         // the parts are removed, so this order cannot miss both.
@@ -120,9 +118,7 @@ impl Uploads {
 
     /// Returns a page of a mount's uploads, and whether more follow. For a shared mount, it covers
     /// all nodes.
-    ///
-    /// # Errors
-    /// `Unavailable` if a member does not respond.
+    /// Fails with `Unavailable` if a member does not respond.
     pub async fn list(
         &self,
         mount: &MountRecord,
@@ -156,10 +152,8 @@ impl Uploads {
     }
 
     /// Aborts an upload.
-    ///
-    /// # Errors
-    /// `AlreadyExists` while the upload is being completed; `Unavailable` if its node does not
-    /// respond.
+    /// Fails with `AlreadyExists` while the upload is being completed; `Unavailable` if its node
+    /// does not respond.
     pub async fn abort(&self, upload: UploadHandle) -> Result<()> {
         match upload.0 {
             UploadLocation::Local(upload) => self.abort_local(upload).await,

@@ -41,9 +41,7 @@ impl Schema {
 }
 
 /// Returns the ranges of a Parquet file that a query of `columns` reads.
-///
-/// # Errors
-/// `Corrupt` if the file has no valid footer, or an error from the store.
+/// Fails with `Corrupt` if the file has no valid footer, or an error from the store.
 pub async fn column_ranges(
     reader: &TableReader,
     (path, status): (&Path, &FileStatus),

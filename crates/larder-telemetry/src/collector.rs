@@ -66,9 +66,8 @@ impl Collector {
     }
 
     /// Sends an encoded export request.
-    ///
-    /// # Errors
-    /// `Unavailable` if a retry may succeed; `Invalid` if the collector rejected the request.
+    /// Fails with `Unavailable` if a retry may succeed; `Invalid` if the collector rejected the
+    /// request.
     pub(crate) async fn export(&self, message: Bytes) -> Result<()> {
         let attempt = timeout(self.settings.timeout, self.exchange(message)).await;
         attempt.map_err(|_| Error::unavailable("the collector did not respond in time"))?

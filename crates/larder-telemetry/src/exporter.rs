@@ -71,9 +71,7 @@ struct Exporter {
 
 impl ExportTask {
     /// Enables tracing in `tracker` and starts the export.
-    ///
-    /// # Errors
-    /// `Invalid` if the CA file is unusable.
+    /// Fails with `Invalid` if the CA file is unusable.
     pub(crate) fn spawn(
         tracker: &RequestTracker,
         settings: TraceSettings,

@@ -33,9 +33,7 @@ pub struct StoreDescription {
 }
 
 /// Describes the store that `config` refers to.
-///
-/// # Errors
-/// `Invalid` if the URI or the endpoint is invalid.
+/// Fails with `Invalid` if the URI or the endpoint is invalid.
 pub fn describe(config: &StoreConfig, environment: &Environment) -> Result<StoreDescription> {
     let (kind, endpoint, is_immutable) = match MountUri::parse(&config.uri)? {
         MountUri::S3 { .. } => {
@@ -51,9 +49,7 @@ pub fn describe(config: &StoreConfig, environment: &Environment) -> Result<Store
 
 /// Returns the canonical form of a mount URI. Two URIs have the same canonical form exactly if they
 /// refer to the same location.
-///
-/// # Errors
-/// `Invalid` if `uri` is not a valid mount URI.
+/// Fails with `Invalid` if `uri` is not a valid mount URI.
 pub fn canonical(uri: &str) -> Result<String> {
     MountUri::parse(uri).map(|location| location.to_string())
 }

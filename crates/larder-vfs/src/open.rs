@@ -40,10 +40,8 @@ pub struct Opened {
 
 impl Vfs {
     /// Opens the inode `number`.
-    ///
-    /// # Errors
-    /// `Stale` if its name refers to another inode by now. The kernel must then repeat the lookup
-    /// and the open, which succeed.
+    /// Fails with `Stale` if its name refers to another inode by now. The kernel must then repeat
+    /// the lookup and the open, which succeed.
     pub async fn open(
         self: &Arc<Self>,
         request: Request,

@@ -120,9 +120,7 @@ impl ProcessTask {
     }
 
     /// Returns whether this task is exiting because of a signal; `false` if Larder may not see it.
-    ///
-    /// # Errors
-    /// If /proc can't be read for another reason, such as a lack of descriptors.
+    /// Fails if /proc can't be read for another reason, such as a lack of descriptors.
     pub(crate) fn is_killed(self) -> io::Result<bool> {
         if !is_exiting(&self.try_read("status")?) {
             return Ok(false);

@@ -311,9 +311,7 @@ impl Vfs {
     }
 
     /// Returns an inode for an operation that uses its path.
-    ///
-    /// # Errors
-    /// If that path is in another store now, or is that of a removed directory.
+    /// Fails if that path is in another store now, or is that of a removed directory.
     pub(crate) fn inode(&self, number: u64) -> Result<Arc<Inode>> {
         match self.inodes.get_with_link(number).ok_or_else(forgotten)? {
             (_, Link::Relocated) => Err(unmounted()),

@@ -40,9 +40,7 @@ pub(crate) struct EffectiveConfig {
 
 impl EffectiveConfig {
     /// Reads the configuration file, then applies environment variables and flags on top.
-    ///
-    /// # Errors
-    /// `Invalid`, with one line per problem.
+    /// Fails with `Invalid`, with one line per problem.
     pub(crate) fn load(
         global: &GlobalArgs,
         overrides: Option<&Overrides>,
@@ -70,9 +68,7 @@ impl EffectiveConfig {
 
     /// Loads the configuration of this server again: the same file, under the same flags and
     /// environment variables.
-    ///
-    /// # Errors
-    /// `Invalid`, with one line per problem.
+    /// Fails with `Invalid`, with one line per problem.
     pub(crate) fn load_again(&self) -> Result<Self> {
         let not_a_server = || Error::internal("the command line is not that of `larder up`");
         let (mut arguments, sources) = arguments::parse().map_err(|_| not_a_server())?;
@@ -107,9 +103,7 @@ impl EffectiveConfig {
 
 /// Resolves only the state directory, which is all that client commands need. Other configuration
 /// errors are printed as warnings.
-///
-/// # Errors
-/// `Invalid` if a configuration error makes the state directory ambiguous.
+/// Fails with `Invalid` if a configuration error makes the state directory ambiguous.
 pub(crate) fn state_directory(global: &GlobalArgs, sources: &ArgSources) -> Result<PathBuf> {
     let error = match EffectiveConfig::load(global, None, sources) {
         Ok(effective) => {

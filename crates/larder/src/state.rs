@@ -47,10 +47,8 @@ pub(crate) struct StateDirectory {
 
 impl StateDirectory {
     /// Creates the directory if needed and locks it.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if another process holds the lock; `Denied` or `Invalid` if the directory is
-    /// unusable.
+    /// Fails with `AlreadyExists` if another process holds the lock; `Denied` or `Invalid` if the
+    /// directory is unusable.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let failed = |error: io::Error| unusable(directory, error);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
@@ -90,9 +88,7 @@ impl StateDirectory {
     }
 
     /// Returns this worker's ID, generating it on first start.
-    ///
-    /// # Errors
-    /// `Invalid` if the file exists but does not contain a valid ID.
+    /// Fails with `Invalid` if the file exists but does not contain a valid ID.
     pub(crate) fn worker_id(&self) -> Result<WorkerId> {
         if let Some(id) = read_worker_id(&self.directory)? {
             return Ok(id);
@@ -112,9 +108,7 @@ impl StateDirectory {
     }
 
     /// Persists the sizes chosen for cache directories.
-    ///
-    /// # Errors
-    /// `Invalid` if the file cannot be written.
+    /// Fails with `Invalid` if the file cannot be written.
     pub(crate) fn save_cache_sizes(&self, sizes: &BTreeMap<PathBuf, u64>) -> Result<()> {
         let path = self.path("cache-sizes.json");
         let failed = |error: io::Error| unusable(&path, error);

@@ -13,9 +13,7 @@ use crate::{
 
 impl Authorizer {
     /// Checks up front that the mount is writable, before a bulk write starts.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount, `Denied` for a read-only mount.
+    /// Fails with `NotFound` for an unknown mount, `Denied` for a read-only mount.
     pub fn check_writable(&self, mount: &MountName) -> Result<()> {
         self.mounts.with_mount(mount, MountRecord::check_writable)?
     }
@@ -48,10 +46,8 @@ impl Authorizer {
     }
 
     /// Checks that Larder may use the mount's own credentials to make changes for this caller.
-    ///
-    /// # Errors
-    /// `Denied` if the mount delegates authorization to its store, which can only authorize
-    /// forwarded requests.
+    /// Fails with `Denied` if the mount delegates authorization to its store, which can only
+    /// authorize forwarded requests.
     pub fn check_direct_write(&self, caller: &Caller, mount: &MountName) -> Result<()> {
         match self.signer(caller, mount.as_str()) {
             Some(_) => Err(Error::denied(format!(
@@ -105,10 +101,8 @@ impl Authorizer {
     }
 
     /// Makes the access decision for every call, before any lookup.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount; `Denied` if permission is missing, or for a change to a
-    /// read-only mount.
+    /// Fails with `NotFound` for an unknown mount; `Denied` if permission is missing, or for a
+    /// change to a read-only mount.
     fn decide(
         &self,
         caller: &Caller,

@@ -121,9 +121,7 @@ impl Authorizer {
 
     /// Logs a policy decision that the caller has already evaluated, and fails if it is a denial.
     /// Does not create a grant.
-    ///
-    /// # Errors
-    /// `Denied` unless the decision allows the request.
+    /// Fails with `Denied` unless the decision allows the request.
     pub fn enforce_decision(
         &self,
         caller: &Caller,
@@ -148,9 +146,7 @@ impl Authorizer {
     }
 
     /// Counts a request against its key's rate limit, and waits until it may proceed.
-    ///
-    /// # Errors
-    /// `Exhausted` if the wait would be too long.
+    /// Fails with `Exhausted` if the wait would be too long.
     pub async fn throttle(&self, caller: &Caller) -> Result<()> {
         let Some(identity) = self.identity(caller) else { return Ok(()) };
         let max_wait =

@@ -74,9 +74,8 @@ impl DelegatedAuth {
     }
 
     /// Checks with the store that the caller may read a file, if authorization is delegated.
-    ///
-    /// # Errors
-    /// `Denied` or `NotFound` from the store; `Unavailable` if it gives no usable response.
+    /// Fails with `Denied` or `NotFound` from the store; `Unavailable` if it gives no usable
+    /// response.
     pub async fn authorize_at_store(&self, caller: &Caller, path: &Path) -> Result<()> {
         self.check_with_store(caller, AuthTarget::File(path.clone()), None).await
     }

@@ -116,9 +116,7 @@ impl TransferGuard {
     }
 
     /// Charges `bytes` to the rate limit, waits if necessary, and rechecks the permission.
-    ///
-    /// # Errors
-    /// `Denied` if the permission was revoked.
+    /// Fails with `Denied` if the permission was revoked.
     pub(crate) async fn throttle(
         &self,
         rights: &AccessControl,

@@ -77,9 +77,7 @@ where
     }
 
     /// Returns the next entry, or `None` after the last. Not cancel-safe.
-    ///
-    /// # Errors
-    /// `Internal` if the entry's task was aborted.
+    /// Fails with `Internal` if the entry's task was aborted.
     pub async fn next(&mut self) -> Result<Option<T>> {
         // Let other tasks run during a long warm batch.
         coop::consume_budget().await;

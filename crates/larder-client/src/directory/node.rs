@@ -44,9 +44,7 @@ pub struct DirectoryPage {
 }
 
 /// Returns the path of a directory's child. `Directory` keys end with a slash.
-///
-/// # Errors
-/// `Invalid` if the key would exceed the store's length limit.
+/// Fails with `Invalid` if the key would exceed the store's length limit.
 pub fn child(directory: &Path, name: &str, node: &Node) -> Result<Path> {
     let slash = if *node == Node::Directory { "/" } else { "" };
     let key = Key::new(&format!("{}{name}{slash}", directory.key))?;

@@ -16,9 +16,7 @@ use crate::{Caller, access::Action, worker_link::with_timeout};
 
 impl Filesystem {
     /// Fetches the current bytes of a file from its store, bypassing the cache.
-    ///
-    /// # Errors
-    /// `Stale` if the version has changed; otherwise any error from the store.
+    /// Fails with `Stale` if the version has changed; otherwise any error from the store.
     pub async fn fetch(&self, caller: &Caller, request: FetchRequest) -> Result<FetchReply> {
         let mut access = self.authorizer.admit(caller, Action::Read, &request.path)?;
         access.record_result(with_timeout(&self.clock, self.worker.stores.fetch(request)).await)
@@ -36,9 +34,7 @@ impl Filesystem {
     }
 
     /// Loads a range of one file version into the cache of the nodes that own it.
-    ///
-    /// # Errors
-    /// `Stale` if the version has changed; otherwise any error from the store.
+    /// Fails with `Stale` if the version has changed; otherwise any error from the store.
     pub async fn load_part(
         &self,
         caller: &Caller,
@@ -61,9 +57,8 @@ impl Filesystem {
     }
 
     /// Lists one page of a recursive listing of a directory mount.
-    ///
-    /// # Errors
-    /// `Unsupported` for other mounts; `Denied` for named keys, whose policies may hide names.
+    /// Fails with `Unsupported` for other mounts; `Denied` for named keys, whose policies may hide
+    /// names.
     pub async fn list_tree(
         &self,
         caller: &Caller,

@@ -25,9 +25,7 @@ use crate::{
 impl Filesystem {
     /// Checks that `status` has the same version as cached listings show for this file. A client
     /// may have planned its reads from such a listing.
-    ///
-    /// # Errors
-    /// `Stale` if a cached listing showed a different version.
+    /// Fails with `Stale` if a cached listing showed a different version.
     pub async fn check_listed(
         &self,
         path: &Path,
@@ -64,9 +62,8 @@ impl Filesystem {
     }
 
     /// Returns the metadata of a file.
-    ///
-    /// # Errors
-    /// `NotFound` if the mount or the file does not exist; otherwise any error from the store.
+    /// Fails with `NotFound` if the mount or the file does not exist; otherwise any error from the
+    /// store.
     pub fn stat(
         &self,
         caller: &Caller,
@@ -93,9 +90,7 @@ impl Filesystem {
     }
 
     /// Returns one page of a listing.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount; otherwise any error from the store.
+    /// Fails with `NotFound` for an unknown mount; otherwise any error from the store.
     pub fn list(
         &self,
         caller: &Caller,
@@ -106,9 +101,7 @@ impl Filesystem {
 
     /// Returns the byte range of one part of a multipart object; `None` if the store does not
     /// report it.
-    ///
-    /// # Errors
-    /// `Invalid` if the part does not exist; otherwise as [`Filesystem::stat`].
+    /// Fails with `Invalid` if the part does not exist; otherwise as [`Filesystem::stat`].
     pub fn part(
         &self,
         caller: &Caller,
@@ -123,9 +116,7 @@ impl Filesystem {
     /// more than a thousand entries, this requires that the page containing the name was listed
     /// recently. If there is no such page, or the listing is slow or fails, the lookup falls back
     /// to the cached entry from an earlier listing or to a request for that name alone.
-    ///
-    /// # Errors
-    /// `NotFound` if the name does not exist; otherwise any error from the store.
+    /// Fails with `NotFound` if the name does not exist; otherwise any error from the store.
     pub fn lookup(
         &self,
         caller: &Caller,
@@ -171,10 +162,9 @@ impl Filesystem {
 
     /// Starts reading one version of a file. The first bytes are already in flight when this
     /// returns.
-    ///
-    /// # Errors
-    /// `NotFound`, `Denied`, `Unavailable` and others from the store; `Stale` if a pinned version
-    /// no longer exists. A later error in the body means that the rest cannot be read.
+    /// Fails with `NotFound`, `Denied`, `Unavailable` and others from the store; `Stale` if a
+    /// pinned version no longer exists. A later error in the body means that the rest cannot be
+    /// read.
     pub fn read(
         &self,
         caller: &Caller,
@@ -192,19 +182,15 @@ impl Filesystem {
 
     /// Opens the version `status`, which `caller` had open in a previous process. Never contacts
     /// the store. Must be called inside a Tokio runtime.
-    ///
-    /// # Errors
-    /// If the mount does not exist, or the caller's policy denies the read.
+    /// Fails if the mount does not exist, or the caller's policy denies the read.
     pub fn reopen(&self, caller: &Caller, path: &Path, status: FileStatus) -> Result<FileHandle> {
         self.opener.reopen(caller, path, status)
     }
 
     /// Reads at `offset` into `into` and returns the byte count, which is short only at the end of
     /// the file. Blocks, so call it from a front end's own threads, never from async tasks.
-    ///
-    /// # Errors
-    /// `Stale` if the store no longer has the handle's version and the bytes are not resident;
-    /// otherwise any error from the store. A failed read never reports partial success.
+    /// Fails with `Stale` if the store no longer has the handle's version and the bytes are not
+    /// resident; otherwise any error from the store. A failed read never reports partial success.
     pub fn read_at(&self, handle: &FileHandle, offset: u64, into: &mut [u8]) -> Result<usize> {
         self.handles.read_at(handle, offset, into)
     }
@@ -234,10 +220,8 @@ impl Filesystem {
 
     /// Writes an entire file and returns its metadata once the store has it. From then on it is
     /// visible to all readers.
-    ///
-    /// # Errors
-    /// `Denied` for a read-only mount; otherwise any error from the store. The previous content is
-    /// unchanged, except after `Unavailable`, when the outcome is unknown.
+    /// Fails with `Denied` for a read-only mount; otherwise any error from the store. The previous
+    /// content is unchanged, except after `Unavailable`, when the outcome is unknown.
     pub fn write(
         &self,
         grant: &Grant,

@@ -54,18 +54,14 @@ pub enum LinkContent {
 
 impl Filesystem {
     /// Returns which requests support an atomic create-if-absent for a file of `length` bytes.
-    ///
-    /// # Errors
-    /// If the mount does not exist or is read-only.
+    /// Fails if the mount does not exist or is read-only.
     pub async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate> {
         self.worker.writes.atomic_create(path, length).await
     }
 
     /// Creates `request.to` atomically, unless the name is in use.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if someone else has created a file or directory of that name; `Unsupported`
-    /// if the store cannot check that atomically; otherwise as [`Filesystem::write`].
+    /// Fails with `AlreadyExists` if someone else has created a file or directory of that name;
+    /// `Unsupported` if the store cannot check that atomically; otherwise as [`Filesystem::write`].
     pub fn link<'a>(
         self: &'a Arc<Self>,
         grant: &'a Grant,
@@ -110,10 +106,8 @@ impl Filesystem {
     }
 
     /// Takes an unused name with an empty placeholder, which the random number `id` identifies.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the name is in use; otherwise as [`Filesystem::write`]. After a transient
-    /// error, the placeholder may exist.
+    /// Fails with `AlreadyExists` if the name is in use; otherwise as [`Filesystem::write`]. After
+    /// a transient error, the placeholder may exist.
     pub fn create_placeholder<'a>(
         &'a self,
         grant: &'a Grant,

@@ -22,10 +22,8 @@ const MTIME_RESOLUTION: Duration = Duration::from_secs(1);
 
 impl Filesystem {
     /// Moves a file by copying it and then removing the source, if it is unchanged.
-    ///
-    /// # Errors
-    /// `Invalid` if both paths name the same file; `Stale` if the source was modified during the
-    /// copy, in which case it is kept. Otherwise as [`Filesystem::copy`].
+    /// Fails with `Invalid` if both paths name the same file; `Stale` if the source was modified
+    /// during the copy, in which case it is kept. Otherwise as [`Filesystem::copy`].
     pub async fn move_to(self: &Arc<Self>, grant: &Grant, from: Path, to: Path) -> Result<Receipt> {
         if self.mounts.file_id(&from)? == self.mounts.file_id(&to)? {
             return Err(Error::invalid(format!("{from} and {to} are the same file")));
@@ -60,18 +58,14 @@ impl Filesystem {
     }
 
     /// Removes a file unless it has changed. A missing file is not an error.
-    ///
-    /// # Errors
-    /// `Stale` if it has changed; otherwise as [`Filesystem::write`].
+    /// Fails with `Stale` if it has changed; otherwise as [`Filesystem::write`].
     pub async fn remove_unchanged(&self, grant: &Grant, path: Path, seen: Validator) -> Result<()> {
         let removal = Removal { only_if: RemovalCondition::Unchanged(seen), is_bulk: false };
         self.writer.remove(grant, path, removal).await
     }
 
     /// Keeps other changes through Larder out of a move, until the guard is dropped.
-    ///
-    /// # Errors
-    /// `Exhausted` if another move or an upload takes too long.
+    /// Fails with `Exhausted` if another move or an upload takes too long.
     pub async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard> {
         self.worker.writes.lock_move(kind, from, to).await
     }

@@ -16,18 +16,14 @@ use crate::{
 
 impl Filesystem {
     /// Drops the cached data of a file or, with `recursive`, of all files under the path's prefix.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount.
+    /// Fails with `NotFound` for an unknown mount.
     pub async fn free(&self, caller: &Caller, request: FreeRequest) -> Result<FreeReply> {
         self.authorizer.admit(caller, Action::Stat, &request.path)?;
         self.worker.admin.free(request).await
     }
 
     /// Describes the cached state of a file, without contacting the store.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown mount.
+    /// Fails with `NotFound` for an unknown mount.
     pub async fn explain(&self, caller: &Caller, path: &Path) -> Result<Explanation> {
         self.authorizer.admit(caller, Action::Stat, path)?;
         let request = StatRequest::new(path.clone());
@@ -63,26 +59,20 @@ impl Filesystem {
 
     /// Hands resident data over to other nodes and reports progress. See
     /// [`larder_protocol::wire::service::AdminService::leave`].
-    ///
-    /// # Errors
-    /// `Unsupported` if there is no other node.
+    /// Fails with `Unsupported` if there is no other node.
     pub async fn leave(&self, is_watched: bool) -> Result<LeaveReport> {
         with_timeout(&self.clock, self.worker.admin.leave(is_watched)).await
     }
 
     /// Applies a management request to one of the local worker's cache directories, and returns the
     /// disk reports.
-    ///
-    /// # Errors
-    /// If the directory is unknown or its disk is unusable.
+    /// Fails if the directory is unknown or its disk is unusable.
     pub async fn cache(&self, request: CacheRequest) -> Result<Vec<DiskReport>> {
         with_timeout(&self.clock, self.worker.admin.cache(request)).await
     }
 
     /// Returns the worker's status report.
-    ///
-    /// # Errors
-    /// `Unavailable` if the worker does not respond.
+    /// Fails with `Unavailable` if the worker does not respond.
     pub async fn report(&self) -> Result<WorkerReport> {
         with_timeout(&self.clock, self.worker.admin.report()).await
     }

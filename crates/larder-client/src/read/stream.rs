@@ -22,9 +22,7 @@ pub struct ReadStream {
 
 impl ReadStream {
     /// Returns the next bytes of `head.range`, or `None` at the end.
-    ///
-    /// # Errors
-    /// If the remaining bytes cannot be read, or do not arrive within
+    /// Fails if the remaining bytes cannot be read, or do not arrive within
     /// [`crate::filesystem::REPLY_WAIT_MAX`].
     pub async fn next(&mut self) -> Result<Option<BodyBytes>> {
         match self.first.take() {

@@ -50,9 +50,8 @@ pub(super) fn encode(index: usize, answer: Result<PeerAnswer>) -> Result<[Bytes;
 }
 
 /// Reads and verifies one record. Returns the index of its call, and the answer.
-///
-/// # Errors
-/// `Corrupt` if the record is malformed or fails its checksum; `Unavailable` if it is truncated.
+/// Fails with `Corrupt` if the record is malformed or fails its checksum; `Unavailable` if it is
+/// truncated.
 pub(crate) async fn read(
     body: &mut (impl AsyncRead + Unpin),
 ) -> Result<(usize, Result<PeerAnswer>)> {

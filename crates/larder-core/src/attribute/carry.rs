@@ -156,9 +156,7 @@ impl Route {
     }
 
     /// Returns the attributes for a copy of a file that has `source`.
-    ///
-    /// # Errors
-    /// `Unsupported` if the copy would lose protection.
+    /// Fails with `Unsupported` if the copy would lose protection.
     pub fn carry(
         &self,
         mut source: Attributes,
@@ -295,9 +293,7 @@ impl Carried {
     }
 
     /// Returns all that a new copy with the attributes `found` has lost.
-    ///
-    /// # Errors
-    /// `Unsupported` if that includes protection.
+    /// Fails with `Unsupported` if that includes protection.
     pub fn check(self, found: &Attributes) -> Result<Vec<Attribute>> {
         let mut lost = self.missing_in(found);
         // These are known only after a lookup of their own, or are the store's to choose.

@@ -48,9 +48,8 @@ pub struct NodePlugin {
 
 impl NodePlugin {
     /// Runs the plugin and its keeper until `stop` is set. Blocks.
-    ///
-    /// # Errors
-    /// `Invalid` for a wrong kubelet directory, `AlreadyExists` if the port or the keeper is taken.
+    /// Fails with `Invalid` for a wrong kubelet directory, `AlreadyExists` if the port or the
+    /// keeper is taken.
     pub fn run(self, stop: &AtomicBool) -> Result<()> {
         let Self { state, node_id, kubelet_dir, driver_name, health_listen } = self;
         let mut socket = PluginSocket::new(&kubelet_dir, &driver_name)?;

@@ -42,10 +42,8 @@ struct SocketFile(PathBuf);
 
 impl ControlFrontEnd {
     /// Creates the socket and sets its directory to mode 0700.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if a running process listens on `path`; `Invalid` if the socket can't be
-    /// created.
+    /// Fails with `AlreadyExists` if a running process listens on `path`; `Invalid` if the socket
+    /// can't be created.
     pub async fn bind(path: &Path) -> Result<Self> {
         if path.as_os_str().len() > PATH_LENGTH_MAX {
             return Err(Error::invalid(format!(

@@ -59,8 +59,6 @@ impl std::fmt::Debug for Jobs {
 
 impl Jobs {
     /// Loads the persisted jobs. Nothing runs until [`Jobs::spawn`] is called.
-    ///
-    /// # Errors
     /// Fails if the job directory cannot be read.
     pub fn open(config: JobsConfig) -> Result<Self> {
         let JobsConfig { id, directory, filesystem, seams } = config;
@@ -124,9 +122,7 @@ impl Jobs {
     }
 
     /// Returns the report for one job, by id or id prefix.
-    ///
-    /// # Errors
-    /// `NotFound` if no job matches, `Invalid` if several do.
+    /// Fails with `NotFound` if no job matches, `Invalid` if several do.
     pub fn report(&self, id: &str) -> Result<JobReport> {
         let id = self.0.registry.find(id)?;
         let report = self.0.registry.with_job(&id, report_of);
@@ -180,9 +176,7 @@ impl Jobs {
 
     /// Streams the per-file report until the job finishes, one JSON
     /// [`FileResult`](larder_protocol::wire::job::FileResult) per file.
-    ///
-    /// # Errors
-    /// `Invalid` if the job has no per-file report; otherwise see [`Jobs::report`].
+    /// Fails with `Invalid` if the job has no per-file report; otherwise see [`Jobs::report`].
     pub fn files(&self, id: &str) -> Result<BoxStream<'static, Result<Bytes>>> {
         let job = self.report(id)?.job;
         if !job.names_files {

@@ -42,9 +42,7 @@ impl JobSpec {
     }
 
     /// Validates the spec as far as possible without contacting a store.
-    ///
-    /// # Errors
-    /// `Invalid`, with a one-line message.
+    /// Fails with `Invalid`, with a one-line message.
     pub fn validate(&self) -> Result<()> {
         let Self { work, options, files, .. } = self;
         Filter::new(options, UnixMillis(0), &[])?;
@@ -69,8 +67,6 @@ impl JobSpec {
 
 impl Jobs {
     /// Starts a job. It is persisted before this returns.
-    ///
-    /// # Errors
     /// Fails with a one-line message if the job cannot run at all.
     pub async fn start(&self, uid: u32, spec: JobSpec) -> Result<JobReport> {
         self.start_for(uid, spec, None).await
@@ -161,9 +157,8 @@ impl Jobs {
     /// Starts a job that retries the failed files of job `id`. If some failures were not recorded
     /// by name, or other work remains, the new job goes through all files again and skips those
     /// that are up to date.
-    ///
-    /// # Errors
-    /// `Invalid` if the job has not finished, no file failed, or only another node can run it.
+    /// Fails with `Invalid` if the job has not finished, no file failed, or only another node can
+    /// run it.
     pub async fn retry(&self, uid: u32, id: &str, names_files: bool) -> Result<JobReport> {
         let (scheduler, report) = (&self.0, self.report(id)?);
         let (job, id) = (&report.job, &report.job.id);

@@ -50,9 +50,7 @@ impl FileWork for Scanner {
 }
 
 /// Reads an entire file and verifies its checksum. Returns whether the store reported one.
-///
-/// # Errors
-/// `Corrupt` if the content does not match the checksum.
+/// Fails with `Corrupt` if the content does not match the checksum.
 async fn scan(task: &Task, file: &Entry) -> Result<bool> {
     let _permit = task.acquire_permit().await;
     let file = counted(task.throttled(task.from.read(file).await?), 0);

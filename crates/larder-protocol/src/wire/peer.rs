@@ -277,16 +277,12 @@ pub enum PeerResponse {
 #[async_trait]
 pub trait PeerService: Debug + Send + Sync {
     /// Handles a request using the local cache and the store, without contacting other nodes.
-    ///
-    /// # Errors
-    /// If the mount points to a different location on this node, or the store request fails.
+    /// Fails if the mount points to a different location on this node, or the store request fails.
     async fn handle_request(&self, request: PeerRequest) -> Result<PeerResponse>;
 
     /// Returns the number of cached bytes at the start of the requested range, and the number of
     /// uncached bytes that follow them. Does not block on disk I/O.
-    ///
-    /// # Errors
-    /// If the path refers to a different file on this node.
+    /// Fails if the path refers to a different file on this node.
     fn cached_prefix(&self, request: &PieceRequest) -> Result<(u64, u64)>;
 
     /// Marks `range` as read on this node because it is being sent to a peer. Returns the parts of
@@ -324,10 +320,8 @@ pub trait Peers: Debug + Send + Sync {
     fn successor(&self, slot: Slot) -> Option<WorkerId>;
 
     /// Reads a range from a peer.
-    ///
-    /// # Errors
-    /// If the peer is unreachable, rejects the request or lacks the data. The caller can fall back
-    /// to the store.
+    /// Fails if the peer is unreachable, rejects the request or lacks the data. The caller can fall
+    /// back to the store.
     async fn read(&self, node: WorkerId, request: PieceRequest) -> Result<PieceReply>;
 
     /// Sends a request to a peer and returns its response.

@@ -28,9 +28,7 @@ enum LegacyMessage {
 
 impl ReplicatedKeyStore {
     /// Answers a message from a node whose release has no replicator.
-    ///
-    /// # Errors
-    /// If the message can't be decoded or applied.
+    /// Fails if the message can't be decoded or applied.
     pub async fn handle_legacy(self: Arc<Self>, message: Value) -> Result<Value> {
         match serde_json::from_value(message).map_err(|_| unsupported_message())? {
             LegacyMessage::Pull { digest, .. } if digest == self.legacy_digest() => Ok(json!({})),

@@ -50,10 +50,8 @@ impl ReplicatedKeyStore {
     }
 
     /// Removes dead nodes from the cluster, so that changes no longer need their confirmation.
-    ///
-    /// # Errors
-    /// `NotFound` for an unknown node and `Invalid` for a live one. In both cases no node is
-    /// removed.
+    /// Fails with `NotFound` for an unknown node and `Invalid` for a live one. In both cases no
+    /// node is removed.
     pub async fn forget_nodes(&self, names: &[String]) -> Result<Vec<ForgottenNode>> {
         let alone =
             || Error::not_found("this node is not part of a cluster, so it knows no other nodes");

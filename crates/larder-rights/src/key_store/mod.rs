@@ -77,9 +77,7 @@ pub struct ReplicatedKeyStore {
 
 impl ReplicatedKeyStore {
     /// Opens the key store, loading `file` if it exists, and registers it with `replicator`.
-    ///
-    /// # Errors
-    /// If the file exists but can't be read.
+    /// Fails if the file exists but can't be read.
     pub fn open(file: PathBuf, node: String, replicator: &Arc<Replicator>) -> Result<Arc<Self>> {
         let clock = replicator.clock().clone();
         let this = Arc::new(Self {
@@ -121,9 +119,7 @@ impl ReplicatedKeyStore {
     }
 
     /// Fetches and applies the changes that this node missed while it was down.
-    ///
-    /// # Errors
-    /// If a pending purge fails.
+    /// Fails if a pending purge fails.
     pub async fn catch_up(&self) -> Result<()> {
         self.replicator.catch_up(MAP, self.saved_peer_addresses()).await;
         let done = self.run_pending_purges().await;

@@ -77,9 +77,7 @@ impl PurgeReceipt {
 impl ReplicatedKeyStore {
     /// Purges a file and everything below it on all nodes. Unreachable nodes run the purge when
     /// they return.
-    ///
-    /// # Errors
-    /// If too many different paths have been purged.
+    /// Fails if too many different paths have been purged.
     pub async fn purge(&self, path: &Path) -> Result<PurgeReceipt> {
         let (path, time) = (path.to_string(), self.clock.now());
         self.map.edit(&path, Edit::Remove)?;

@@ -47,9 +47,7 @@ struct ArnTarget {
 
 impl Policy {
     /// Parses the policy of the key `user`. Statement names are prefixed with `label`.
-    ///
-    /// # Errors
-    /// `Invalid`, with a message that gives the location of the problem.
+    /// Fails with `Invalid`, with a message that gives the location of the problem.
     pub fn parse(text: &str, user: &str, label: &str) -> Result<Self> {
         if text.len() > LENGTH_MAX {
             return Err(Error::invalid("the policy is longer than 64 KiB; shorten it with `*`"));

@@ -117,9 +117,7 @@ impl MountJournal {
     }
 
     /// Opens the journal of a process that has exited, and returns its records.
-    ///
-    /// # Errors
-    /// If the journal has another version, is damaged, or was marked as unusable.
+    /// Fails if the journal has another version, is damaged, or was marked as unusable.
     pub fn open(journal: OwnedFd) -> Result<(Self, Records)> {
         let file = File::from(journal);
         Self::device_of(&file).ok_or_else(damaged)?;
@@ -212,9 +210,7 @@ impl Drop for Slot {
 
 impl Record {
     /// Verifies and decodes the record.
-    ///
-    /// # Errors
-    /// `Corrupt` if the checksum is wrong, or the record does not hold exactly one `T`.
+    /// Fails with `Corrupt` if the checksum is wrong, or the record does not hold exactly one `T`.
     pub fn read<T: JournalField>(&self) -> Result<T> {
         self.read_with(T::decode)
     }

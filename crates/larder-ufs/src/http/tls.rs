@@ -9,9 +9,7 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 /// Builds the TLS client configuration. Missing system certificates are not an error: plain HTTP
 /// needs none, and HTTPS then fails with a clear error from rustls.
-///
-/// # Errors
-/// `Invalid` if `ca_file` cannot be read or holds no valid certificate.
+/// Fails with `Invalid` if `ca_file` cannot be read or holds no valid certificate.
 pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     let (_, ignored) =

@@ -20,8 +20,6 @@ pub struct DocumentClient(StoreHttpClient);
 
 impl DocumentClient {
     /// Creates a client that trusts the system's certificate authorities and those in `ca_file`.
-    ///
-    /// # Errors
     /// Fails if `ca_file` cannot be read.
     pub fn new(ca_file: Option<PathBuf>, clock: Clock) -> Result<Self> {
         let proxies = Proxies::for_stores(&Environment::from_process());
@@ -34,8 +32,6 @@ impl DocumentClient {
     }
 
     /// Parses and validates a URL.
-    ///
-    /// # Errors
     /// Returns `Invalid` unless the URL uses HTTPS or a loopback host.
     pub fn parse_url(url: &str) -> Result<Uri> {
         let is_loopback = |host: &str| {
@@ -50,8 +46,6 @@ impl DocumentClient {
     }
 
     /// Downloads a document, and sends the bearer token if one is given.
-    ///
-    /// # Errors
     /// Fails if the request is unsuccessful or takes longer than five seconds.
     pub async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes> {
         let mut request = Request::new(Bytes::new());

@@ -56,9 +56,7 @@ impl ReplacedFile {
 
     /// Applies the inherited owner, permissions and extended attributes to `new`. `requested` is
     /// the mode sent with the write, if any.
-    ///
-    /// # Errors
-    /// `ACCESS` if the original owner could lose read access to the file.
+    /// Fails with `ACCESS` if the original owner could lose read access to the file.
     pub(super) fn apply_to(&self, new: impl AsFd, requested: Option<u16>) -> Result<()> {
         let mut permissions = permissions(self.stat.st_mode & 0o777, requested);
         let (owner, group) = (Uid::from_raw(self.stat.st_uid), Gid::from_raw(self.stat.st_gid));

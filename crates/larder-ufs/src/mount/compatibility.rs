@@ -38,10 +38,8 @@ pub struct Compatibility {
 
 impl MountedStore {
     /// Runs the conformance suite below a scratch prefix, and removes what it has written.
-    ///
-    /// # Errors
-    /// If objects might have to stay in an S3 store, or its probes are inconclusive. The suite
-    /// then does not run.
+    /// Fails if objects might have to stay in an S3 store, or its probes are inconclusive. The
+    /// suite then does not run.
     pub async fn test_compatibility(&self) -> Result<Compatibility> {
         let scratch = format!("{SNAPSHOTS}probe-{:016x}", Random::new().next());
         // Keys that a store may resolve as paths could lead out of the prefix. Larder itself

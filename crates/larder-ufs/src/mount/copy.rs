@@ -61,10 +61,8 @@ impl MountedStore {
     }
 
     /// Copies one version of a file server-side, from a mount at the same endpoint.
-    ///
-    /// # Errors
-    /// `Unsupported` between two directories, or between a directory and a bucket; otherwise see
-    /// [`crate::UnderStorage::copy`].
+    /// Fails with `Unsupported` between two directories, or between a directory and a bucket;
+    /// otherwise see [`crate::UnderStorage::copy`].
     pub async fn copy_from(
         &self,
         from: CopyOrigin<'_>,
@@ -91,9 +89,7 @@ impl MountedStore {
 
     /// Like [`MountedStore::copy_from`] within this mount, for a store that makes no copies and a
     /// destination that no cache knows of.
-    ///
-    /// # Errors
-    /// `Stale` if the source has changed; otherwise see [`crate::UnderStorage::write`].
+    /// Fails with `Stale` if the source has changed; otherwise see [`crate::UnderStorage::write`].
     pub async fn stream_from(&self, from: CopyOrigin<'_>, to: &Key) -> Result<FileStatus> {
         let CopyOrigin { key, status, attributes, urgency, .. } = from;
         let same = Condition::Match(status.version.clone());

@@ -51,9 +51,7 @@ impl StoreContext {
 
 /// Opens the store of a mount using the environment of this process. No request is sent, so a
 /// missing bucket or directory is only detected on first use.
-///
-/// # Errors
-/// `Invalid` if the URI or a setting is invalid.
+/// Fails with `Invalid` if the URI or a setting is invalid.
 pub fn open(
     config: &StoreConfig,
     mount: &MountName,
@@ -63,9 +61,7 @@ pub fn open(
 }
 
 /// Like [`open`], but with an explicit environment.
-///
-/// # Errors
-/// `Invalid` if the URI or a setting is invalid.
+/// Fails with `Invalid` if the URI or a setting is invalid.
 pub fn open_in(
     environment: &Environment,
     config: &StoreConfig,

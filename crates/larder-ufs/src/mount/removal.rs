@@ -14,9 +14,8 @@ use crate::{
 
 impl MountedStore {
     /// Removes a file. A missing file is not an error.
-    ///
-    /// # Errors
-    /// `Stale` if the condition does not hold; otherwise see [`crate::UnderStorage::delete`].
+    /// Fails with `Stale` if the condition does not hold; otherwise see
+    /// [`crate::UnderStorage::delete`].
     pub async fn remove(
         &self,
         key: &Key,

@@ -130,10 +130,8 @@ impl MountedStore {
     }
 
     /// Forwards an S3 request to the store and returns its response, whatever the status.
-    ///
-    /// # Errors
-    /// `Unsupported` if this is not an S3 store. Also fails if the store does not respond or the
-    /// request body is cut off.
+    /// Fails with `Unsupported` if this is not an S3 store. Also fails if the store does not
+    /// respond or the request body is cut off.
     pub async fn forward(&self, mut request: PassthroughRequest) -> Result<PassthroughResponse> {
         let (s3, share) = self.s3()?;
         if let Some(name) = request.name.as_ref().filter(|_| !request.method.is_safe()) {
@@ -185,10 +183,8 @@ impl MountedStore {
 
     /// Uploads the parts of a large file that the store does not have yet. The file is invisible
     /// until it is completed, and an interrupted upload can be resumed.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store has no multipart uploads; otherwise any error from the store or
-    /// the source.
+    /// Fails with `Unsupported` if the store has no multipart uploads; otherwise any error from the
+    /// store or the source.
     pub async fn send_missing(&self, key: &Key, file: &ResumableFile<'_>) -> Result<ReadyUpload> {
         let (s3, share) = self.s3()?;
         let priority = Priority::new(Urgency::Bulk);
@@ -209,17 +205,13 @@ impl MountedStore {
     }
 
     /// Aborts a multipart upload and frees its parts.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store has no multipart uploads.
+    /// Fails with `Unsupported` if the store has no multipart uploads.
     pub async fn abort_upload(&self, key: &Key, upload: &str) -> Result<()> {
         self.s3()?.0.abort_resumable(key, upload).await
     }
 
     /// Begins a multipart upload whose parts the caller sends one by one.
-    ///
-    /// # Errors
-    /// `Unsupported` if this is not an S3 store; otherwise any error from the store.
+    /// Fails with `Unsupported` if this is not an S3 store; otherwise any error from the store.
     pub async fn begin_upload(&self, key: &Key, attributes: &Attributes) -> Result<OpenS3Upload> {
         OpenS3Upload::begin(self.s3()?, &self.write_permits, key, attributes).await
     }
@@ -235,9 +227,8 @@ impl MountedStore {
     }
 
     /// Reads or creates symbolic links in a local directory, or renames an entry.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store does not support the operation; otherwise any file system error.
+    /// Fails with `Unsupported` if the store does not support the operation; otherwise any file
+    /// system error.
     pub async fn namespace_call(
         &self,
         key: Key,
@@ -263,9 +254,8 @@ impl MountedStore {
     }
 
     /// Lists one page of a directory tree for a job.
-    ///
-    /// # Errors
-    /// `Unsupported` if the store is not a local directory; otherwise any file system error.
+    /// Fails with `Unsupported` if the store is not a local directory; otherwise any file system
+    /// error.
     pub async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {
         let (Some((local, meter)), Layers::Budgeted { share, .. }) = (&self.local, &self.layers)
         else {

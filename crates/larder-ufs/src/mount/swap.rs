@@ -11,9 +11,7 @@ use crate::{NewFile, WritePrecondition};
 impl MountedStore {
     /// Writes `key` if it has the version `expected`, or is absent if there is none. Returns
     /// whether it did. See [`Self::can_swap`].
-    ///
-    /// # Errors
-    /// If the store fails. It may have written the object.
+    /// Fails if the store fails. It may have written the object.
     pub async fn swap(
         &self,
         key: &Key,
@@ -42,9 +40,7 @@ impl MountedStore {
 
     /// Returns whether an object store enforces the conditions of a swap. On S3 that is tested
     /// with the object `scratch`, which stays, so that several nodes can test at once.
-    ///
-    /// # Errors
-    /// If the store fails or refuses the requests.
+    /// Fails if the store fails or refuses the requests.
     pub async fn can_swap(&self, scratch: &Key) -> Result<bool> {
         if !self.is_s3() {
             return Ok(true);

@@ -119,8 +119,6 @@ impl Profile {
 
 impl ProfileKeys {
     /// Reads a profile's keys from the credentials file.
-    ///
-    /// # Errors
     /// Fails if the access key id has no secret key.
     pub(crate) fn from_credentials_file(
         name: &str,
@@ -131,8 +129,6 @@ impl ProfileKeys {
     }
 
     /// Reads a profile's keys from the config file.
-    ///
-    /// # Errors
     /// Fails if the access key id has no secret key.
     pub(crate) fn from_config_file(
         name: &str,

@@ -41,8 +41,6 @@ impl S3Store {
 }
 
 /// Lists the buckets of a store, in the order that the store returns them.
-///
-/// # Errors
 /// Returns the store's error, e.g. `Denied` if the credentials may not list buckets.
 pub async fn list_buckets(
     settings: &S3Config,

@@ -145,8 +145,6 @@ impl S3Store {
     }
 
     /// Probes all preconditions and versioning support again.
-    ///
-    /// # Errors
     /// Fails if a probe was inconclusive.
     pub(crate) async fn probe_all(self: &Arc<Self>) -> Result<()> {
         if self.is_amazon() {

@@ -38,8 +38,6 @@ type Header<'a> = (HeaderName, &'a str);
 
 impl S3Store {
     /// Returns whether the store enforces `kind`.
-    ///
-    /// # Errors
     /// Fails if the probe is inconclusive.
     pub(super) async fn probe(&self, kind: PreconditionKind) -> Result<bool> {
         let retrier = Retrier::foreground(self.client.http.clock());

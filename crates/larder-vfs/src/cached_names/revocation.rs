@@ -60,10 +60,8 @@ impl Vfs {
     }
 
     /// Checks that a call has not reached the inode `number` through a name that has changed.
-    ///
-    /// # Errors
-    /// `Stale`, once for each thread. Its next call follows a lookup, or uses a path that needs
-    /// none, such as one in /proc or a bind mount.
+    /// Fails with `Stale`, once for each thread. Its next call follows a lookup, or uses a path
+    /// that needs none, such as one in /proc or a bind mount.
     pub(crate) async fn check_name(self: &Arc<Self>, request: Request, number: u64) -> Result<()> {
         let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {
@@ -77,9 +75,7 @@ impl Vfs {
     }
 
     /// Checks that a program that can't be traced does not open a file whose name is cached.
-    ///
-    /// # Errors
-    /// `Stale`. The lookup of the kernel's retry then ends the caching.
+    /// Fails with `Stale`. The lookup of the kernel's retry then ends the caching.
     pub(crate) fn check_opener(&self, request: Request, number: u64) -> Result<()> {
         let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {

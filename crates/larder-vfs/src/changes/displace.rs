@@ -44,9 +44,7 @@ impl Vfs {
     }
 
     /// Checks that no other writer has taken the name of `draft` since it was looked up.
-    ///
-    /// # Errors
-    /// `Stale`, only once: a path in /proc still leads to the draft afterwards.
+    /// Fails with `Stale`, only once: a path in /proc still leads to the draft afterwards.
     pub(crate) async fn check_not_replaced(&self, draft: &Arc<Draft>) -> Result<()> {
         let (Some(drafts), path) = (&self.drafts, draft.path()) else { return Ok(()) };
         let is_it = |found: Option<Arc<Draft>>| found.is_some_and(|it| Arc::ptr_eq(&it, draft));

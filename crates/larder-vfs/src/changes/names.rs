@@ -379,9 +379,7 @@ impl Vfs {
 
     /// Checks with the store that the name is not in use. An emptied directory that has no marker
     /// yet counts as unused.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if the store has a file or directory with this name.
+    /// Fails with `AlreadyExists` if the store has a file or directory with this name.
     async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
         let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
         let filesystem = self.namespace.filesystem();

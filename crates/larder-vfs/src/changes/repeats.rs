@@ -62,10 +62,8 @@ impl Vfs {
 
     /// Ends the rename of a file: removes the version `moved` from its old name. Any other version
     /// was written after the rename, and stays.
-    ///
-    /// # Errors
-    /// `Stale` if that version is the one that the store has copied, as `copy`, in spite of the
-    /// request's condition. The kernel then repeats the rename.
+    /// Fails with `Stale` if that version is the one that the store has copied, as `copy`, in spite
+    /// of the request's condition. The kernel then repeats the rename.
     pub(super) async fn remove_moved(
         &self,
         path: &Path,

@@ -45,9 +45,7 @@ impl Vfs {
     }
 
     /// Takes the backing file of the inode `number` from the cache, if a program uses it.
-    ///
-    /// # Errors
-    /// If that program stays, and the file is gone from the cache or has other readers.
+    /// Fails if that program stays, and the file is gone from the cache or has other readers.
     pub(super) async fn take_over(
         &self,
         number: u64,

@@ -70,9 +70,7 @@ impl Vfs {
     }
 
     /// Turns the inode `number` into a draft, if it is not one that is being written.
-    ///
-    /// # Errors
-    /// `Stale` or `NotFound` if its name leads to another file or to none.
+    /// Fails with `Stale` or `NotFound` if its name leads to another file or to none.
     pub(crate) async fn draft_of(
         self: &Arc<Self>,
         number: u64,
@@ -114,9 +112,7 @@ impl Vfs {
 
     /// Turns the inode of a version that was current at `start` into a draft, which its readers
     /// switch to.
-    ///
-    /// # Errors
-    /// `Stale` if this mount has changed the file since, or has another draft of it.
+    /// Fails with `Stale` if this mount has changed the file since, or has another draft of it.
     pub(crate) async fn start_draft(
         self: &Arc<Self>,
         handle: FileHandle,

@@ -29,9 +29,8 @@ impl<T> OpenTable<T> {
     }
 
     /// Returns the value with this handle number.
-    ///
-    /// # Errors
-    /// `Invalid` if no open handle has this number, which indicates a bug in Larder or the kernel.
+    /// Fails with `Invalid` if no open handle has this number, which indicates a bug in Larder or
+    /// the kernel.
     pub(crate) fn get(&self, number: u64) -> Result<Arc<T>> {
         let open = self.open.read();
         open.get(&number).cloned().ok_or_else(|| Error::invalid("no such open file"))

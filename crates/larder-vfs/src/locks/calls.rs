@@ -55,9 +55,7 @@ impl Vfs {
     }
 
     /// Releases the range of `lock` for its owner, even if this fails.
-    ///
-    /// # Errors
-    /// If the file could not be saved, or the lock had lapsed.
+    /// Fails if the file could not be saved, or the lock had lapsed.
     pub async fn unlock(self: &Arc<Self>, request: Request, lock: Lock) -> Result<()> {
         let held = self.locks.find(|it| it.is_changed_by(&lock));
         if held.is_empty() {

@@ -142,10 +142,8 @@ impl Namespace {
     }
 
     /// Opens the version that `inode` refers to.
-    ///
-    /// # Errors
-    /// `Stale` if the mount's freshness rule selects another version, or none. The kernel then
-    /// repeats the lookup, and with `O_CREAT` creates a file that is gone.
+    /// Fails with `Stale` if the mount's freshness rule selects another version, or none. The
+    /// kernel then repeats the lookup, and with `O_CREAT` creates a file that is gone.
     pub(crate) async fn open(&self, inode: &Inode) -> Result<FileHandle> {
         let (path, status) = match inode {
             Inode::File(path, status) => (path, status),

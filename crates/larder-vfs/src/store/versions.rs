@@ -52,9 +52,7 @@ impl Namespace {
     }
 
     /// Checks with the store that `file` does not exist.
-    ///
-    /// # Errors
-    /// `AlreadyExists` if it does.
+    /// Fails with `AlreadyExists` if it does.
     pub(crate) async fn check_absent(&self, file: &Path) -> Result<()> {
         let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
         match self.filesystem.stat(&current_grant(), request).await {
@@ -74,9 +72,7 @@ impl Namespace {
 
     /// Checks that the store still has the version that an inode refers to. Otherwise a copy would
     /// contain different data than the kernel has cached.
-    ///
-    /// # Errors
-    /// `Stale` if the store has another version. The kernel then repeats the lookup.
+    /// Fails with `Stale` if the store has another version. The kernel then repeats the lookup.
     pub(crate) async fn revalidate(&self, path: &Path, status: &FileStatus) -> Result<FileStatus> {
         let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };
         let now = self.filesystem.stat(&current_grant(), request).await?.status;

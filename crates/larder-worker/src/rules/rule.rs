@@ -327,9 +327,7 @@ impl RuleSet {
 }
 
 /// Validates rules individually and as a set.
-///
-/// # Errors
-/// `Invalid`, with a one-line message.
+/// Fails with `Invalid`, with a one-line message.
 pub fn check_rules(rules: &[Rule]) -> Result<()> {
     RuleSet::new(rules.to_vec()).map(drop)
 }

@@ -109,8 +109,6 @@ pub struct Worker {
 
 impl Worker {
     /// Opens the metadata and page stores. The worker can serve immediately, even after a crash.
-    ///
-    /// # Errors
     /// Fails if a directory is unusable or in use by another process.
     pub fn open(parts: WorkerParts) -> Result<Arc<Self>> {
         let WorkerParts { id, metadata, mut pages, stores, rules, budget, clock, metrics } = parts;
@@ -174,9 +172,7 @@ impl Worker {
     }
 
     /// Returns the backing store of a mount.
-    ///
-    /// # Errors
-    /// `NotFound` if the mount does not exist.
+    /// Fails with `NotFound` if the mount does not exist.
     pub fn storage(&self, name: &MountName) -> Result<larder_ufs::mount::MountedStore> {
         Ok(self.mounts.get(name)?.storage.clone())
     }
@@ -246,16 +242,12 @@ impl Worker {
     }
 
     /// Replaces all path rules. Cached data is reclassified in the background.
-    ///
-    /// # Errors
-    /// `Invalid` if a rule is invalid; the previous rules then remain in effect.
+    /// Fails with `Invalid` if a rule is invalid; the previous rules then remain in effect.
     pub fn set_rules(&self, rules: Vec<Rule>) -> Result<()> {
         self.rules.set_rules(rules)
     }
 
     /// Replaces the per-access-key cache quotas.
-    ///
-    /// # Errors
     /// Fails if the page store has no free class.
     pub fn set_shares(&self, shares: Vec<Rule>) -> Result<()> {
         self.rules.set_shares(shares)

@@ -39,9 +39,7 @@ pub(crate) fn resolve_paths(file: &Path, value: &Value) -> Value {
 
 impl ConfigLayers {
     /// Applies `text`, the content of `path`, on top of the current values.
-    ///
-    /// # Errors
-    /// `Invalid`, with one line for each error in the text.
+    /// Fails with `Invalid`, with one line for each error in the text.
     pub(crate) fn apply_text(&mut self, path: &Path, text: &str) -> Result<()> {
         let mut reader = ConfigReader { path, text, problems: Vec::new() };
         let parsed = DeTable::parse(text).and_then(|spans| Ok((spans, toml::from_str(text)?)));

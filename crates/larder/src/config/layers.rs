@@ -129,9 +129,7 @@ impl ConfigLayers {
     }
 
     /// Applies the file at `path` on top of the current values.
-    ///
-    /// # Errors
-    /// `Invalid` if the file cannot be read, or with one line for each error in it.
+    /// Fails with `Invalid` if the file cannot be read, or with one line for each error in it.
     pub(crate) fn apply_file(&mut self, path: &Path) -> Result<()> {
         let shown = path.display();
         let unreadable = |error: io::Error| {
@@ -145,9 +143,7 @@ impl ConfigLayers {
     }
 
     /// Sets one value in a section that appears only once.
-    ///
-    /// # Errors
-    /// `Invalid` if the value fails validation.
+    /// Fails with `Invalid` if the value fails validation.
     pub(crate) fn set(
         &mut self,
         section: &'static str,
@@ -159,9 +155,7 @@ impl ConfigLayers {
     }
 
     /// Adds a table to a list, or updates the existing table that matches the first of `values`.
-    ///
-    /// # Errors
-    /// `Invalid` if a value fails validation.
+    /// Fails with `Invalid` if a value fails validation.
     pub(crate) fn add(
         &mut self,
         section: &'static str,
@@ -198,9 +192,7 @@ impl ConfigLayers {
     }
 
     /// Adds a mount of another node or a command. Unknown keys are skipped.
-    ///
-    /// # Errors
-    /// `Invalid` if a value fails validation.
+    /// Fails with `Invalid` if a value fails validation.
     pub(crate) fn adopt_mount(&mut self, table: &toml::Table, source: ConfigSource) -> Result<()> {
         let section = section_by_name("mount");
         let mut entry = ConfigTable::with_defaults(section);

@@ -36,9 +36,7 @@ pub(super) struct PendingJoin {
 }
 
 /// Binds the peer listener, or returns `None` for a standalone node.
-///
-/// # Errors
-/// If the address cannot be bound or is unreachable, or the key is missing.
+/// Fails if the address cannot be bound or is unreachable, or the key is missing.
 pub(super) fn join(
     config: &Config,
     id: WorkerId,
@@ -92,9 +90,7 @@ pub(super) fn join(
 }
 
 /// Validates the advertised address.
-///
-/// # Errors
-/// `Invalid` if no node could connect to it.
+/// Fails with `Invalid` if no node could connect to it.
 pub(super) fn check(settings: &config::Cluster) -> Result<()> {
     let Some(advertised) = &settings.advertise else { return Ok(()) };
     let is_reachable = |it: http::uri::Authority| {
@@ -109,9 +105,8 @@ pub(super) fn check(settings: &config::Cluster) -> Result<()> {
 }
 
 /// Validates the peer listen address.
-///
-/// # Errors
-/// `Invalid` if other nodes could not reach it, or if it is exposed without a cluster key.
+/// Fails with `Invalid` if other nodes could not reach it, or if it is exposed without a cluster
+/// key.
 pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
     let Some(address) = settings.listen.map(|it| it.0) else {
         if settings.join.as_ref().is_none_or(Vec::is_empty) {
@@ -139,9 +134,7 @@ pub(crate) fn check_peer_address(settings: &config::Cluster) -> Result<()> {
 }
 
 /// Checks that a seed node would tell a node without mounts those of the cluster. Does not join.
-///
-/// # Errors
-/// If there are seeds, and none answers.
+/// Fails if there are seeds, and none answers.
 pub(super) async fn check_seeds(settings: &config::Cluster, state: &Path) -> Result<()> {
     let Some(listen) = settings.listen else { return Ok(()) };
     let address = settings.advertise.clone().unwrap_or_else(|| listen.0.to_string());

@@ -31,9 +31,7 @@ pub(super) fn from_config(config: &Config) -> Vec<Rule> {
 }
 
 /// Validates rule constraints that involve more than one setting.
-///
-/// # Errors
-/// `Invalid`, for the first problem found.
+/// Fails with `Invalid`, for the first problem found.
 pub(super) fn check(config: &Config) -> Result<()> {
     let rules = from_config(config);
     check_rules(&rules)?;

@@ -22,9 +22,7 @@ pub(super) struct ScheduleConfig {
 }
 
 /// Builds all schedules from the configuration.
-///
-/// # Errors
-/// `Invalid`, for the first problem found.
+/// Fails with `Invalid`, for the first problem found.
 pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     let one = |sync: &ScheduledSync| {
         schedule(sync, config).map_err(|error| error.context(format!("sync of {}", sync.from)))

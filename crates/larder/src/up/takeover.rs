@@ -54,9 +54,7 @@ pub(super) struct Takeover {
 
 impl Takeover {
     /// Receives the keeper's holdings, and frees the ports that are not configured any more.
-    ///
-    /// # Errors
-    /// If a keeper is running but does not hand over.
+    /// Fails if a keeper is running but does not hand over.
     pub(super) fn begin(
         config: &Config,
         state: &StateDirectory,

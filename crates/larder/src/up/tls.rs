@@ -43,9 +43,7 @@ struct LoadedCertificate {
 
 impl TlsConfigs {
     /// Loads the configured certificates.
-    ///
-    /// # Errors
-    /// `Invalid` if a certificate or key is missing or unusable.
+    /// Fails with `Invalid` if a certificate or key is missing or unusable.
     pub(super) fn load(Config { s3, http, .. }: &Config, clock: &Clock) -> Result<Self> {
         Ok(Self {
             s3: server(s3.certificate_file.as_ref(), s3.key_file.as_ref(), clock)?,

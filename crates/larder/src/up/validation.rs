@@ -93,9 +93,7 @@ pub(super) fn check_not_truncated(file: Option<&Path>, running: &Predecessor) ->
 }
 
 /// Validates constraints that involve more than one setting.
-///
-/// # Errors
-/// `Invalid`, for the first problem found.
+/// Fails with `Invalid`, for the first problem found.
 pub(crate) fn check(config: &Config) -> Result<()> {
     let mut names = BTreeSet::new();
     for mount in &config.mount {

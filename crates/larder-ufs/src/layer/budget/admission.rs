@@ -161,8 +161,6 @@ impl<L: AdmissionLimits> AdmissionController<L> {
     }
 
     /// Waits until a request of this mount is admitted.
-    ///
-    /// # Errors
     /// Returns `Exhausted` on timeout or if the queue is full.
     pub(super) async fn acquire(
         &self,

@@ -56,8 +56,6 @@ impl Sources {
     }
 
     /// Returns the credentials of the first configured source, or `None` if there is none.
-    ///
-    /// # Errors
     /// Returns `Unavailable` if a retry may help, otherwise `Denied`.
     pub(super) fn load<'a>(
         &'a self,
