@@ -24,6 +24,7 @@ use larder_core::{
 };
 
 use crate::{
+    Cancellation,
     journal::{DirectoryRename, RenameJournal},
     staging::Staging,
 };
@@ -78,8 +79,8 @@ impl Staging {
     pub async fn copy_all<F: Future<Output = Result<()>>>(
         &self,
         caller: &Grant,
-        journal: &RenameJournal,
-        rename: &DirectoryRename,
+        (journal, rename): (&RenameJournal, &DirectoryRename),
+        cancellation: &Cancellation,
         check: impl Fn(Vec<Path>) -> F,
     ) -> Result<Option<HashMap<Key, Receipt>>> {
         let mut copied: HashMap<Key, Receipt> = HashMap::new();
@@ -112,6 +113,7 @@ impl Staging {
             let mut failure = None;
             let (mut new, mut copies) = (new.into_iter(), stream::FuturesUnordered::new());
             loop {
+                failure = failure.or_else(|| cancellation.run(|| Ok(())).err());
                 let room = if failure.is_none() { CONCURRENCY - copies.len() } else { 0 };
                 copies.extend(new.by_ref().take(room).map(|(from, status, earlier)| async move {
                     let copy =

@@ -142,8 +142,8 @@ impl RenameJournal {
         fs::metadata(&self.0).and_then(|journal| journal.modified()).ok()
     }
 
-    /// Removes the journal of a finished rename.
-    pub(crate) fn remove(&self) {
+    /// Ends the rename, so that no later process finishes it or rolls it back.
+    pub fn remove(&self) {
         remove(&self.0.with_extension(RECEIPTS));
         remove(&self.0);
     }

@@ -25,7 +25,7 @@ def site(minio, larder_on, tmp_path):
         relay.arrived, relay.release = threading.Event(), threading.Event()
 
         def hold(request):
-            if request.command == "PUT" and request.key.startswith("slow"):
+            if request.command == "PUT" and request.key in ("slow", "slow/file"):
                 relay.arrived.set()
                 relay.release.wait(25)
 
@@ -84,7 +84,7 @@ def test_a_huge_directory_is_left_to_mv(site):
     assert not any(it.command == "PUT" and it.key.startswith("moved") for it in relay.answered)
 
 
-def test_an_interrupted_rename_of_a_directory_does_not_happen_later(site):
+def test_an_interrupted_rename_of_a_directory_removes_nothing(site):
     relay, start = site
     lake = start().fuse / "lake"
     (lake / "old").mkdir(), (lake / "old/file").write_text("first")
@@ -93,4 +93,4 @@ def test_an_interrupted_rename_of_a_directory_does_not_happen_later(site):
         mover.kill()
     relay.release.set()
     (lake / "old/file").write_text("second")
-    assert os.listdir(lake) == ["old"] and (lake / "old/file").read_text() == "second"
+    assert [(lake / it / "file").read_text() for it in ("old", "slow")] == ["second", "first"]

@@ -17,7 +17,7 @@ use crate::{
     handles::DraftHold,
     inodes::{Inode, parent_directory},
     rename_locks::{Intent, is_at_or_below},
-    request::current_grant,
+    request::{current_cancellation, current_grant},
     vfs::Vfs,
 };
 
@@ -111,7 +111,12 @@ impl Vfs {
         let (staging, grant) = (&self.drafts_of(&rename.from)?.staging, &current_grant());
         let journal = &staging.journal_rename(rename)?;
         let check = |files: Vec<Path>| async move { self.check_not_locked(&files).await };
-        let copied = match staging.copy_all(grant, journal, rename, check).await {
+        // After an early reply the kernel keeps the old name, so the originals stay. So do the
+        // copies, which the user may rely on by now.
+        let cancellation = current_cancellation();
+        let copied = staging.copy_all(grant, (journal, rename), &cancellation, check).await;
+        cancellation.run(|| Ok(())).inspect_err(|_| journal.remove())?;
+        let copied = match copied {
             // After `EXDEV`, `mv` goes on file by file.
             Ok(copied) => copied.ok_or_else(super::rename::cross_device)?,
             Err(error) => {
@@ -127,10 +132,7 @@ impl Vfs {
             staging.finish_rename(grant, journal, rename).await?;
             return Err(Error::not_found(format!("{} no longer exists", rename.from)));
         }
-        // The kernel keeps the old name after an early reply, so the files must keep it too.
-        if let Err(error) = crate::request::current_cancellation().commit() {
-            return staging.finish_rename(grant, journal, rename).await.and(Err(error));
-        }
+        cancellation.commit().inspect_err(|_| journal.remove())?;
         rename.is_copied = true;
         journal.put(rename)?;
         let reads = self.rename_locks.exclude(rename, Intent::Read).await;
