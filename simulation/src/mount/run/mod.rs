@@ -369,6 +369,16 @@ impl Run {
 
     /// Writes to a file that has lost its name to another writer, and closes it.
     fn write_superseded(&mut self, call: Call, file: usize, name: Name) -> Checked {
+        // In a cluster, an append to an empty file continues the one that has its name now.
+        if matches!(call, Call::Write(_, None, _))
+            && self.cluster.nodes[0].is_shared()
+            && self.model.files[file].data.is_empty()
+            && let Some(new) = self.model.file_at(name)
+        {
+            self.model.files[file].data = self.model.files[new].data.clone();
+            self.model.files[file].began_empty = true;
+        }
+
         match self.perform(call) {
             // Its data was neither cached nor copied.
             Err(error) if matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound) => {
