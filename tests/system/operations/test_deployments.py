@@ -168,3 +168,11 @@ def test_board_and_alerts_are_promql_over_metrics_that_there_are(make_larder, or
     subprocess.run(["promtool", "check", "rules", alerts, tmp_path / "board"], check=True)
     there = re.findall(r"(?m)^larder_\w+", call(f"{larder.http}/metrics"))
     assert set(re.findall(r"larder_\w+", alerts.read_text() + board.read_text())) - set(there) == set()
+
+
+@HELM
+def test_pods_are_labelled_for_the_workload_identity_of_azure():
+    for annotation, label in [("azure.workload.identity/client-id", "true"), ("eks.amazonaws.com/role-arn", None)]:
+        made = resources(mount=ON, serviceAccount={"annotations": {annotation: "x"}})
+        for name in ("StatefulSet", "DaemonSet-mount"):
+            assert made[name]["spec"]["template"]["metadata"]["labels"].get("azure.workload.identity/use") == label

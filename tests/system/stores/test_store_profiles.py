@@ -97,7 +97,7 @@ class Amazon:
         if "/s3/" in request.headers.get("authorization", ""):
             if request.headers.get("x-amz-security-token", self.generation) != self.generation:
                 return error(400, "ExpiredToken")
-            if request.command == "PUT":
+            if request.command == "PUT" and path == "/lake/a":
                 return error(403, "AccessDenied")
             self.hosts.add(request.headers["host"].partition(":")[0])
             self.identities[path.split("/")[1]] = request.headers["authorization"].split("=")[1].split("/")[0]
@@ -227,9 +227,9 @@ def generated(seed, home, url):
     (home / "generated").write_text(f"[default]\n{lines}[profile keys]\n{VALID['keys']}\n[services other]\ns3 =\n  endpoint_url = {elsewhere}\n")
     fixed = {"HOME": str(home), "PATH": str(home), "AWS_CONFIG_FILE": f"{home}/generated", "AWS_DEFAULT_REGION": "eu-west-1",
              "AWS_ENDPOINT_URL_STS": url, "AWS_EC2_METADATA_DISABLED": "true"}
-    return fixed | some(0.25, {
+    return fixed | some(0.4, {
         "AWS_ACCESS_KEY_ID": "variable", "AWS_WEB_IDENTITY_TOKEN_FILE": f"{home}/token", "AWS_ENDPOINT_URL": url,
-    }) | some(0.6, {
+    }) | some(0.5, {
         "AWS_SECRET_ACCESS_KEY": "secret-variable", "AWS_ROLE_ARN": f"{ARN}variable",
         "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{url}/container",
     })
