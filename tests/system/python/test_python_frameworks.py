@@ -90,7 +90,7 @@ def test_two_ranks_see_each_sample_once_an_epoch(cloud, python, tmp_path, case):
     assert [sorted(it["announced"]) for it in ranks] == list(map(sorted, read))
 
 
-@pytest.mark.parametrize("caller", ["pandas", "polars", "zarr", "dask", "ray", "datasets", "tar_shards", "lightning"])
+@pytest.mark.parametrize("caller", ["pandas", "polars", "zarr", "dask", "ray", "datasets", "lightning"])
 def test_a_caller_of_fsspec_does_the_same_as_with_s3fs(cloud, python, caller, request):
     if caller == "ray" and "LARDER_TEST_ISOLATED" not in os.environ:
         # Ray asks the clouds' metadata services as it starts, so the test runs again without a network.
@@ -106,6 +106,11 @@ def test_a_caller_of_fsspec_does_the_same_as_with_s3fs(cloud, python, caller, re
     files = [sorted(re.sub(r"[^/]*_\d{6}|[0-9a-f]{32}", "", key) for key in cloud.stored(it) if not f"/{key}".endswith("/"))
              for it in roots]
     assert files[0] == files[1]
+
+
+def test_datasets_streams_tar_shards(cloud, python):
+    output = python("tests/system/programs/fsspec_callers.py", "tar_shards", f"larder://{cloud.directory()}")
+    assert json.loads(output.splitlines()[-1]) == [[f"{shard}{at}" for shard in range(2) for at in range(6)]]
 
 
 def test_the_example_learns_and_resumes(cloud, python):

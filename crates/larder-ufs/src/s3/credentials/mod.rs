@@ -4,8 +4,7 @@
 //! `signer` signs with them. `chain` chooses their source, and `source` loads from
 //! it: through `sts`, `sso`, `process` or `imds`, whose requests pass through `transport`.
 //!
-//! The AWS SDK's own chain is not used, because it would add its runtime and three service clients
-//! to the build for four requests.
+//! `aws-config` would replace at most 1,400 lines, but add 43 crates of 320,000 lines to the build.
 
 mod chain;
 mod imds;
