@@ -35,8 +35,7 @@ impl Cluster {
 /// Returns a report for every node that has not left, starting with this one.
 pub(crate) fn report(members: &Membership, now: Duration, time: UnixMillis) -> Vec<NodeReport> {
     let time_of = |then: Duration| UnixMillis(time.0 - now.saturating_sub(then).as_millis() as i64);
-    // A member from before this process began is not new.
-    let new = members.roster.records().filter(|it| time.since(it.version) < MEETING_MAX.min(now));
+    let new = members.roster.records().filter(|it| time.since(it.version) < MEETING_MAX);
     let new: Vec<_> = new.map(|it| it.id).collect();
     let is_meeting = |id| new.contains(&id) || new.contains(&members.me.id);
     let of = |member: &Member, about: &NodeInfo| NodeReport {

@@ -56,7 +56,8 @@ def test_nodes_meet_again_after_the_first_has_left(cluster):
     third.kill()
 
     second.start()
-    assert away(second) == {missing["id"]} and "is away" in verdict(second)
+    until(lambda: away(second) == {missing["id"]})
+    assert "is away" in verdict(second)
     for command in ("status", "doctor"):
         assert "Only 1 of 2 known nodes" in second.cli(command, check=False).stdout
     for command in (["keys", "remove", "ana"], ["purge", "/lake"]):
