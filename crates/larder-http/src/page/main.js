@@ -4,6 +4,7 @@
 /** Counts refreshes, so that a response superseded by a later request is ignored. */
 let latestRefresh = 0;
 
+/** @returns {Promise<void>} */
 async function refresh() {
   const thisRefresh = ++latestRefresh;
   const { seconds, periodName, node } = currentView();
