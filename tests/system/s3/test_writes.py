@@ -414,7 +414,8 @@ def test_a_form_of_a_page_in_a_browser(writable, origin, bucket):
         except urllib.error.HTTPError as error:
             return error.code
 
-    for body in [b"", os.urandom(1 << 20)]:
+    # With the last one, every chunk ends as a delimiter begins.
+    for body in [b"", os.urandom(1 << 20), b"\r" * (1 << 20)]:
         assert send(body) == 201 and body_of(origin.s3, bucket, "d/a b") == body
     assert send(b"by form") == 201
     stored = origin.s3.get_object(Bucket=bucket, Key="d/a b")

@@ -9,18 +9,21 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, header::CONTENT_TYPE, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use larder_client::timed_body::TimedUpload;
-use s3s::Body;
+use s3s::{Body, StdError};
 
 use crate::{keys::TOKEN, state::S3Call};
 
 /// Maximum total size of the fields before the file.
 const FIELDS_MAX: usize = 320 << 10;
+
+/// Maximum size of a chunk for s3s. It rejects one of 64 KiB that follows a carriage return.
+const CHUNK_MAX: usize = 32 << 10;
 
 /// Maximum number of `${filename}` expansions in a key; the request is not yet authenticated.
 const EXPANSIONS_MAX: usize = 8;
@@ -63,7 +66,12 @@ pub(crate) fn canonicalize_form(parts: &mut Parts, body: TimedUpload<Incoming>) 
         raw.0.get_or_init(|| fields);
         stream::iter(chunks.into_iter().map(Bytes::from).map(Ok).chain(broken)).chain(rest)
     });
-    Body::http_body_unsync(StreamBody::new(chunks.flatten().map(|chunk| chunk.map(Frame::data))))
+    let split = |chunk: Bytes| {
+        let starts = stream::iter((0..chunk.len()).step_by(CHUNK_MAX));
+        starts.map(move |at| Ok::<_, StdError>(chunk.slice(at..chunk.len().min(at + CHUNK_MAX))))
+    };
+    let frames = chunks.flatten().map_ok(split).try_flatten().map_ok(Frame::data);
+    Body::http_body_unsync(StreamBody::new(frames))
 }
 
 /// Returns the form's boundary, and rewrites `Content-Type` so that s3s cannot parse a different
