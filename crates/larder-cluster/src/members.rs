@@ -36,6 +36,9 @@ use crate::{
 
 /// How long an unreachable node keeps its ring position.
 pub(crate) const RING_GRACE_PERIOD: Duration = Duration::from_secs(600);
+/// The heartbeats for which a load waits for an owner that is away. What other nodes load in its
+/// place is of no use once it is back.
+const RETURN_ROUNDS: usize = 5;
 /// Maximum number of nodes in a cluster.
 const NODES_MAX: usize = 1_000;
 /// Maximum number of away (unreachable) nodes that keep their ring positions. It is one less than
@@ -346,6 +349,18 @@ impl Membership {
     pub(crate) fn owner(&self, slot: Slot) -> Option<WorkerId> {
         let mut owners = self.rings.1.current.owners(slot).iter().copied();
         owners.find(|id| self.is_reachable(*id)).filter(|id| *id != self.me.id)
+    }
+
+    /// Returns the owner of `slot` when all nodes are reachable.
+    pub(crate) fn first_owner(&self, slot: Slot) -> Option<WorkerId> {
+        self.rings.1.current.owners(slot).first().copied()
+    }
+
+    /// Returns whether `node` is away, but may only have stalled.
+    pub(crate) fn may_return(&self, node: WorkerId) -> bool {
+        self.peers
+            .get(&node)
+            .is_some_and(|it| it.is_away && self.rounds < it.away_since + RETURN_ROUNDS)
     }
 
     /// Implements [`larder_protocol::wire::peer::Peers::owner_address`].

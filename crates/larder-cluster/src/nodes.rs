@@ -8,6 +8,7 @@
 
 use std::{
     path::PathBuf,
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -16,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -30,7 +31,9 @@ use larder_protocol::{
     ring::Slot,
     wire::{
         batch::{PeerAnswers, PeerCall},
-        peer::{NodeReport, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest},
+        peer::{
+            NodeReport, PeerOperation, PeerRequest, PeerResponse, Peers, PieceReply, PieceRequest,
+        },
     },
 };
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -308,6 +311,14 @@ impl Peers for Cluster {
         self.members().owner(slot)
     }
 
+    async fn settled_owner(&self, slot: Slot) -> Option<WorkerId> {
+        let first = self.members().first_owner(slot)?;
+        while self.members().may_return(first) {
+            self.settings.clock.sleep(PROBE_DELAY).await;
+        }
+        self.owner(slot)
+    }
+
     fn address(&self, node: WorkerId) -> Option<String> {
         self.members().peers.get(&node).map(|peer| peer.member.address.clone())
     }
@@ -347,8 +358,17 @@ impl Peers for Cluster {
 
     async fn send_request(&self, node: WorkerId, request: PeerRequest) -> Result<PeerResponse> {
         let peer = self.peer(node)?;
-        let response = self.send(&self.client, &peer.address, ASK, &request);
-        self.while_alive(&peer, response).await
+        let is_load = matches!(
+            request.operation,
+            PeerOperation::Load { .. } | PeerOperation::LoadFirst { .. }
+        );
+        let mut response = pin!(self.send(&self.client, &peer.address, ASK, &request).map(Ok));
+        loop {
+            match self.while_alive(&peer, &mut response).await {
+                Err(_) if is_load && self.members().may_return(node) => {}
+                ended => return ended?,
+            }
+        }
     }
 
     fn serves_batches(&self, node: WorkerId) -> bool {

@@ -4,6 +4,8 @@
 import hashlib
 import json
 import os
+import signal
+import threading
 import time
 
 import pytest
@@ -50,6 +52,16 @@ def test_a_pinned_directory_survives_other_loads_and_the_loss_of_a_node(make_clu
     assert all(cluster.read(one, it) for it in keys) and proxy.bytes() < MIB // 2
     assert [it["path"] for it in lines(two, "pins", "--release", "/lake")] == ["/lake/set"]
     assert lines(one, "pins") == []
+
+
+def test_a_load_waits_for_an_owner_that_stalls(make_cluster, fill, proxy):
+    (one, two, three), keys = make_cluster(3).nodes, fill("set", 30)
+    three.process.send_signal(signal.SIGSTOP)
+    threading.Timer(2, three.process.send_signal, [signal.SIGCONT]).start()
+    one.cli("load", "/lake/set")
+    until(lambda: is_warm(two, "/lake/set"))
+    assert lines(two, "jobs")[0]["tally"]["fetched_bytes"] == 15 * MIB
+    assert all(three.s3.get_object(Bucket="lake", Key=it)["Body"].read() for it in keys) and proxy.bytes() < 15.5 * MIB
 
 
 def test_a_pin_survives_a_restart_and_ends_in_time(larder, fill):

@@ -301,6 +301,11 @@ pub trait Peers: Debug + Send + Sync {
     /// reachable.
     fn owner(&self, slot: Slot) -> Option<WorkerId>;
 
+    /// As [`Peers::owner`], but first waits a few seconds for an owner that has just gone away.
+    async fn settled_owner(&self, slot: Slot) -> Option<WorkerId> {
+        self.owner(slot)
+    }
+
     /// Returns the address of another node, if it is known.
     fn address(&self, _node: WorkerId) -> Option<String> {
         None

@@ -38,6 +38,8 @@ const PEER_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Smaller files are loaded by the hundred, and are slow only under overload.
 const PEER_PROGRESS_LENGTH_MIN: u64 = 1 << 20;
 
+/// A request that an owner drops as it dies, one that finds it gone, and one to its successor.
+const OWNER_ATTEMPTS: usize = 3;
 /// Number of pieces of one file that are loaded concurrently.
 const CONCURRENT_PIECES: usize = 4;
 
@@ -238,8 +240,9 @@ impl Loader {
         request: LoadRequest,
     ) -> Result<LoadReply> {
         let (path, requested_at) = (request.path.clone(), self.clock.timestamp());
-        let share = self.rules.share_of(&path);
-        let (status, first) = match peers.owner(Piece::at(0, 0).slot(mount.file_id(&path.key))) {
+        let (share, slot) =
+            (self.rules.share_of(&path), Piece::at(0, 0).slot(mount.file_id(&path.key)));
+        let (status, first) = match peers.settled_owner(slot).await {
             None => self.load_first_locally(mount, path.clone()).await?,
             Some(owner) => match self.router.load_first_on_peer(mount, owner, &path, share).await {
                 Ok(loaded) => loaded,
@@ -283,18 +286,16 @@ impl Loader {
         let pieces = pieces(status.length).into_iter();
         let pieces = pieces.filter_map(|(piece, all)| Some((piece, all.overlap(wanted)?)));
         let loads = pieces.map(|(piece, range)| async move {
-            let owner = peers.owner(piece.slot(mount.file_id(&path.key)));
-            if let Some(owner) = owner {
+            let slot = piece.slot(mount.file_id(&path.key));
+            for _ in 0..OWNER_ATTEMPTS {
+                let Some(owner) = peers.settled_owner(slot).await else { break };
                 match self.router.load_on_peer(mount, owner, file, range).await {
                     Ok(reply) => {
                         TransferProgress::current().record_read(range.start..range.end);
                         return Ok(reply);
                     }
-                    Err(error) => tracing::debug!(
-                        %path,
-                        %error,
-                        "owner failed to load a piece; loading it locally"
-                    ),
+                    Err(error) if !error.is_transient() => break,
+                    Err(error) => tracing::debug!(%path, %error, "owner failed to load a piece"),
                 }
             }
             let part = Some(LoadPart { status: status.clone(), range });
