@@ -32,7 +32,7 @@ impl<'a> AttributeRecorder<'a> {
         let Some(mut attributes) = entry.status.attributes.clone() else { return Ok(()) };
         let (key, tags) = (entry.key.as_str(), attributes.has(Attribute::Tags));
         if !(self.store.is_directory() && key.ends_with('/')) {
-            let lookups = Lookups { tags, acl: self.records_acl, is_bulk: true };
+            let lookups = Lookups { tags, acl: self.records_acl, is_edit: false, is_bulk: true };
             attributes.absorb(&self.look_up(key, lookups).await?);
         }
         let parents = key.match_indices('/').filter(|_| self.store.is_directory());

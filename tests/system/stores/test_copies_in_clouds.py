@@ -21,6 +21,31 @@ def test_a_move_in_a_data_lake_keeps_acls_or_fails(tmp_path):
         assert list(lake.blobs) == ["staff/2026/pay"]
 
 
+def test_an_edit_keeps_an_acl_and_a_copy_to_another_store_reports_it(tmp_path):
+    with mounted(tmp_path, lake := DataLake(), "az://box", AZURE_KEY, fuse=True) as larder:
+        lake.blobs["pay"], lake.acls = Blob(b"x"), {"pay": PRIVATE}
+        assert "ACL" in larder.cli("cp", "/lake/pay", f"file://{tmp_path}/out/pay").stderr
+        with open(larder.fuse / "lake/pay", "ab") as file:
+            file.write(b"y")
+        assert (lake.blobs["pay"].body, lake.acls) == (b"xy", {"pay": PRIVATE})
+
+
+def test_an_edit_warns_of_the_annotations_that_it_drops(minio, larder_on, tmp_path):
+    listing = b"<Output><Annotations><Entry><AnnotationName>label</AnnotationName></Entry></Annotations></Output>"
+
+    def as_amazon(request):
+        status, headers, body = (200, {}, listing) if "annotation" in request.query else request.forward()
+        return status, headers | {"server": "AmazonS3"}, body
+
+    minio.s3.put_object(Bucket=(bucket := minio.bucket()), Key="a", Body=b"x")
+    with Relay(minio) as relay:
+        relay.intercept = as_amazon
+        (larder := larder_on(relay, {"lake": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
+        with open(larder.fuse / "lake/a", "ab") as file:
+            file.write(b"y")
+        assert "annotations" in larder.log.read_text()
+
+
 def test_a_standard_object_stays_so_in_a_cold_bucket(tmp_path):
     with mounted(tmp_path, google := Google(), "gs://bucket", {}, anonymous=True) as larder:
         google.store("a", b"x")

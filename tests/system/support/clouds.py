@@ -168,6 +168,8 @@ class DataLake(Azure):
             self.acls[name] = request.headers["x-ms-acl"]
             return 200, {}, b""
         status, headers, body = super().__call__(request)
+        if request.command == "PUT" and status == 201:
+            self.acls.pop(name, None)
         if request.command == "HEAD" and any(it.startswith(f"{name}/") for it in self.blobs):
             status, headers, body = 200, {"x-ms-resource-type": "directory", "etag": '"0"', "last-modified": DATE}, b""
         body = body.replace(b"<Properties>", b"<Properties><ResourceType>file</ResourceType>")

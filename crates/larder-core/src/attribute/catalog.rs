@@ -31,6 +31,8 @@ pub mod field {
     pub const AZURE_RETAIN_UNTIL: &str = "x-ms-immutability-policy-until-date";
     /// Whether an Azure blob has a legal hold.
     pub const AZURE_HOLD: &str = "x-ms-legal-hold";
+    /// The ACL of a file in an Azure account with a hierarchical namespace.
+    pub const AZURE_ACL: &str = "x-ms-acl";
     /// The number of an Azure blob's index tags.
     pub const AZURE_TAG_COUNT: &str = "x-ms-tag-count";
     /// The Cloud KMS key of a Google object, without the key's version.
@@ -53,7 +55,7 @@ pub mod field {
 
 /// The kind of each name prefix in [`Attributes::passed_on`]. Other names, such as checksums,
 /// describe one stored object and are never written.
-const FIELDS: [(&str, Attribute); 16] = [
+const FIELDS: [(&str, Attribute); 17] = [
     (field::S3_ENCRYPTION, Attribute::Encryption),
     (field::AZURE_SCOPE, Attribute::Encryption),
     (field::GOOGLE_KEY, Attribute::Encryption),
@@ -62,6 +64,7 @@ const FIELDS: [(&str, Attribute); 16] = [
     (field::AZURE_HOLD, Attribute::Lock),
     (field::S3_GRANT, Attribute::Acl),
     (field::ACL, Attribute::Acl),
+    (field::AZURE_ACL, Attribute::Acl),
     (field::S3_TAG_COUNT, Attribute::Tags),
     (field::AZURE_TAG_COUNT, Attribute::Tags),
     (field::AZURE_TIER, Attribute::StorageClass),
@@ -127,6 +130,8 @@ pub struct Lookups {
     pub tags: bool,
     /// Whether to fetch an object's ACL.
     pub acl: bool,
+    /// Whether an upload will replace the object, so that the loss of annotations is logged.
+    pub is_edit: bool,
     /// Whether a job asks, so that readers go first.
     pub is_bulk: bool,
 }

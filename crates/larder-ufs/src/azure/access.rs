@@ -1,20 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps the ACL, owner and group of what is copied in an account with a hierarchical namespace.
+//! Keeps the ACL, owner and group in copies and edits in an account with a hierarchical namespace.
 //! There a new file or directory gets the defaults of its parent, even if it is a copy.
 
 use std::collections::HashSet;
 
 use http::{HeaderMap, Method};
+use larder_core::attribute::field::AZURE_ACL;
 use larder_core::{Error, FileStatus, Result, optional};
 
 use super::store::Azure;
 use crate::{
+    NewFile,
     adapter::{Adapter, rest},
     http::OutgoingBody,
     layer::retry::Retrier,
 };
 
-const ACL: &str = "x-ms-acl";
 const OWNERS: [&str; 2] = ["x-ms-group", "x-ms-owner"];
 
 impl Azure {
@@ -30,7 +31,9 @@ impl Azure {
         }
         let (mut source, mut target) = (from.trim_end_matches('/'), to.trim_end_matches('/'));
         let mut wanted = Vec::new();
-        while let Some(properties) = self.find(source).await?.filter(|it| it.contains_key(ACL)) {
+        while let Some(properties) =
+            self.find(source).await?.filter(|it| it.contains_key(AZURE_ACL))
+        {
             wanted.push((target, properties));
             match source.rsplit_once('/').zip(target.rsplit_once('/')) {
                 Some((old, new)) if old.1 == new.1 && self.find(new.0).await?.is_none() => {
@@ -39,6 +42,28 @@ impl Azure {
                 _ => break,
             }
         }
+        self.with_access(to, &wanted, copy).await
+    }
+
+    /// Uploads a file that may have an ACL. A file that it replaces passes on its own instead.
+    pub(super) async fn put_with_access(
+        &self,
+        name: &str,
+        file: NewFile<'_>,
+    ) -> Result<FileStatus> {
+        let (acl, put) = (file.attributes.field(AZURE_ACL), Box::pin(self.put(name, file)));
+        let Some(acl) = acl.and_then(|it| it.parse().ok()) else { return put.await };
+        let mut wanted = self.find(name).await?.unwrap_or_default();
+        wanted.entry(AZURE_ACL).or_insert(acl);
+        self.with_access(name, &[(name, wanted)], put).await
+    }
+
+    async fn with_access(
+        &self,
+        to: &str,
+        wanted: &[(&str, HeaderMap)],
+        copy: impl Future<Output = Result<FileStatus>>,
+    ) -> Result<FileStatus> {
         let is_new = self.find(to.trim_end_matches('/')).await?.is_none();
         let (status, mut is_changed) = (copy.await?, false);
         for (name, properties) in wanted.iter().rev() {
@@ -51,7 +76,7 @@ impl Azure {
                     }
                     // After `Denied`, the caller would stream the file instead.
                     let what = "the dfs endpoint did not set its ACL";
-                    return Err(Error::internal(format!("cannot copy to {name}: {what}: {error}")));
+                    return Err(Error::internal(format!("cannot write {name}: {what}: {error}")));
                 }
             }
         }
@@ -65,15 +90,16 @@ impl Azure {
     /// Returns whether `name` had to be changed. Only a superuser may give a file away.
     async fn set_access(&self, name: &str, wanted: &HeaderMap, is_parent: bool) -> Result<bool> {
         let (found, mut is_changed) = (self.get_properties(name).await?, false);
+        let is_stricter = grants(&found).is_subset(&grants(wanted));
         // The copy of a single file must not open a directory to more users.
-        if is_parent && grants(&found).is_subset(&grants(wanted)) {
-            if found.get(ACL) != wanted.get(ACL) {
+        if is_parent && is_stricter {
+            if found.get(AZURE_ACL) != wanted.get(AZURE_ACL) {
                 tracing::warn!(name, "a new directory has a stricter ACL than its source");
             }
             return Ok(false);
         }
         let url = self.url(name).replacen(".blob.", ".dfs.", 1) + "&action=setAccessControl";
-        for header in [ACL].into_iter().chain(OWNERS) {
+        for header in [AZURE_ACL].into_iter().chain(OWNERS) {
             let Some(value) = wanted.get(header).filter(|it| found.get(header) != Some(it)) else {
                 continue;
             };
@@ -81,8 +107,10 @@ impl Azure {
             head.headers.insert(header, value.clone());
             match self.send(head, OutgoingBody::empty(), name).await {
                 Ok(_) => is_changed = true,
-                Err(error) if header == ACL => return Err(error),
-                Err(error) => tracing::warn!(name, header, %error, "a copy has another owner"),
+                Err(error) if header == AZURE_ACL && (error.is_transient() || !is_stricter) => {
+                    return Err(error);
+                }
+                Err(error) => tracing::warn!(name, header, %error, "access was not kept"),
             }
         }
         Ok(is_changed)
@@ -91,7 +119,7 @@ impl Azure {
 
 /// Returns each principal of an ACL with each of its permissions.
 fn grants(properties: &HeaderMap) -> HashSet<(&str, char)> {
-    let entries = rest::header_str(properties, ACL).unwrap_or_default().split(',');
+    let entries = rest::header_str(properties, AZURE_ACL).unwrap_or_default().split(',');
     let entries = entries.filter_map(|it| it.rsplit_once(':'));
     entries
         .flat_map(|(who, may)| may.chars().filter(|it| *it != '-').map(move |it| (who, it)))

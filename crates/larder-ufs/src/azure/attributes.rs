@@ -6,7 +6,7 @@ use http::{HeaderMap, Method, request::Parts};
 use larder_core::{Attribute, Attributes, ErrorKind, Result, UnixMillis, attribute::field};
 use larder_xml::Element;
 
-use super::store::Azure;
+use super::store::{Azure, is_directory};
 use crate::{
     adapter::rest::{self, set_header},
     http::{OutgoingBody, headers},
@@ -33,6 +33,7 @@ pub(super) fn fields(properties: &HeaderMap) -> Vec<(String, String)> {
             field::AZURE_SCOPE => value != ACCOUNT_SCOPE,
             field::AZURE_HOLD => value == "true",
             field::AZURE_TAG_COUNT => value != "0",
+            field::AZURE_ACL => !is_directory(properties),
             name => name.starts_with(field::AZURE_POLICY) && is_retained,
         };
         is_set.then(|| (name.to_owned(), value.to_owned()))

@@ -249,7 +249,7 @@ impl Adapter for Azure {
     async fn write(&self, name: &str, file: NewFile<'_>) -> Result<FileStatus> {
         self.validate_name(name, ErrorKind::Invalid).await?;
         let precondition = file.precondition;
-        Box::pin(self.put(name, file))
+        self.put_with_access(name, file)
             .await
             .map_err(|error| rest::map_precondition_error(error, precondition, name))
     }

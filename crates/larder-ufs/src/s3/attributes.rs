@@ -115,8 +115,9 @@ impl S3Store {
         known: Option<&FileStatus>,
         lookups: Lookups,
     ) -> bool {
-        let is_unknown =
-            known.is_some_and(FileStatus::is_from_write) || (lookups.acl && self.may_have_acls());
+        let is_unknown = known.is_some_and(FileStatus::is_from_write)
+            || (lookups.acl && self.may_have_acls())
+            || (lookups.is_edit && self.client.server() == ServerKind::Amazon);
         lookups.tags || (is_unknown && !self.has_written(key, known))
     }
 
@@ -131,6 +132,9 @@ impl S3Store {
         if !is_own && known.is_some_and(FileStatus::is_from_write) {
             let status = self.fetch_status(key).await?;
             found.absorb(&status.attributes.unwrap_or_default());
+        }
+        if lookups.is_edit && !is_own {
+            _ = self.warn_of_annotations(key).await;
         }
         if lookups.tags {
             found.tags = self.tags(key).await?;
@@ -237,14 +241,15 @@ impl S3Store {
 
     /// Warns if `key` has annotations, which Amazon copies only in a single request.
     pub(super) async fn warn_of_annotations(&self, key: &Key) -> Result<()> {
+        if self.client.server() != ServerKind::Amazon {
+            return Ok(());
+        }
         let name = self.client.endpoint.name_to_find(key)?;
         let call = S3Call::new(Method::GET, Some(&name)).query(&[("annotation", "")]);
         let listed = xml::parse(self.request("stat", call).await?.body());
         if listed.is_ok_and(|it| it.find_text("AnnotationName").is_some()) {
-            tracing::warn!(
-                uri = self.client.endpoint.uri(key),
-                "a copy in parts gets no annotations"
-            );
+            let uri = self.client.endpoint.uri(key);
+            tracing::warn!(uri, "an edit or a copy in parts does not keep annotations");
         }
         Ok(())
     }

@@ -98,17 +98,19 @@ impl<'a> S3Call<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerKind {
     Other,
+    Amazon,
     Minio,
     SeaweedFs,
 }
 
 impl ServerKind {
-    const NAMED: [(Self, &str); 2] = [(Self::Minio, "MinIO"), (Self::SeaweedFs, "SeaweedFS")];
+    const NAMED: [(Self, &str); 3] =
+        [(Self::Amazon, "AmazonS3"), (Self::Minio, "MinIO"), (Self::SeaweedFs, "SeaweedFS")];
 
-    fn from_headers(headers: &HeaderMap) -> Self {
+    fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let value = headers.get(SERVER).map_or(&[][..], HeaderValue::as_bytes);
         let named = Self::NAMED.into_iter().find(|(_, name)| value.starts_with(name.as_bytes()));
-        named.map_or(Self::Other, |(server, _)| server)
+        named.map(|(server, _)| server)
     }
 }
 
@@ -223,9 +225,7 @@ impl BucketClient {
             send_authenticated((&credentials, self.http.clock()), request, send).boxed().await?;
         // Update the detected server kind only for a recognized `Server` header, so that a proxy's
         // error page does not reset it.
-        if let server @ (ServerKind::Minio | ServerKind::SeaweedFs) =
-            ServerKind::from_headers(reply.headers())
-        {
+        if let Some(server) = ServerKind::from_headers(reply.headers()) {
             self.set_server(server);
         }
         if reply.status().is_success() {

@@ -252,9 +252,7 @@ impl S3Store {
         if let Some(tags) = readable(from.store.tags(from.key).await)? {
             headers.insert("x-amz-tagging", value(&tags)?);
         }
-        if from.store.is_amazon() {
-            Box::pin(from.store.warn_of_annotations(from.key)).await?;
-        }
+        Box::pin(from.store.warn_of_annotations(from.key)).await?;
         let parts = PartLayout::new(from.status.length, PART_SIZE);
         let (exact, any) =
             (CopySource { is_exact: true, ..from }, CopySource { is_exact: false, ..from });
