@@ -8,11 +8,11 @@
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Once},
     time::{Duration, SystemTime},
 };
 
-use larder_client::{Caller, write::CopyRequest};
+use larder_client::{Caller, move_lock::MoveGuard, write::CopyRequest};
 use larder_core::{
     Error, ErrorKind, FileStatus, Owners, Ownership, Path, PosixMetadata, Result, Version,
     link::EntryOperation,
@@ -73,7 +73,8 @@ impl Vfs {
         }
         let _paths = self.lock_paths(Intent::Change, &[number]).await;
         let grant = self.authorize_inode(request, number, Access::WRITE_OK)?;
-        let changes = self.changes_to_store(request, number, changes).await?;
+        let _turn = Box::pin(self.lock_metadata(number, changes)).await?;
+        let (wanted, changes) = (changes, self.changes_to_store(request, number, changes).await?);
         let apply = pin!(with_grant(grant, Box::pin(self.apply(request, number, changes))));
         let applied = self.serve_change(request, Some(number), apply).await;
         applied.map_err(|error| match changes.length {
@@ -82,7 +83,35 @@ impl Vfs {
         })?;
         self.touch_ctime(number);
         let stat = self.stat_of(request, number, &*self.inode(number)?);
+        // An error would fail every `tar x` and `cp -a` by root on such a mount.
+        let shown = [
+            (wanted.uid, stat.uid),
+            (wanted.gid, stat.gid),
+            (wanted.permissions.map(u32::from), stat.permissions.into()),
+        ];
+        if shown.iter().any(|(wanted, shown)| wanted.is_some_and(|it| it != *shown)) {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| tracing::warn!("a mount does not keep an owner or a mode"));
+        }
         Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL.min(stat.ttl), ..stat }))
+    }
+
+    /// Keeps other nodes from rewriting the metadata of a saved file, which no precondition covers,
+    /// and takes over what they have changed.
+    async fn lock_metadata(
+        &self,
+        number: u64,
+        changes: AttributeChanges,
+    ) -> Result<Option<MoveGuard>> {
+        let inode = self.inode(number)?;
+        let is_copy = changes.length.is_none()
+            && !matches!(&*inode, Inode::Draft(draft) if draft.has_unsaved_data());
+        let path =
+            inode.file_path().filter(|it| self.is_shared && is_copy && !self.may_batch(number, it));
+        let Some(path) = path else { return Ok(None) };
+        let guard = self.lock_file_move(&inode, &path, &path).await?;
+        self.try_follow(number).await;
+        Ok(guard)
     }
 
     async fn changes_to_store(
