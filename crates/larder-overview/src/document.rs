@@ -111,6 +111,7 @@ pub(crate) struct JobSummary {
     since: UnixMillis,
     /// Whether the job failed or skipped files, and no later run has resolved that.
     needs_care: bool,
+    why: Option<String>,
     files: u64,
     files_found: u64,
     bytes: u64,
@@ -246,6 +247,7 @@ impl JobSummary {
                 outcome: it.outcome,
                 since: it.since,
                 needs_care: failed.contains(&it.job.id.as_str()),
+                why: it.why.as_ref().filter(|_| viewer.is_owner()).map(|it| it.why.clone()),
                 files: it.counters.files_done(),
                 files_found: it.files_found,
                 bytes: it.counters.bytes_done(),

@@ -69,7 +69,7 @@ function job(it) {
   return [
     withNote(it.what, it.id),
     withNote(progress, `${count(it.files)} of ${count(it.files_found)} files, ${size(it.bytes)} of ${size(it.bytes_found)}`),
-    withNote(state, it.rate ? `${size(it.rate.bytes_per_second)}/s${left}` : ""),
+    withNote(state, it.why ?? (it.rate ? `${size(it.rate.bytes_per_second)}/s${left}` : "")),
   ];
 }
 

@@ -156,8 +156,9 @@ impl Pins {
 
     /// Returns the pins in effect, each with the options that load its files again.
     pub(crate) fn list(&self) -> Vec<(PinReport, Option<JobOptions>)> {
-        let describe = |Pin { directory, snapshot, until, reload, .. }| {
-            (PinReport { path: directory.to_string(), is_table: snapshot.is_some(), until }, reload)
+        let describe = |Pin { directory, snapshot, until, reload, bytes, .. }| {
+            let (path, is_table) = (directory.to_string(), snapshot.is_some());
+            (PinReport { path, is_table, bytes, until }, reload)
         };
         self.pins().into_values().filter(Pin::is_held).map(describe).collect()
     }

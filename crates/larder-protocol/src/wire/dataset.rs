@@ -37,6 +37,8 @@ pub struct PinReport {
     pub path: String,
     /// Whether only the files of a table's snapshot are pinned.
     pub is_table: bool,
+    /// The size of its files when they were pinned.
+    pub bytes: u64,
     /// When the pin ends, unless it lasts until it is released.
     pub until: Option<UnixMillis>,
 }

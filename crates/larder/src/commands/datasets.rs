@@ -100,11 +100,11 @@ pub(super) async fn rules(
     }
 }
 
-fn describe_pin(PinReport { path, is_table, until }: &PinReport) -> String {
-    let (kind, end) = (if *is_table { " (a table)" } else { "" }, until.map(display::timestamp));
+fn describe_pin(PinReport { path, is_table, bytes, until }: &PinReport) -> String {
+    let (path, kind) = (display::sanitize(path), if *is_table { " (a table)" } else { "" });
+    let size = if *bytes > 0 { format!(", {},", ByteSize(*bytes)) } else { String::new() };
     format!(
-        "{}{kind} until {}",
-        display::sanitize(path),
-        end.as_deref().unwrap_or("it is released")
+        "{path}{kind}{size} until {}",
+        until.map_or("it is released".into(), display::timestamp)
     )
 }

@@ -55,7 +55,7 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
                 display::cost(overview.has_prices.then_some(it.saved_cost)),
             ]);
         }
-        output::line(&steps.to_string())
+        output::line(&steps.to_string()).and_then(|()| print_teams(overview))
     })
     .await
 }
@@ -77,13 +77,17 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
             ("REFUSED", &overview.refusals),
         ];
         all.into_iter().filter(|it| !it.1.is_empty()).try_for_each(|(head, it)| rows(head, it))?;
-        let mut teams = table(["KEY", "CACHED", "HITS", "COST", "READS WAITED FOR"]);
-        for key in overview.teams.keys() {
-            teams.add_row([display::sanitize(key)].into_iter().chain(team_cells(overview, key)));
-        }
-        if teams.is_empty() { Ok(()) } else { output::line(&teams.to_string()) }
+        print_teams(overview)
     })
     .await
+}
+
+fn print_teams(overview: &Overview) -> Result<(), CliError> {
+    let mut teams = table(["KEY", "CACHED", "HITS", "COST", "READS WAITED FOR"]);
+    for key in overview.teams.keys() {
+        teams.add_row([display::sanitize(key)].into_iter().chain(team_cells(overview, key)));
+    }
+    if teams.is_empty() { Ok(()) } else { output::line(&teams.to_string()) }
 }
 
 fn rows(head: &str, all: &[TopRow]) -> Result<(), CliError> {

@@ -31,7 +31,8 @@ const NODE_ROWS_MIN: usize = 3;
 const WAITING_LINES_MAX: usize = 3;
 /// The maximum number of lines about feeds of change notifications.
 const FEED_LINES_MAX: usize = 2;
-const FOOTER: &str = "Figures: this node. See `larder status --verbose`, or `--since 1h` for all.";
+const FOOTER: &str =
+    "Figures: this node. More: --verbose. All nodes, and why reads wait: --since 1h";
 
 pub(super) fn render(
     status: &StatusDocument,
