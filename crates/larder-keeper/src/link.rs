@@ -17,7 +17,7 @@ use std::{
 };
 
 use larder_core::{Clock, Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::{
@@ -92,12 +92,12 @@ impl KeeperLink {
     /// that fails at every start cannot keep programs waiting for ever.
     pub fn retain(&self, holdings: &Holdings) {
         // A keeper that has died holds nothing either.
-        let _ = self.lock().request(Message::Hold { is_serving: false }, holdings);
+        let _ = self.0.lock().request(Message::Hold { is_serving: false }, holdings);
     }
 
     /// Gives the keeper what this server is serving, and keeps a keeper running from then on.
     pub fn hold(&self, holdings: Holdings) {
-        let mut link = self.lock();
+        let mut link = self.0.lock();
         link.holdings = holdings;
         let mut is_failing = link.update().inspect_err(warn).is_err();
         let watched = Arc::downgrade(&self.0);
@@ -106,7 +106,7 @@ impl KeeperLink {
             loop {
                 thread::park_timeout(interval);
                 let Some(link) = watched.upgrade().map(Self) else { return };
-                let mut link = link.lock();
+                let mut link = link.0.lock();
                 let checked = link.check();
                 if let (Err(error), false) = (&checked, is_failing) {
                     warn(error);
@@ -122,14 +122,14 @@ impl KeeperLink {
 
     /// Changes what the keeper holds.
     pub fn change(&self, change: impl FnOnce(&mut Holdings)) {
-        let mut link = self.lock();
+        let mut link = self.0.lock();
         change(&mut link.holdings);
         let _ = link.update().inspect_err(warn);
     }
 
     /// Returns whether the keeper was started separately.
     pub fn is_separate(&self) -> bool {
-        self.lock().is_separate()
+        self.0.lock().is_separate()
     }
 
     /// Waits up to `limit` for a keeper that outlives this server's container to hold the mount,
@@ -137,7 +137,7 @@ impl KeeperLink {
     pub fn wait_for_separate(&self, is_serving: bool, limit: Duration) -> bool {
         let clock = Clock::system();
         loop {
-            let mut link = self.lock();
+            let mut link = self.0.lock();
             if !link.holdings.has_mount() {
                 return false;
             }
@@ -156,7 +156,7 @@ impl KeeperLink {
     /// Makes sure that a keeper holds everything for a successor.
     /// Fails if no keeper can be started.
     pub fn prepare_handover(&self) -> Result<()> {
-        let mut link = self.lock();
+        let mut link = self.0.lock();
         link.is_handing_over = true;
         link.holdings.keep_for = link.holdings.keep_for.max(HANDOVER_KEEP_MIN);
         link.update().map_err(|error| {
@@ -167,13 +167,9 @@ impl KeeperLink {
 
     /// Tells the keeper to close everything, and waits for a transient keeper to exit.
     pub fn release(&self) {
-        let mut link = self.lock();
+        let mut link = self.0.lock();
         link.holdings = Holdings::default();
         link.release();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Link> {
-        self.0.lock()
     }
 }
 

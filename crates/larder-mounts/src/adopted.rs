@@ -34,7 +34,7 @@ impl MountRegistry {
     /// Returns whether this node joins another one and has no mounts, so that it cannot tell
     /// whether the cluster has any.
     fn is_empty_joiner(&self) -> bool {
-        self.nodes.get().is_some_and(|it| it.has_seeds()) && self.state().active.is_empty()
+        self.nodes.get().is_some_and(|it| it.has_seeds()) && self.state.lock().active.is_empty()
     }
 
     /// Waits for the mounts of the other nodes, if this node has never had any.
@@ -46,7 +46,7 @@ impl MountRegistry {
         let advertised = nodes.wait_for_peer_mounts(FIRST_WAIT_MAX).await?;
         self.adopt(advertised);
         self.catch_up().await;
-        if self.state().active.is_empty() {
+        if self.state.lock().active.is_empty() {
             tracing::warn!(
                 "the other nodes have no shared mounts; a directory or a store on a loopback \
                  address is shared only if its node is started with --shared NAME"
@@ -84,7 +84,7 @@ impl MountRegistry {
 
     /// Returns the shared mounts of the configuration as JSON, or an empty text if there are none.
     pub fn advertised(&self) -> String {
-        let state = self.state();
+        let state = self.state.lock();
         let own = state.active.iter().filter(|(name, _)| state.configured.contains_key(*name));
         let shared = own.filter(|(_, it)| it.is_shared()).map(|(_, it)| it.advertised());
         match &shared.collect::<Vec<_>>()[..] {
@@ -103,15 +103,15 @@ impl MountRegistry {
     }
 
     pub(crate) fn adopted(&self) -> Option<PeerMounts> {
-        self.state().adopted.as_ref().map(|(advertised, _)| advertised.clone())
+        self.state.lock().adopted.as_ref().map(|(advertised, _)| advertised.clone())
     }
 
     /// Publishes this node's mounts, and adopts published ones if it has none. Returns the address
     /// to poll if the map has nothing to adopt; an empty one stands for any node.
     fn refresh(&self, nodes: &Arc<dyn MountPeers>) -> Option<String> {
         self.publish(nodes.address());
-        if !self.state().configured.is_empty() {
-            if self.state().adopted.take().is_some() {
+        if !self.state.lock().configured.is_empty() {
+            if self.state.lock().adopted.take().is_some() {
                 // A leftover copy has no effect while the configuration has mounts.
                 let _ = fs::remove_file(self.node().state.join(ADOPTED));
             }
@@ -168,12 +168,12 @@ impl MountRegistry {
         }
         let text = serde_json::to_string(&advertised).expect("two strings always serialize");
         match parse_adopted(&advertised.mounts) {
-            Ok(definitions) => self.state().adopted = Some((advertised, definitions)),
+            Ok(definitions) => self.state.lock().adopted = Some((advertised, definitions)),
             Err(error) => {
                 let by = &advertised.by;
                 tracing::warn!(%error, by, "cannot adopt another node's mounts; keeping these");
                 // Remember the text, so that it is rejected only once.
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 let kept = state.adopted.take().map(|(_, kept)| kept).unwrap_or_default();
                 state.adopted = Some((advertised, kept));
                 return;

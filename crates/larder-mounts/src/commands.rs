@@ -144,7 +144,7 @@ impl MountRegistry {
 
     /// Returns a warning if the store of a writable mount denies the probe of its preconditions.
     async fn write_denial(&self, name: &str) -> Option<String> {
-        let store = self.state().active.get(name)?.store.clone();
+        let store = self.state.lock().active.get(name)?.store.clone();
         let store = store.filter(|it| it.record.is_writable)?;
         let error = timeout(TEST_TIMEOUT, store.storage.probe_preconditions()).await.ok()?.err()?;
         (error.kind() == ErrorKind::Denied).then(|| {
@@ -156,7 +156,7 @@ impl MountRegistry {
     fn values_after(&self, name: &str, change: &MountChangeBody) -> Result<Option<toml::Table>> {
         let mut defined = saved::commands(&self.map.snapshot());
         let before = defined.remove(name);
-        let overriding = self.state().overriding().get(name).map(|it| it.origin);
+        let overriding = self.state.lock().overriding().get(name).map(|it| it.origin);
         let mut values = match (change.verb, before, overriding) {
             (MountOperation::Remove, Some(_), _) => return Ok(None),
             (_, _, Some(origin)) => return Err(overridden(name, origin)),
@@ -246,7 +246,7 @@ impl MountRegistry {
         values: &Option<toml::Table>,
     ) -> Result<PeerAnswer> {
         let follows = self.adopted().is_some_and(|it| it.by == by || it.by.is_empty());
-        let origin = self.state().overriding().get(name).map(|it| it.origin);
+        let origin = self.state.lock().overriding().get(name).map(|it| it.origin);
         if follows && origin == Some(MountOrigin::Cluster) {
             let parsed =
                 values.clone().and_then(|it| Definition::parse(it, MountOrigin::Cluster).ok());
@@ -278,7 +278,7 @@ impl MountRegistry {
     }
 
     fn outcome(&self, name: &str) -> Result<PeerAnswer> {
-        if let Some(problem) = self.state().problems.get(name) {
+        if let Some(problem) = self.state.lock().problems.get(name) {
             return Err(Error::unavailable(problem.clone()));
         }
         let is_writable = self.mounts_of(name).iter().any(|it| it.is_writable);
@@ -292,8 +292,8 @@ impl MountRegistry {
         values: &Option<toml::Table>,
         force: bool,
     ) -> Result<PeerAnswer> {
-        if self.state().overriding().contains_key(name) {
-            let active = self.state().active.get(name).map(OpenedDefinition::location);
+        if self.state.lock().overriding().contains_key(name) {
+            let active = self.state.lock().active.get(name).map(OpenedDefinition::location);
             let location = active.filter(|_| values.is_some());
             return Ok(PeerAnswer { location, is_overridden: true, ..PeerAnswer::default() });
         }
@@ -316,7 +316,7 @@ impl MountRegistry {
     /// Returns the definitions in effect, those that cannot be applied, and the buckets of `*`.
     pub fn list(&self) -> Vec<MountListing> {
         let (buckets, commands) = (self.mounts_of("*"), saved::commands(&self.map.snapshot()));
-        let state = self.state();
+        let state = self.state.lock();
         let mut all = BTreeMap::new();
         for bucket in buckets {
             let listing = MountListing {

@@ -25,7 +25,7 @@ use larder_core::{Error, MountName, Result};
 use larder_replication::{ReplicatedMap, Replicator};
 use larder_ufs::mount::StoreContext;
 use larder_worker::{OpenedMount, Worker};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::block_in_place;
 
 use crate::{
@@ -78,7 +78,7 @@ pub struct MountRegistry {
     pub(crate) changing: tokio::sync::Mutex<()>,
     work: Arc<dyn UnfinishedWork>,
     buckets: Arc<AllBuckets>,
-    state: Mutex<RegistryState>,
+    pub(crate) state: Mutex<RegistryState>,
 }
 
 #[derive(Default)]
@@ -174,17 +174,17 @@ impl MountRegistry {
     /// fatal.
     pub async fn start(&self, rejection: Rejection) -> Result<()> {
         let _changing = self.changing.lock().await;
-        let all = self.state().wanted(&self.map).remove("*");
+        let all = self.state.lock().wanted(&self.map).remove("*");
         if let Some(Ok(opened)) = all.map(|it| self.opener.open(&it?)) {
             let listed = self.buckets.follow(&opened.definition.mount, FirstListing::AtStart).await;
-            if rejection == Rejection::Fatal && self.state().configured.contains_key("*") {
+            if rejection == Rejection::Fatal && self.state.lock().configured.contains_key("*") {
                 listed?;
             } else if let Err(error) = listed {
                 tracing::warn!(%error, "ListBuckets failed; using the cached list");
             }
-            self.state().active.insert("*".to_owned(), opened);
+            self.state.lock().active.insert("*".to_owned(), opened);
         }
-        for opened in self.state().active.values() {
+        for opened in self.state.lock().active.values() {
             self.probe_in_background(opened);
         }
         Ok(())
@@ -211,7 +211,7 @@ impl MountRegistry {
                 {
                     break;
                 }
-                if !self.state().problems.is_empty() {
+                if !self.state.lock().problems.is_empty() {
                     break;
                 }
             }
@@ -226,8 +226,8 @@ impl MountRegistry {
 
     /// Like [`Self::reconcile`], for a caller that holds `changing`. Describes each change.
     pub(crate) async fn reconcile_locked(&self) -> Vec<String> {
-        let mut wanted = self.state().wanted(&self.map);
-        let mut active = self.state().active.clone();
+        let mut wanted = self.state.lock().wanted(&self.map);
+        let mut active = self.state.lock().active.clone();
         let names: BTreeSet<String> = wanted.keys().chain(active.keys()).cloned().collect();
         let (mut problems, mut changes, mut changed) = (BTreeMap::new(), Vec::new(), Vec::new());
         for name in names {
@@ -253,7 +253,7 @@ impl MountRegistry {
         if changed.iter().filter_map(|it| active.get(it)).any(|it| it.definition.mount.writable) {
             changes.extend(self.table.write_warning());
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (mount, why) in problems.iter().filter(|it| state.problems.get(it.0) != Some(it.1)) {
             tracing::warn!(mount, why, "cannot apply a mount's definition; will retry");
         }
@@ -311,7 +311,7 @@ impl MountRegistry {
     /// Returns the mounts that lose their files if the definition of `name` becomes `after`.
     fn moves(&self, name: &str, after: Option<&OpenedDefinition>) -> Vec<MountRecord> {
         let mut mounts = self.mounts_of(name);
-        let all = self.state().active.get("*").filter(|_| name == "*").map(|it| it.location());
+        let all = self.state.lock().active.get("*").filter(|_| name == "*").map(|it| it.location());
         let after = after.map(OpenedDefinition::location);
         mounts.retain(|it| after != Some(all.clone().unwrap_or_else(|| it.location_id())));
         mounts
@@ -319,7 +319,7 @@ impl MountRegistry {
 
     /// Returns the mount called `name`, or the buckets if that is `*`.
     pub(crate) fn mounts_of(&self, name: &str) -> Vec<MountRecord> {
-        let (mounts, state) = (self.filesystem().mounts(), self.state());
+        let (mounts, state) = (self.filesystem().mounts(), self.state.lock());
         let is_meant = |it: &&MountRecord| match name {
             "*" => it.snapshot_name().is_none() && !state.active.contains_key(it.name.as_str()),
             name => it.name.as_str() == name,
@@ -366,7 +366,7 @@ impl MountRegistry {
 
     /// Returns why each definition that should apply is not in effect, by mount name.
     pub fn problems(&self) -> BTreeMap<String, String> {
-        self.state().problems.clone()
+        self.state.lock().problems.clone()
     }
 
     /// Returns why programs cannot write through the FUSE mount, if they should be able to. Blocks.
@@ -380,10 +380,6 @@ impl MountRegistry {
 
     pub(crate) fn filesystem(&self) -> &Filesystem {
         &self.table.filesystem
-    }
-
-    pub(crate) fn state(&self) -> MutexGuard<'_, RegistryState> {
-        self.state.lock()
     }
 }
 

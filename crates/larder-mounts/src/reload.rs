@@ -25,7 +25,8 @@ impl MountRegistry {
     /// was.
     pub async fn reload(&self, new: Vec<Definition>) -> MountChanges {
         let _changing = self.changing.lock().await;
-        let (mut configured, new) = (self.state().configured.clone(), Definition::by_name(new));
+        let (mut configured, new) =
+            (self.state.lock().configured.clone(), Definition::by_name(new));
         let names: BTreeSet<String> = configured.keys().chain(new.keys()).cloned().collect();
         let tests = names.iter().map(|it| self.test_edit(it, configured.get(it), new.get(it)));
         let (outcomes, mut refused) = (join_all(tests).await, Vec::new());
@@ -42,16 +43,16 @@ impl MountRegistry {
                 format!("mount {name}: it would replace the adopted mounts, but {error}")
             }));
         }
-        self.state().configured = configured;
+        self.state.lock().configured = configured;
         MountChanges { applied: Box::pin(self.reconcile_locked()).await, refused }
     }
 
     /// Fails if `configured` ends the adoption of a mount that has unfinished work.
     fn check_displaced(&self, configured: &Definitions) -> Result<()> {
-        if configured.is_empty() || !self.state().configured.is_empty() {
+        if configured.is_empty() || !self.state.lock().configured.is_empty() {
             return Ok(());
         }
-        let adopted: Vec<String> = self.state().overriding().keys().cloned().collect();
+        let adopted: Vec<String> = self.state.lock().overriding().keys().cloned().collect();
         let mut displaced = adopted.iter().filter(|name| !configured.contains_key(*name));
         displaced.try_for_each(|name| self.check_unused(name, None))
     }
@@ -68,7 +69,7 @@ impl MountRegistry {
             return Ok(());
         }
         let opened = after.map(|it| self.opener.open_for_test(it)).transpose()?;
-        let active = self.state().active.get(name).cloned();
+        let active = self.state.lock().active.get(name).cloned();
         if let Some(opened) = &opened {
             let moves = active.as_ref().is_some_and(|it| it.location() != opened.location());
             match opened.probe().await {

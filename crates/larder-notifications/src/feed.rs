@@ -5,7 +5,7 @@ use std::fmt;
 
 use larder_control::{FeedKind, FeedReport};
 use larder_ufs::SqsQueue;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 /// Where a feed's events come from.
@@ -19,7 +19,7 @@ pub enum FeedSource {
 #[derive(Debug)]
 pub(crate) struct Feed {
     pub(crate) source: FeedSource,
-    report: Mutex<FeedReport>,
+    pub(crate) report: Mutex<FeedReport>,
 }
 
 impl Feed {
@@ -31,10 +31,6 @@ impl Feed {
         Self { source, report: Mutex::new(FeedReport { name, kind, ..FeedReport::default() }) }
     }
 
-    pub(crate) fn report(&self) -> MutexGuard<'_, FeedReport> {
-        self.report.lock()
-    }
-
     /// Compares digests, so that timing reveals nothing about the token.
     pub(crate) fn accepts(&self, sent: &str) -> bool {
         let hash = |text: &str| digest(&SHA256, text.as_bytes());
@@ -44,7 +40,7 @@ impl Feed {
 
     /// Records a problem, or that there is none. Only a change is logged.
     pub(crate) fn set_problem(&self, problem: Option<String>) {
-        let mut report = self.report();
+        let mut report = self.report.lock();
         match (&report.problem, &problem) {
             (None, Some(problem)) => {
                 tracing::warn!(feed = report.name, problem, "change notifications are failing");

@@ -40,7 +40,10 @@ impl Feeds {
     /// Returns the state of each feed.
     pub fn reports(&self) -> Vec<FeedReport> {
         let last_relayed = self.filesystem.last_expired_by_peer();
-        self.feeds.iter().map(|feed| FeedReport { last_relayed, ..feed.report().clone() }).collect()
+        self.feeds
+            .iter()
+            .map(|feed| FeedReport { last_relayed, ..feed.report.lock().clone() })
+            .collect()
     }
 
     /// Handles a request to the webhook. `message` is awaited only if one of `tokens` is valid.
@@ -54,12 +57,12 @@ impl Feeds {
         else {
             let webhooks =
                 self.feeds.iter().filter(|it| matches!(it.source, FeedSource::Webhook(_)));
-            webhooks.for_each(|feed| feed.report().rejected_requests += 1);
+            webhooks.for_each(|feed| feed.report.lock().rejected_requests += 1);
             return Err(Error::denied("send the token of one of Larder's [[notifications]]"));
         };
         let events = event::parse(message.await?.as_ref());
         feed.set_problem(events.as_ref().err().map(ToString::to_string));
-        feed.report().last_contact = Some(self.filesystem.clock().now());
+        feed.report.lock().last_contact = Some(self.filesystem.clock().now());
         self.apply(feed, events?).await;
         Ok(())
     }
@@ -95,7 +98,7 @@ impl Feeds {
             let counts = join_all((0..receivers.max(1)).map(consume)).await;
             match counts.into_iter().sum::<Result<usize>>() {
                 Ok(count) => {
-                    feed.report().last_contact = Some(clock.now());
+                    feed.report.lock().last_contact = Some(clock.now());
                     if std::mem::take(&mut failures) > 0 {
                         feed.set_problem(None);
                     }
@@ -152,7 +155,7 @@ impl Feeds {
         }
         let unmounted =
             events.iter().filter(|it| buckets().all(|(_, bucket)| bucket.name != it.bucket));
-        let mut report = feed.report();
+        let mut report = feed.report.lock();
         report.unmounted_events += unmounted.count() as u64;
         report.events += events.len() as u64;
         if !events.is_empty() {

@@ -18,7 +18,7 @@
 use larder_client::Caller;
 use larder_client::write::Precondition;
 use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::draft::{DataSource, Draft};
 
@@ -48,16 +48,16 @@ pub enum ClaimState {
 impl Claim {
     /// Replaces the state of the claim.
     pub fn set(&self, state: ClaimState) {
-        *self.lock() = state;
+        *self.0.lock() = state;
     }
 
     pub(crate) fn get(&self) -> ClaimState {
-        *self.lock()
+        *self.0.lock()
     }
 
     /// Returns the precondition for the upload.
     pub(crate) fn precondition(&self) -> Option<Precondition> {
-        match *self.lock() {
+        match *self.0.lock() {
             ClaimState::Exclusive | ClaimState::OpenOrCreate => Some(Precondition::Absent),
             ClaimState::RandomName => Some(Precondition::Unique),
             ClaimState::Overwrite | ClaimState::Lost | ClaimState::LostEmpty => None,
@@ -67,7 +67,7 @@ impl Claim {
     /// Checks that the file may be written.
     /// Fails with `AlreadyExists` if the claim was lost.
     pub(crate) fn check_writable(&self, path: &Path) -> Result<()> {
-        match *self.lock() {
+        match *self.0.lock() {
             ClaimState::Lost | ClaimState::LostEmpty => Err(name_conflict(path)),
             ClaimState::Overwrite
             | ClaimState::Exclusive
@@ -79,21 +79,17 @@ impl Claim {
     /// Checks that the file may be saved.
     /// Fails with `AlreadyExists` if the claim was lost after data had been written.
     pub(crate) fn check_savable(&self, path: &Path) -> Result<()> {
-        if *self.lock() == ClaimState::Lost { Err(name_conflict(path)) } else { Ok(()) }
+        if *self.0.lock() == ClaimState::Lost { Err(name_conflict(path)) } else { Ok(()) }
     }
 
     /// Returns whether the program has created the file with `O_EXCL`, and not saved it since.
     pub fn is_exclusive(&self) -> bool {
-        matches!(*self.lock(), ClaimState::Exclusive | ClaimState::RandomName)
+        matches!(*self.0.lock(), ClaimState::Exclusive | ClaimState::RandomName)
     }
 
     /// Returns whether the claim was lost before anything was written, so that no data is lost.
     pub fn is_lost_empty(&self) -> bool {
-        *self.lock() == ClaimState::LostEmpty
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ClaimState> {
-        self.0.lock()
+        *self.0.lock() == ClaimState::LostEmpty
     }
 }
 

@@ -19,7 +19,7 @@ use larder_staging::{
     journal_field,
     mount_journal::{JournalField, Record, RecordKind, Slot},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{
     inodes::{Inode, Link},
@@ -47,16 +47,10 @@ impl CachedMount {
     }
 }
 
-impl CachedMounts {
-    fn lock(&self) -> MutexGuard<'_, HashMap<MountName, (CachedMount, Slot)>> {
-        self.0.lock()
-    }
-}
-
 impl Vfs {
     /// Call this after each change of the mount table.
     pub fn refresh_mounts(&self) {
-        let mut cached = self.cached_mounts.lock();
+        let mut cached = self.cached_mounts.0.lock();
         for current in self.namespace.filesystem().mounts().iter().map(CachedMount::of) {
             match cached.get(&current.name) {
                 Some((known, _)) if *known == current => continue,
@@ -73,7 +67,7 @@ impl Vfs {
     pub(crate) fn restore_mounts(&self, records: Vec<Record>) -> Result<()> {
         for record in records {
             let mount: CachedMount = record.read()?;
-            self.cached_mounts.lock().insert(mount.name.clone(), (mount, record.slot));
+            self.cached_mounts.0.lock().insert(mount.name.clone(), (mount, record.slot));
         }
         Ok(())
     }
@@ -118,7 +112,7 @@ impl MountListener for Vfs {
         if change == MountChange::Location && !is_removed {
             return self.refresh_mounts();
         }
-        let mut cached = self.cached_mounts.lock();
+        let mut cached = self.cached_mounts.0.lock();
         if !self.invalidate(mount, false) && is_removed {
             cached.remove(mount);
         }

@@ -55,7 +55,7 @@ impl FileCompleter {
                 permit.spawn(&handle.runtime, self.complete(handle));
             }
         }
-        handle.reads().read_bytes = Some(counter);
+        handle.reads.lock().read_bytes = Some(counter);
     }
 
     fn is_worth_completing(&self, content: FileContent) -> bool {

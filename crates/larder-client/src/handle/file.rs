@@ -17,7 +17,7 @@ use larder_protocol::wire::{
     message::{ReadRequest, RepeatedReads},
     service::ReadService,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime;
 
 use crate::{
@@ -96,7 +96,7 @@ impl FileHandle {
     /// Returns whether a read of `range` fits what is being read: a sequential stream that has
     /// covered at least `stream_min` bytes, or an entire model.
     pub fn is_expected(&self, range: ByteRange, stream_min: u64) -> bool {
-        let stream = self.reads().streams.stream_length_near(range);
+        let stream = self.reads.lock().streams.stream_length_near(range);
         stream >= stream_min || self.model.get().is_some_and(|model| model.is_loading())
     }
 
@@ -150,7 +150,7 @@ impl FileHandle {
     /// this handle has used that window recently.
     pub(super) fn record_read(&self, range: ByteRange) -> (u64, Option<Arc<ExtentWindow>>) {
         let ahead_max = self.model.get().map_or(u64::MAX, |model| model.record_read(range));
-        let mut reads = self.reads();
+        let mut reads = self.reads.lock();
         reads.strides.record(range);
         if let Some(counter) = &reads.read_bytes {
             counter.fetch_add(range.length(), Ordering::Relaxed);
@@ -162,7 +162,7 @@ impl FileHandle {
     /// Stores a weak reference to `window`, so that this handle's next read in that range can use
     /// it directly.
     pub(super) fn remember(&self, window: &Arc<ExtentWindow>) {
-        let mut reads = self.reads();
+        let mut reads = self.reads.lock();
         if reads.windows.is_empty() {
             let length = self.status.length;
             let all = length.div_ceil(window::size(length)).clamp(1, WINDOWS_MAX);
@@ -175,7 +175,7 @@ impl FileHandle {
     /// Counts a read that bypassed the worker.
     pub(super) fn count_repeated(&self, range: ByteRange) {
         let due = {
-            let mut reads = self.reads();
+            let mut reads = self.reads.lock();
             reads.repeated.push(range);
             reads.repeated.len() >= REPEATED_MAX
         };
@@ -185,7 +185,7 @@ impl FileHandle {
     }
 
     pub(super) fn report_repeated(&self) {
-        let ranges = take(&mut self.reads().repeated);
+        let ranges = take(&mut self.reads.lock().repeated);
         if !ranges.is_empty() {
             self.worker.record_reads(RepeatedReads {
                 mount: self.path.mount.clone(),
@@ -194,10 +194,6 @@ impl FileHandle {
                 observer: Some(Arc::clone(&self.account) as _),
             });
         }
-    }
-
-    pub(super) fn reads(&self) -> MutexGuard<'_, ReadHistory> {
-        self.reads.lock()
     }
 }
 

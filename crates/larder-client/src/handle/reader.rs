@@ -295,7 +295,7 @@ impl HandleReader {
             self.record_model_miss(handle, range);
         }
         let bytes = self.prefetcher.window_max(Predictor::Stride);
-        let next = handle.reads().strides.plan(outcome, bytes, length);
+        let next = handle.reads.lock().strides.plan(outcome, bytes, length);
         if let Some(next) = next {
             let file = (&handle.path, &handle.status);
             self.prefetcher.prefetch_ranges(&handle.runtime, Predictor::Stride, file, next);

@@ -30,7 +30,7 @@ use std::{
 };
 
 use larder_core::OpenFile;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Maximum concurrent mappings; the kernel allows 65,530 per process.
 const MAPS_MAX: usize = 16_384;
@@ -71,7 +71,7 @@ impl LazyMmap {
         let file = self.file.upgrade()?;
         let map = Arc::new(FileMmap::new(&file, self.bytes.clone())?);
         let weak = Arc::downgrade(&map);
-        file.companion(|_| FileMappings::default())?.lock().insert(map.start, map);
+        file.companion(|_| FileMappings::default())?.0.lock().insert(map.start, map);
         Some(weak)
     }
 }
@@ -82,7 +82,7 @@ impl Drop for LazyMmap {
         if let (Some(map), Some(file)) = (map, self.file.upgrade())
             && let Some(maps) = file.companion(|_| FileMappings::default())
         {
-            maps.lock().remove(&map.start);
+            maps.0.lock().remove(&map.start);
         }
     }
 }
@@ -95,12 +95,6 @@ struct FileMappings(Mutex<BTreeMap<usize, Arc<FileMmap>>>, verified_pages::Verif
 /// Returns the record of a file's recently verified pages.
 pub(crate) fn verified_pages(file: &OpenFile) -> Option<&verified_pages::VerifiedPages> {
     file.companion(|_| FileMappings::default()).map(|maps| &maps.1)
-}
-
-impl FileMappings {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Arc<FileMmap>>> {
-        self.0.lock()
-    }
 }
 
 /// A read-only memory mapping of part of a file.

@@ -6,7 +6,7 @@ use std::{collections::HashMap, sync::Arc};
 use axum::{Extension, Json};
 use larder_control::TransferReport;
 use larder_core::{Error, Path, TransferProgress};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{extract::PathParam, problem::JsonReply};
 
@@ -22,18 +22,14 @@ impl Transfers {
     pub(super) async fn run<T>(&self, to: &Path, transfer: impl Future<Output = T>) -> T {
         let (progress, registration) =
             (TransferProgress::default(), Registration(self, to.to_string()));
-        self.lock().insert(registration.1.clone(), progress.clone());
+        self.0.lock().insert(registration.1.clone(), progress.clone());
         progress.scope(transfer).await
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, TransferProgress>> {
-        self.0.lock()
     }
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }
 
@@ -41,7 +37,7 @@ pub(super) async fn report(
     Extension(transfers): Extension<Transfers>,
     PathParam(path): PathParam,
 ) -> JsonReply<TransferReport> {
-    let progress = transfers.lock().get(&path.to_string()).cloned();
+    let progress = transfers.0.lock().get(&path.to_string()).cloned();
     let progress =
         progress.ok_or_else(|| Error::not_found(format!("no transfer to {path} is running")))?;
     let (moved_bytes, sent_bytes) = (progress.moved_bytes(), progress.sent_bytes());

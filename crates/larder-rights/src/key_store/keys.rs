@@ -116,7 +116,7 @@ impl ReplicatedKeyStore {
     pub async fn change(self: &Arc<Self>, changes: Vec<KeyChange>) -> Result<KeyChangeResult> {
         let (mut entries, mut keys, now) = (Entries::new(), Vec::new(), self.clock.now());
         {
-            let mut records = self.records();
+            let mut records = self.records.lock();
             let (mut next, mut next_records) = ((*self.map.snapshot()).clone(), records.clone());
             for change in &changes {
                 let known = next_records.get(&change.name).map(|key| &**key);
@@ -154,7 +154,7 @@ impl ReplicatedKeyStore {
 
     /// Returns the keys whose change has since been overridden.
     fn superseded_keys(&self, changes: &[KeyChange], made: &Entries) -> Vec<String> {
-        let records = self.records();
+        let records = self.records.lock();
         let lost = changes.iter().filter(|change| {
             let now = records.get(&change.name).map(|key| &**key);
             let made = made.get(&change.name);

@@ -28,7 +28,7 @@ use larder_replication::{
     Entry, Fingerprints, LegacyProtocol, Record, Replica, ReplicatedMap, Replicator, decode_entries,
 };
 pub use membership::{ForgottenNode, KeyStoreCluster};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 pub use purge::{NodeReceipt, PurgeReceipt, PurgeResult};
 pub(crate) use record::KeyRecord;
 use record::KeyRecords;
@@ -91,7 +91,7 @@ impl ReplicatedKeyStore {
             purge_target: OnceLock::new(),
             cluster: OnceLock::new(),
         });
-        this.put_into_effect(&mut this.records(), this.map.snapshot().iter());
+        this.put_into_effect(&mut this.records.lock(), this.map.snapshot().iter());
         replicator.register(&this);
         Ok(this)
     }
@@ -110,7 +110,7 @@ impl ReplicatedKeyStore {
 
     /// Returns the cache quotas of the keys.
     pub fn quotas(&self) -> CacheQuotas {
-        cache_quotas(&self.records())
+        cache_quotas(&self.records.lock())
     }
 
     /// Sets the target of purges and quotas. Call it once, before any change.
@@ -135,10 +135,6 @@ impl ReplicatedKeyStore {
                 tracing::debug!(%error, "failed to run pending purges or save the key store");
             }
         }
-    }
-
-    fn records(&self) -> MutexGuard<'_, KeyRecords> {
-        self.records.lock()
     }
 
     /// Merges entries into the map, and puts the newer ones into effect.
@@ -194,7 +190,7 @@ impl Replica for ReplicatedKeyStore {
     fn import(&self, records: Vec<Record>) -> Result<()> {
         let ((mut entries, result), now) = (decode_entries(records), self.clock.now());
         entries.retain(|(name, entry)| !purge::has_expired(name, entry, now));
-        let mut records = self.records();
+        let mut records = self.records.lock();
         let map = self.map.snapshot();
         for (name, entry) in &mut entries {
             let Some(own) = map.get(name) else { continue };

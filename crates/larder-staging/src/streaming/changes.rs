@@ -40,7 +40,7 @@ impl Draft {
         }
         let new = || SharedParts::new(PartTable::new(Layout::Growing));
         let parts = Arc::clone(streaming.parts.get_or_insert_with(new));
-        let mut table = parts.table();
+        let mut table = parts.table.lock();
         table.record_write(bytes, state.stat.length);
         let (is_due, started) = (table.has_next(), table.started());
         drop(table);

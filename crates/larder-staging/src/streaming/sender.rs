@@ -9,7 +9,7 @@ use larder_client::{
     write::{FilePart, Precondition, ReadPart},
 };
 use larder_core::{Attributes, ByteRange, Error, Fence, FileStatus, Path, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
@@ -21,7 +21,7 @@ use crate::staging::{StagedFile, Staging, join_error};
 /// A part table that a draft shares with its sender.
 #[derive(Debug)]
 pub(super) struct SharedParts {
-    table: Mutex<PartTable>,
+    pub(super) table: Mutex<PartTable>,
     /// Notified when a part has been queued.
     pub(super) queued: Notify,
 }
@@ -60,10 +60,6 @@ impl SharedParts {
     pub(super) fn new(table: PartTable) -> Arc<Self> {
         Arc::new(Self { table: Mutex::new(table), queued: Notify::new() })
     }
-
-    pub(super) fn table(&self) -> MutexGuard<'_, PartTable> {
-        self.table.lock()
-    }
 }
 
 impl PartSender {
@@ -96,7 +92,7 @@ impl PartSender {
 impl Drop for PartSender {
     fn drop(&mut self) {
         // The task stops only at its next await, and must read nothing from here on.
-        self.parts.table().cancel();
+        self.parts.table.lock().cancel();
         self.task.abort();
     }
 }
@@ -112,22 +108,22 @@ async fn run(
     let (mut sending, mut completion) = (FuturesUnordered::new(), None::<Completion>);
     let completion = loop {
         while sending.len() < upload.concurrency() {
-            let Some((index, range)) = parts.table().start_next() else { break };
+            let Some((index, range)) = parts.table.lock().start_next() else { break };
             sending.push(send(&upload, spec, parts, index, range));
         }
         if let Some(completion) = &completion {
-            let offset = parts.table().sent_until();
+            let offset = parts.table.lock().sent_until();
             (completion.advance)(offset);
         }
         if let Some(completion) = completion.take_if(|_| sending.is_empty()) {
             break completion;
         }
         tokio::select! {
-            Some((index, sent)) = sending.next() => parts.table().finish(index, sent)?,
+            Some((index, sent)) = sending.next() => parts.table.lock().finish(index, sent)?,
             () = parts.queued.notified() => {}
             request = &mut requested, if completion.is_none() => {
                 let request = request.map_err(|_| Error::stale("the upload was cancelled"))?;
-                parts.table().close(request.length);
+                parts.table.lock().close(request.length);
                 completion = Some(request);
             }
         }
@@ -152,7 +148,7 @@ async fn send(
     let (staged, parts) = (Arc::clone(&spec.staged), Arc::clone(parts));
     let read: ReadPart = Arc::new(move |range: ByteRange| {
         let parts = Arc::clone(&parts);
-        let check = move |_| match parts.table().is_current(index) {
+        let check = move |_| match parts.table.lock().is_current(index) {
             true => Ok(()),
             false => Err(Error::stale("the part changed while it was being sent")),
         };

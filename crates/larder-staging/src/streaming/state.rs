@@ -21,13 +21,13 @@ impl Streaming {
     /// Records that `bytes` are about to change.
     pub(crate) fn invalidate(&self, bytes: &Range<u64>) {
         if let Some(parts) = &self.parts {
-            parts.table().invalidate(bytes);
+            parts.table.lock().invalidate(bytes);
         }
     }
 
     /// Records that the file is about to be resized to `length`.
     pub(crate) fn resize(&mut self, length: u64) {
-        if self.parts.as_ref().is_some_and(|parts| !parts.table().truncate(length)) {
+        if self.parts.as_ref().is_some_and(|parts| !parts.table.lock().truncate(length)) {
             self.restart(length);
         }
     }
@@ -35,7 +35,7 @@ impl Streaming {
     /// Aborts the upload. The next write to the file, which has `length` bytes, begins another.
     pub(super) fn restart(&mut self, length: u64) {
         let Some(parts) = &self.parts else { return };
-        let table = parts.table().restart(length);
+        let table = parts.table.lock().restart(length);
         (self.parts, self.upload) = (Some(SharedParts::new(table)), None);
     }
 

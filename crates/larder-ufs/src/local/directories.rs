@@ -16,7 +16,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::{
     fs::{
         AtFlags, Mode, OFlags, XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstat, mkdirat,
@@ -37,25 +37,19 @@ const IMPLICIT_XATTR: &str = "user.larder.for-key";
 #[derive(Debug, Default)]
 pub(super) struct DirectoryChangeLock(Mutex<()>);
 
-impl DirectoryChangeLock {
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.0.lock()
-    }
-}
-
 /// Opens the directory `path`, creating it as an implicit directory if it is missing.
 pub(super) fn open_or_create(root_dir: &OpenRoot<'_>, path: &str) -> Result<OwnedFd> {
     match root_dir.resolve(path, DIRECTORY) {
         Err(Errno::NOENT) => {}
         opened => return opened,
     }
-    let _guard = root_dir.root.directory_lock.lock();
+    let _guard = root_dir.root.directory_lock.0.lock();
     create_all(root_dir, path)
 }
 
 /// Opens or creates the directory `path` and makes it explicit, so that it stays when empty.
 pub(super) fn create_explicit(root_dir: &OpenRoot<'_>, path: &str) -> Result<OwnedFd> {
-    let _guard = root_dir.root.directory_lock.lock();
+    let _guard = root_dir.root.directory_lock.0.lock();
     let directory = create_all(root_dir, path)?;
     match fremovexattr(&directory, IMPLICIT_XATTR) {
         Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(directory),
@@ -65,7 +59,7 @@ pub(super) fn create_explicit(root_dir: &OpenRoot<'_>, path: &str) -> Result<Own
 
 /// Creates a directory, failing if it already exists.
 pub(super) fn create_new(root_dir: &OpenRoot<'_>, path: &str) -> Result<()> {
-    let _guard = root_dir.root.directory_lock.lock();
+    let _guard = root_dir.root.directory_lock.0.lock();
     let (parent, name) = split(path);
     let parent = match root_dir.resolve(parent, DIRECTORY) {
         Err(Errno::NOENT) => create_all(root_dir, parent),
@@ -109,7 +103,7 @@ fn remove(root_dir: &OpenRoot<'_>, parent: &str, name: &str) -> Result<()> {
     let flags = DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = openat(&parent, name, flags, Mode::empty())?;
     let mut found = [0; 64];
-    let _guard = root_dir.root.directory_lock.lock();
+    let _guard = root_dir.root.directory_lock.0.lock();
     let length = fgetxattr(&directory, IMPLICIT_XATTR, &mut found[..])?;
     if found[..length] != mode_and_owner(&directory)? {
         return Err(Errno::NOTEMPTY);

@@ -78,7 +78,7 @@ impl OpenS3Upload {
 
     /// Returns how many parts should be in flight.
     pub fn concurrency(&self) -> usize {
-        self.flow.window().size()
+        self.flow.window.lock().size()
     }
 
     /// Sends a part, which replaces an earlier one with its number.

@@ -14,7 +14,7 @@ use futures::{
 };
 use http::HeaderMap;
 use larder_core::Result;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -68,17 +68,13 @@ pub(super) struct PartFlow {
     own_permit: tokio::sync::Mutex<()>,
     /// The mount's write permits, if the caller holds no permit and each part must acquire it.
     write_permits: Option<Arc<Semaphore>>,
-    window: Mutex<PartWindow>,
+    pub(super) window: Mutex<PartWindow>,
 }
 
 impl PartFlow {
     /// Creates the state of an upload that holds no permit between its parts.
     pub(super) fn without_permit(write_permits: Arc<Semaphore>) -> Self {
         Self { write_permits: Some(write_permits), ..Self::default() }
-    }
-
-    pub(super) fn window(&self) -> MutexGuard<'_, PartWindow> {
-        self.window.lock()
     }
 }
 
@@ -196,7 +192,7 @@ impl S3Store {
         // The newest parts may not have leased their memory yet.
         let used = self.memory.used().max(in_flight as u64 * buffered);
         let fits = buffered == 0 || used + buffered <= self.memory.total() / WINDOW_MEMORY_DIVISOR;
-        let window = to.flow.window().size();
+        let window = to.flow.window.lock().size();
         let key = self.key_of(to.target.name);
         fits && in_flight < window
             && self
@@ -244,11 +240,11 @@ impl S3Store {
             }
             _ => None,
         };
-        let start = to.flow.window().start_part(clock.elapsed());
+        let start = to.flow.window.lock().start_part(clock.elapsed());
         let result = request.await;
         match &result {
-            Ok(_) => to.flow.window().record_success(start, length, clock.elapsed()),
-            Err(error) if error.is_transient() => to.flow.window().record_failure(),
+            Ok(_) => to.flow.window.lock().record_success(start, length, clock.elapsed()),
+            Err(error) if error.is_transient() => to.flow.window.lock().record_failure(),
             Err(_) => {}
         }
         result

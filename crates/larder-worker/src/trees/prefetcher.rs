@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use larder_core::{ByteRange, Clock, FileContent, Path, Predictor, StoreKind};
 use larder_pages::PageStore;
 use larder_protocol::wire::{batch::BatchScope, message::CacheOutcome};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::task::JoinSet;
 
@@ -44,7 +44,7 @@ pub(crate) struct TreePrefetcher {
 /// What the runs share.
 #[derive(Debug)]
 pub(super) struct TreeResources {
-    trees: Mutex<Trees>,
+    pub(super) trees: Mutex<Trees>,
     router: Arc<PeerRouter>,
     pub(super) rules: Arc<RuleEngine>,
     pub(super) pages: Arc<PageStore>,
@@ -110,10 +110,10 @@ impl ReadListener for TreePrefetcher {
             return;
         }
         if !is_first {
-            return shared.trees().record_hits(path, HIT_SAMPLING, now);
+            return shared.trees.lock().record_hits(path, HIT_SAMPLING, now);
         }
         let read = Amount { files: (range.start == 0).into(), bytes: range.length() };
-        let due = shared.trees().record_read(path, read, now);
+        let due = shared.trees.lock().record_read(path, read, now);
         for root in due {
             let mut runs = self.runs.lock();
             while runs.try_join_next().is_some() {}
@@ -138,9 +138,5 @@ impl TreeResources {
     pub(super) fn has(&self, content: FileContent) -> bool {
         self.fetcher.fetches.covers(content.id, 0)
             || self.pages.presence(content).bytes == content.length
-    }
-
-    pub(super) fn trees(&self) -> MutexGuard<'_, Trees> {
-        self.trees.lock()
     }
 }

@@ -97,14 +97,14 @@ impl TreeRun {
         {
             let (root, Amount { files, bytes }) = (&self.root, survey.own);
             tracing::debug!(%root, files, bytes, "prefetching a tree");
-            self.shared.trees().set_phase(root, Phase::Loading);
+            self.shared.trees.lock().set_phase(root, Phase::Loading);
             self.mount.tree_loads.fetch_add(1, Relaxed);
             tokio::join!(self.load(survey.own.files), self.keep_fresh(survey));
             self.mount.tree_loads.fetch_sub(1, Relaxed);
         }
         // The same readers must not start another run.
         self.wait_for(|_| false).await;
-        self.shared.trees().end_run(&self.root);
+        self.shared.trees.lock().end_run(&self.root);
     }
 
     /// Counts the tree's files, unless the cache can't keep them.
@@ -124,7 +124,7 @@ impl TreeRun {
             }
             yield_now().await;
         }
-        self.shared.trees().set_phase(&self.root, Phase::TooLarge);
+        self.shared.trees.lock().set_phase(&self.root, Phase::TooLarge);
         None
     }
 
@@ -182,7 +182,8 @@ impl TreeRun {
             Some(content) if self.shared.has(content) => loads.watched.push_back(content),
             lost => loads.losses += u32::from(lost.is_some()),
         }
-        (loads.losses < LOSSES_MAX && !self.shared.trees().is_crowded_out(&self.root)).then_some(())
+        (loads.losses < LOSSES_MAX && !self.shared.trees.lock().is_crowded_out(&self.root))
+            .then_some(())
     }
 
     fn load_file(
@@ -218,7 +219,7 @@ impl TreeRun {
                 reads(it) >= survey.own.files || (reads(it) >= enough && it.last_read >= due)
             })
             .await?;
-            reads_before = reads(self.shared.trees().get(&self.root)?);
+            reads_before = reads(self.shared.trees.lock().get(&self.root)?);
             let mut walk = Walk::revalidating(&self.root);
             while clock.elapsed() >= due && walk.next(&self.shared.lister).await.ok()?.is_some() {
                 self.wait_for(|_| true).await?;
@@ -233,14 +234,14 @@ impl TreeRun {
     }
 
     async fn wait_until(&self, is_done: impl Fn(&mut Trees) -> bool) -> Option<()> {
-        let on_read = Arc::clone(&self.shared.trees().get(&self.root)?.on_read);
+        let on_read = Arc::clone(&self.shared.trees.lock().get(&self.root)?.on_read);
         while !self.mount.is_retired() && self.mount.freed_at() == self.freed_at {
             let read = on_read.notified();
-            let last_read = self.shared.trees().get(&self.root)?.last_read;
+            let last_read = self.shared.trees.lock().get(&self.root)?.last_read;
             let rest = (last_read + IDLE_TIME)
                 .checked_sub(self.shared.clock.elapsed())
                 .filter(|it| !it.is_zero())?;
-            if is_done(&mut self.shared.trees()) {
+            if is_done(&mut self.shared.trees.lock()) {
                 return Some(());
             }
             self.shared.clock.timeout(rest, read).await;

@@ -28,7 +28,7 @@ impl OpenModels {
     }
 
     async fn prefetch(&self, file: &ModelFile) -> Result<()> {
-        while !file.is_ended() && !file.planner().needs_tensors() {
+        while !file.is_ended() && !file.planner.lock().needs_tensors() {
             file.changed.notified().await;
         }
         if file.is_ended() {
@@ -58,11 +58,11 @@ impl OpenModels {
     async fn run_loads(&self, file: &ModelFile, capacity: u64) -> Result<()> {
         let mut loads = FuturesUnordered::new();
         while !file.is_ended() {
-            file.has_unread.store(file.planner().has_unread(), Ordering::Relaxed);
+            file.has_unread.store(file.planner.lock().has_unread(), Ordering::Relaxed);
             let (others, other_bytes) = self.competitors(file);
             let memory = self.prefetcher.window_max(Predictor::Model);
             let (next, generation) = {
-                let mut planner = file.planner();
+                let mut planner = file.planner.lock();
                 planner.share_cache(capacity, others, other_bytes);
                 (planner.next_load(loads.len(), memory), planner.generation)
             };

@@ -24,7 +24,7 @@ use std::{
 
 use larder_core::{ByteRange, ContentId, FileStatus, Path};
 use larder_protocol::wire::service::{AdminService, ReadService};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{runtime, sync::Notify, task::AbortHandle};
 
 use self::planner::ModelPlanner;
@@ -169,11 +169,11 @@ impl OpenModel {
 
     /// Returns whether the whole model is being prefetched.
     pub(crate) fn is_loading(&self) -> bool {
-        !self.file.is_ended() && self.file.planner().is_loading()
+        !self.file.is_ended() && self.file.planner.lock().is_loading()
     }
 
     pub(crate) fn is_in_slice(&self) -> bool {
-        !self.file.is_ended() && self.file.planner().is_in_slice()
+        !self.file.is_ended() && self.file.planner.lock().is_in_slice()
     }
 }
 
@@ -189,7 +189,7 @@ impl ModelFile {
         if self.is_ended() {
             return None;
         }
-        let mut planner = self.planner();
+        let mut planner = self.planner.lock();
         let result = change(&mut planner);
         if planner.is_futile() {
             self.end();
@@ -206,10 +206,6 @@ impl ModelFile {
 
     fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::Relaxed)
-    }
-
-    fn planner(&self) -> MutexGuard<'_, ModelPlanner> {
-        self.planner.lock()
     }
 }
 

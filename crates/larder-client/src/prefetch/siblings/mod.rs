@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use larder_core::{Key, Path, Result};
 use larder_protocol::wire::message::{ListPage, ListStart, LoadReply};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 pub(super) use self::predictor::PrefetchLimits;
 use self::predictor::{PrefetchOutcome, ScanPredictor, SiblingFile};
@@ -65,7 +65,7 @@ struct SeenPage {
 impl SiblingPrefetcher {
     /// Records a page of a directory's listing.
     pub(crate) fn record_page(&self, directory: &Path, start: &ListStart, page: &Arc<ListPage>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if !state.touch(|known| known == directory) {
             state.directories.push(TrackedDirectory::new(directory.clone()));
         }
@@ -77,13 +77,13 @@ impl SiblingPrefetcher {
     /// Returns the start position of the listing page that contains `key`, or `None` if that page
     /// is the first one or is unknown.
     pub(crate) fn page_of(&self, directory: &Path, key: &str) -> Option<ListStart> {
-        let state = self.lock();
+        let state = self.0.lock();
         state.directories.iter().find(|known| known.path == *directory)?.page_of(key)
     }
 
     /// Returns whether the listing page that would contain `key` was recorded recently.
     pub(crate) fn has_seen(&self, directory: &Path, key: &str) -> bool {
-        let state = self.lock();
+        let state = self.0.lock();
         let known = state.directories.iter().find(|known| known.path == *directory);
         let is_around = |seen: &SeenPage| seen.page.first() <= Some(key) && seen.page.reaches(key);
         known.is_some_and(|known| known.pages.iter().any(is_around))
@@ -91,7 +91,7 @@ impl SiblingPrefetcher {
 
     /// Records that a file was opened.
     pub(crate) fn record_open(&self, path: &Path) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let carried_run = state.carried_run;
         if let Some(directory) = state.parent(path) {
             directory.open(&path.key, carried_run);
@@ -105,7 +105,7 @@ impl SiblingPrefetcher {
         was_resident: bool,
         limits: PrefetchLimits,
     ) -> Vec<Path> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let mut carried_run = state.carried_run;
         let Some(predictor) = state.predictor(path) else { return Vec::new() };
         let next = predictor.record_read(&path.key, was_resident, &mut carried_run, limits);
@@ -115,7 +115,7 @@ impl SiblingPrefetcher {
 
     /// Records the result of a file prefetch.
     pub(crate) fn record_outcome(&self, path: &Path, reply: &Result<LoadReply>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let (Some(predictor), Ok(reply)) = (state.predictor(path), reply) else { return };
         let outcome = match reply {
             LoadReply { not_kept_bytes: 1.., .. } => PrefetchOutcome::NotCached,
@@ -123,10 +123,6 @@ impl SiblingPrefetcher {
             LoadReply { .. } => PrefetchOutcome::Fetched,
         };
         predictor.record_outcome(&path.key, outcome);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SiblingState> {
-        self.0.lock()
     }
 }
 

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 use larder_client::access::AccessLogEntry;
 use larder_control::ReloadReport;
 use larder_core::{Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
@@ -98,11 +98,11 @@ impl Reloader {
 
     /// Returns the configuration that is in effect.
     pub(super) fn running(&self) -> EffectiveConfig {
-        self.current().running.clone()
+        self.current.lock().running.clone()
     }
 
     pub(super) fn last_reload(&self) -> Option<ReloadReport> {
-        self.current().last_reload.clone()
+        self.current.lock().last_reload.clone()
     }
 
     /// Returns the changes that are in the file but not in effect.
@@ -128,7 +128,7 @@ impl Reloader {
         };
         report.at = self.targets.components.filesystem.clock().now();
         report.file = self.running().absolute_file().map(|file| file.display().to_string());
-        self.current().last_reload = Some(report.clone());
+        self.current.lock().last_reload = Some(report.clone());
         self.log(&report);
         report
     }
@@ -189,7 +189,7 @@ impl Reloader {
         }
         let has_file_settings = new.layers.has_file_settings();
         self.targets.server.send_modify(|server| server.has_file_settings = has_file_settings);
-        let running = &mut self.current().running;
+        let running = &mut self.current.lock().running;
         running.config = Config::from_layers(&new.layers).unwrap_or(new.config);
         (running.layers, running.file) = (new.layers, new.file);
         report
@@ -221,10 +221,6 @@ impl Reloader {
             tracing::error!(%error, "failed to apply a change");
         }
         tracing::info!(changes = report.applied.len(), "reloaded rules and credentials");
-    }
-
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock()
     }
 }
 
