@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! 128-bit XXH3 hashes that identify a file or one version of a file.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -10,9 +8,20 @@ use crate::Version;
 
 /// Identifies an object or file in a backing store by the hash of its canonical URI.
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+    derive_more::Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[display("{:032x}", self.0)]
+#[debug("FileId({self})")]
 pub struct FileId(pub u128);
 
 impl FileId {
@@ -25,9 +34,20 @@ impl FileId {
 /// Identifies one version of one file. Pages are keyed by this id. A new version gets a new id, so
 /// cached pages never need to be invalidated in place.
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+    derive_more::Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[display("{:032x}", self.0)]
+#[debug("ContentId({self})")]
 pub struct ContentId(pub u128);
 
 impl ContentId {
@@ -48,16 +68,4 @@ pub struct FileContent {
     pub id: ContentId,
     /// The total length in bytes.
     pub length: u64,
-}
-
-impl fmt::Debug for FileId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "FileId({self})")
-    }
-}
-
-impl fmt::Debug for ContentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ContentId({self})")
-    }
 }

@@ -8,14 +8,14 @@
 
 use std::{
     any::Any,
-    fmt,
     fs::File,
     os::fd::{AsFd, BorrowedFd},
     sync::OnceLock,
 };
 
 /// An open file shared by all of its readers.
-#[derive(derive_more::Deref)]
+#[derive(derive_more::Debug, derive_more::Deref)]
+#[debug("{file:?}")]
 pub struct OpenFile {
     // Declared first so that it is dropped before the file is closed.
     companion: OnceLock<Box<dyn Any + Send + Sync>>,
@@ -40,11 +40,5 @@ impl OpenFile {
 impl AsFd for OpenFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
-    }
-}
-
-impl fmt::Debug for OpenFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.file.fmt(f)
     }
 }

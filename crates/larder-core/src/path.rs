@@ -98,9 +98,19 @@ impl Key {
 
 /// A file or directory in Larder's namespace: `/mount/key`.
 #[derive(
-    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Display,
+    derive_more::Debug,
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[display("/{}/{}", self.mount, self.key)]
+#[debug("Path({self})")]
 pub struct Path {
     /// The mount.
     pub mount: MountName,
@@ -154,12 +164,6 @@ impl TryFrom<String> for Key {
 impl From<Key> for String {
     fn from(key: Key) -> Self {
         key.as_str().to_owned()
-    }
-}
-
-impl fmt::Debug for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Path({self})")
     }
 }
 

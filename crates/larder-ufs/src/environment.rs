@@ -2,11 +2,12 @@
 //! A snapshot of the environment variables. It is taken once, so that tests can supply their own
 //! and values cannot change under a running mount.
 
-use std::{collections::HashMap, fmt, path::PathBuf};
+use std::{collections::HashMap, path::PathBuf};
 
 /// Environment variables and the home directory. Values may be secrets, so `Debug` prints only the
 /// names.
-#[derive(Clone, Default)]
+#[derive(derive_more::Debug, Clone, Default)]
+#[debug("{:?}", variables.keys())]
 pub struct Environment {
     variables: HashMap<String, String>,
     home: Option<PathBuf>,
@@ -39,11 +40,5 @@ impl Environment {
 
     pub(crate) fn home(&self) -> Option<&PathBuf> {
         self.home.as_ref()
-    }
-}
-
-impl fmt::Debug for Environment {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.variables.keys()).finish()
     }
 }

@@ -41,7 +41,7 @@ impl Vfs {
 
     /// Starts the background work, once the kernel's requests are being served.
     pub fn start(self: &Arc<Self>, recovery: Option<Recovery>) {
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         filesystem.on_mount_change(&(Arc::clone(self) as _));
         filesystem.on_replaced(&(Arc::clone(self) as _));
         self.refresh_mounts();
@@ -108,7 +108,7 @@ impl Vfs {
         }
         let vfs = Arc::clone(self);
         runtime.spawn(async move {
-            vfs.namespace.filesystem().clock().sleep(RESEND_WAIT).await;
+            vfs.namespace.filesystem.clock().sleep(RESEND_WAIT).await;
             vfs.requests.drop_unclaimed();
         });
         Ok(recovery)
@@ -169,7 +169,7 @@ impl Vfs {
 
     /// Mounts the snapshots that programs are using. Otherwise only a lookup in the root would.
     fn discover_snapshots(&self, runtime: &runtime::Handle) {
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         let roots =
             self.inodes.find(|it| matches!(it, Inode::Directory(path) if path.key.is_root()));
         let missing = roots.iter().filter_map(|(_, inode)| match &**inode {

@@ -40,7 +40,7 @@ fn access_request<'a>(action: &'a str, path: &'a Path) -> AccessRequest<'a> {
 
 impl Vfs {
     fn filesystem(&self) -> &Filesystem {
-        self.namespace.filesystem()
+        &self.namespace.filesystem
     }
 
     /// Returns whether a policy applies to the user.

@@ -54,7 +54,7 @@ impl Vfs {
 
     async fn with_user_metadata(&self, path: &Path) -> Result<FileStatus> {
         let request = StatRequest::with_user_metadata(path.clone());
-        let status = self.namespace.filesystem().stat(&Caller::larder(), request).await?.status;
+        let status = self.namespace.filesystem.stat(&Caller::larder(), request).await?.status;
         // Metadata that bridges an outage may lack them.
         match status.attributes {
             Some(_) => Ok(status),

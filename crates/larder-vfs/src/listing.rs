@@ -238,7 +238,7 @@ impl OpenDirectory {
         extra: Arc<[(String, Inode)]>,
         token: Option<String>,
     ) -> Result<ListingWindow> {
-        let filesystem = vfs.namespace.filesystem();
+        let filesystem = &vfs.namespace.filesystem;
         let fetched = filesystem.clock().elapsed();
         let mut page = match &self.directory {
             Some(directory) => {

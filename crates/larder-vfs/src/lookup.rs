@@ -85,7 +85,7 @@ impl Vfs {
             }
             Inode::File(path, _) | Inode::Directory(path)
                 if link == Link::Relocated
-                    || self.namespace.filesystem().mount(&path.mount).is_err() =>
+                    || self.namespace.filesystem.mount(&path.mount).is_err() =>
             {
                 return Err(unmounted());
             }

@@ -51,7 +51,7 @@ impl Vfs {
     /// Call this after each change of the mount table.
     pub fn refresh_mounts(&self) {
         let mut cached = self.cached_mounts.0.lock();
-        for current in self.namespace.filesystem().mounts().iter().map(CachedMount::of) {
+        for current in self.namespace.filesystem.mounts().iter().map(CachedMount::of) {
             match cached.get(&current.name) {
                 Some((known, _)) if *known == current => continue,
                 Some((known, _)) => {
@@ -108,7 +108,7 @@ impl Vfs {
 
 impl MountListener for Vfs {
     fn on_mount_change(&self, mount: &MountName, change: MountChange) {
-        let is_removed = self.namespace.filesystem().mount(mount).is_err();
+        let is_removed = self.namespace.filesystem.mount(mount).is_err();
         if change == MountChange::Location && !is_removed {
             return self.refresh_mounts();
         }

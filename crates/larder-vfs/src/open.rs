@@ -177,7 +177,7 @@ impl Vfs {
         flags: OFlags,
         pin: Option<Pin>,
     ) -> Result<Opened> {
-        let (filesystem, start) = (self.namespace.filesystem(), self.files.changes.count());
+        let (filesystem, start) = (&self.namespace.filesystem, self.files.changes.count());
         let opening = match (pin, &*self.inode(number)?) {
             (Some(Pin::Version(pinned, _)), _) => pinned,
             // A path in /proc leads to a removed file, and so does a lookup that has lost a race.

@@ -182,7 +182,7 @@ impl Vfs {
     ) {
         let vfs = Arc::clone(self);
         self.open_retries.runtime.spawn(async move {
-            vfs.namespace.filesystem().clock().sleep(timeout).await;
+            vfs.namespace.filesystem.clock().sleep(timeout).await;
             drop(vfs.open_retries.remove(is_it));
         });
     }
@@ -262,7 +262,7 @@ impl Vfs {
                 Err(error) if error.kind() == ErrorKind::Stale => {}
                 result => return result,
             }
-            self.namespace.filesystem().clock().sleep(pause).await;
+            self.namespace.filesystem.clock().sleep(pause).await;
         }
         attempt().await
     }
@@ -326,7 +326,7 @@ impl Vfs {
         path: &Path,
         found: &FileStatus,
     ) -> Result<(FileHandle, Option<Bytes>)> {
-        let (filesystem, grant) = (self.namespace.filesystem(), current_grant());
+        let (filesystem, grant) = (&self.namespace.filesystem, current_grant());
         if found.length > SMALL_FILE_MAX {
             return Ok((filesystem.open(&grant, path).await?, None));
         }

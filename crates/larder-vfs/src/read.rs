@@ -118,7 +118,7 @@ impl StoredRead {
     pub async fn read_cached(&self, into: &mut [u8]) -> Option<usize> {
         self.vfs
             .namespace
-            .filesystem()
+            .filesystem
             .handles()
             .read_resident(&self.file.handle, self.offset, into)
             .await
@@ -128,7 +128,7 @@ impl StoredRead {
     /// of a page fault. Every poll but the first may block on a disk.
     pub async fn read(&self, into: &mut [u8]) -> Result<Option<usize>> {
         let Self { vfs, request, offset, file, buffered, .. } = self;
-        let filesystem = &**vfs.namespace.filesystem();
+        let filesystem = &*vfs.namespace.filesystem;
         let range = ByteRange::new(*offset, offset.saturating_add(into.len() as u64));
         let read = pin!(async {
             let mut ahead = None;
@@ -173,7 +173,7 @@ impl StoredRead {
                 Some(DataSource::Stored(moved)) => moved,
                 None => return self.read_reserve(into).ok_or(error),
             };
-            match self.vfs.namespace.filesystem().read_into(&file.handle, self.offset, into).await {
+            match self.vfs.namespace.filesystem.read_into(&file.handle, self.offset, into).await {
                 Err(again) if is_outdated(&again) => error = again,
                 read => return read,
             }

@@ -259,7 +259,7 @@ impl Vfs {
 
     /// Returns the monotonic time.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.namespace.filesystem().clock().elapsed()
+        self.namespace.filesystem.clock().elapsed()
     }
 
     /// Asks the kernel to evict these inodes, unless they are in use.

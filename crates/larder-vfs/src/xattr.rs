@@ -35,7 +35,7 @@ impl Vfs {
             Inode::Directory(path) | Inode::File(path, _) => path.clone(),
             Inode::Draft(draft) => draft.path(),
         };
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         let explain = pin!(async {
             let grant = filesystem.visibility().authorize_known(&current_grant(), &path).await?;
             filesystem.explain(&grant, &path).await

@@ -33,7 +33,8 @@ pub(super) struct ThreadPool {
     state: Mutex<PoolState>,
 }
 
-#[derive(Default)]
+#[derive(derive_more::Debug, Default)]
+#[debug("{} calls queued for {threads} threads", waiting.len())]
 struct PoolState {
     waiting: VecDeque<Call>,
     threads: usize,
@@ -94,17 +95,6 @@ impl ThreadPool {
         drop(state);
         let thread = PoolThread { thread_pool: Arc::clone(self), counted: true };
         spawn_blocking(move || thread.work());
-    }
-}
-
-impl std::fmt::Debug for PoolState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { waiting, threads, average } = self;
-        write!(
-            f,
-            "{} calls queued for {threads} threads; average duration {average:?}",
-            waiting.len()
-        )
     }
 }
 

@@ -134,7 +134,7 @@ impl Vfs {
         let Ok(()) = draft.open(OpenMode::Write) else { return };
         let _hold = DraftHold::own(self, Arc::clone(draft), OpenMode::Write);
         let request = StatRequest { now: true, ..StatRequest::new(draft.path()) };
-        let found = self.namespace.filesystem().stat(&Caller::larder(), request).await;
+        let found = self.namespace.filesystem.stat(&Caller::larder(), request).await;
         let may_be_stored = match found {
             Ok(reply) => reply.status.length > 0 || reply.outcome == CacheOutcome::StaleIfError,
             Err(error) => error.kind() != ErrorKind::NotFound,
@@ -154,7 +154,7 @@ impl Vfs {
         let inspection = spawn_blocking(move || inspected.is_held(request.task(), &device));
         let is_held = self
             .namespace
-            .filesystem()
+            .filesystem
             .clock()
             .timeout(INSPECTION_TIMEOUT, inspection)
             .await

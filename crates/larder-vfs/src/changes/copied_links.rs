@@ -74,7 +74,7 @@ impl Vfs {
         if to.drafts.get(&to.file).is_some_and(|draft| draft.is_active()) {
             return Err(name_conflict(&to.file));
         }
-        match self.namespace.filesystem().link(&current_grant(), request).await {
+        match self.namespace.filesystem.link(&current_grant(), request).await {
             Err(error) if error.kind() == ErrorKind::Unsupported => Err(refused(error.message())),
             linked => linked,
         }
@@ -92,7 +92,7 @@ impl Vfs {
         // An inode that comes from a listing has no attributes.
         if status.attributes.is_none() {
             let request = StatRequest::with_user_metadata(from.clone());
-            let found = self.namespace.filesystem().stat(&current_grant(), request).await?;
+            let found = self.namespace.filesystem.stat(&current_grant(), request).await?;
             status.attributes = found.status.attributes;
         }
         Box::pin(self.namespace.complete_attributes(from, &mut status)).await?;
@@ -129,7 +129,7 @@ impl Vfs {
         let (request, stat) = draft_link(draft, &link.path.key, link.id);
         let _guard = self.files.preserve_for_readers(link.path.clone()).await;
         let grant = self.callers.grant(link.user);
-        if self.namespace.filesystem().update_link(&grant, &request).await? {
+        if self.namespace.filesystem.update_link(&grant, &request).await? {
             self.open_links.mark_written(draft.id, link.id, stat);
         } else {
             tracing::debug!(path = %link.path, "a link to an open file was removed or replaced");

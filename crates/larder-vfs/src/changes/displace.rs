@@ -21,7 +21,7 @@ impl Vfs {
     pub(super) async fn current_draft(&self, drafts: &Drafts, path: &Path) -> Option<Arc<Draft>> {
         let draft = drafts.get(path)?;
         self.namespace
-            .filesystem()
+            .filesystem
             .clock()
             .timeout(STORE_WAIT_MAX, Box::pin(self.displace_if_replaced(drafts, &draft, path)))
             .await;

@@ -69,7 +69,7 @@ impl Vfs {
         if !self.namespace.is_object_store(path) {
             let grant = self
                 .namespace
-                .filesystem()
+                .filesystem
                 .visibility()
                 .authorize_known(&current_grant(), path)
                 .await?;
@@ -79,7 +79,7 @@ impl Vfs {
             return Ok(link.ok_or_else(|| stale_link(path))?.target.into_vec());
         }
         let options = ReadOptions { pinned: Some(status.clone()), ..ReadOptions::default() };
-        let stream = self.namespace.filesystem().read(&current_grant(), path, options).await?;
+        let stream = self.namespace.filesystem.read(&current_grant(), path, options).await?;
         Ok(stream.into_stream().try_collect::<Vec<_>>().await?.concat())
     }
 
@@ -92,7 +92,7 @@ impl Vfs {
                 .apply_to(&mut attributes);
             attributes.content_type = Some("application/octet-stream".to_owned());
             put_small(
-                self.namespace.filesystem(),
+                &self.namespace.filesystem,
                 &path,
                 (&target.into_vec(), attributes),
                 Some(Precondition::Absent),

@@ -81,7 +81,7 @@ impl Vfs {
     pub(super) async fn is_mapped(&self, inode: u64, kind: Mappings) -> Option<bool> {
         let device = self.device.clone();
         self.namespace
-            .filesystem()
+            .filesystem
             .clock()
             .timeout(
                 INSPECTION_TIMEOUT,
@@ -97,7 +97,7 @@ async fn wait_while<F: Future<Output = bool>>(
     vfs: Weak<Vfs>,
     holds: impl Fn(Arc<Vfs>) -> F,
 ) -> Option<Arc<Vfs>> {
-    let (clock, mut searches) = (vfs.upgrade()?.namespace.filesystem().clock().clone(), 0);
+    let (clock, mut searches) = (vfs.upgrade()?.namespace.filesystem.clock().clone(), 0);
     while holds(vfs.upgrade()?).await {
         clock.sleep(SEARCH_PAUSES.base_delay(searches)).await;
         searches += 1;

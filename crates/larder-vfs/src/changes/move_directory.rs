@@ -32,7 +32,7 @@ impl Vfs {
         only_if: Option<Precondition>,
     ) -> Result<()> {
         let drafts = self.drafts_of(from)?;
-        let location = Some(self.namespace.filesystem().mount(&from.mount)?.location_id());
+        let location = Some(self.namespace.filesystem.mount(&from.mount)?.location_id());
         let mut rename =
             DirectoryRename { from: from.clone(), to: to.clone(), is_copied: false, location };
         let _changes = self.rename_locks.exclude(&rename, Intent::Change).await;
@@ -64,7 +64,7 @@ impl Vfs {
                 moved => moved,
             };
         }
-        let lock = self.namespace.filesystem().lock_move(MoveKind::Directory, from, to).await?;
+        let lock = self.namespace.filesystem.lock_move(MoveKind::Directory, from, to).await?;
         self.check_empty(to, only_if).await?;
         self.check_new_parent(from, to).await?;
         lock.scope(self.copy_and_remove(&mut rename)).await
@@ -72,8 +72,7 @@ impl Vfs {
 
     /// Fails if the new name of a directory has entries or, with `only_if`, exists.
     async fn check_empty(&self, to: &Path, only_if: Option<Precondition>) -> Result<()> {
-        let existing =
-            self.namespace.filesystem().list(&current_grant(), first_two(to)).await?.page;
+        let existing = self.namespace.filesystem.list(&current_grant(), first_two(to)).await?.page;
         if only_if.is_some() && !existing.entries.is_empty() {
             return Err(name_conflict(to));
         }
@@ -92,8 +91,7 @@ impl Vfs {
         if self.has_local_entries(&parent).await? {
             return Ok(());
         }
-        let listed =
-            self.namespace.filesystem().list(&Caller::larder(), first_two(&parent)).await?;
+        let listed = self.namespace.filesystem.list(&Caller::larder(), first_two(&parent)).await?;
         listed
             .page
             .first()

@@ -85,7 +85,7 @@ impl Vfs {
             .strip_prefix(".Trash-")?
             .parse::<u32>()
             .ok()?;
-        let mounts = self.namespace.filesystem().mounts();
+        let mounts = self.namespace.filesystem.mounts();
         let is_candidate = |name: &str| self.trash.as_ref().is_none_or(|trash| trash == name);
         let mut candidates =
             mounts.iter().filter(|it| it.is_writable && is_candidate(it.name.as_str()));
@@ -125,7 +125,7 @@ impl Vfs {
     /// Returns whether `inode` is looked up only to be removed, and is no link as far as a listing
     /// can tell.
     async fn is_about_to_be_removed(&self, inode: &Inode) -> bool {
-        let (request, clock) = (current_caller(), self.namespace.filesystem().clock());
+        let (request, clock) = (current_caller(), self.namespace.filesystem.clock());
         let Inode::File(_, status) = inode else { return false };
         status.attributes.is_none()
             && status.length > LISTED_TARGET_MAX
@@ -338,7 +338,7 @@ impl Vfs {
                 .apply_to(&mut attributes);
             PosixMetadata { permissions: None, modified: Some(self.now()) }
                 .apply_to(&mut attributes);
-            let filesystem = self.namespace.filesystem();
+            let filesystem = &self.namespace.filesystem;
             let status =
                 put_small(filesystem, &file, (&[], attributes), Some(Precondition::Absent)).await?;
             self.directories.on_added(&directory);
@@ -382,7 +382,7 @@ impl Vfs {
     /// Fails with `AlreadyExists` if the store has a file or directory with this name.
     async fn check_unused(&self, location: &EntryLocation<'_>) -> Result<()> {
         let first = |prefix: &Path| ListRequest { max: 1, now: true, ..first_two(prefix) };
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         // Usually no key has this prefix, so one request is enough.
         let beginning = filesystem.list(&current_grant(), first(&location.file)).await?.page;
         let Some(entry) = beginning.entries.first() else { return Ok(()) };

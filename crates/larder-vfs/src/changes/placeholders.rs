@@ -28,7 +28,7 @@ impl Vfs {
             self.remove_placeholder(&path, earlier).await;
         }
         self.requests.begin(current_request(), draft.id);
-        let created = self.namespace.filesystem().create_placeholder(&grant, &path, draft.id).await;
+        let created = self.namespace.filesystem.create_placeholder(&grant, &path, draft.id).await;
         // The draft replaces the placeholder as if it had been renamed over it.
         let reserved = created.map(|it| draft.rename(&grant, path.clone(), None, Some(it.version)));
         if let Err(error) = &reserved {
@@ -49,7 +49,7 @@ impl Vfs {
     }
 
     pub(super) async fn remove_placeholder(&self, path: &Path, id: u64) {
-        if let Err(error) = self.namespace.filesystem().remove_placeholder(path, id).await {
+        if let Err(error) = self.namespace.filesystem.remove_placeholder(path, id).await {
             tracing::warn!(%path, %error, "failed to remove the placeholder of a file");
         }
     }

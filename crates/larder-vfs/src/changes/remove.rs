@@ -76,7 +76,7 @@ impl Vfs {
         let request = AccessRequest { action: DELETE, mount: path.mount.as_str(), scope };
         if let Some(drafts) = &self.drafts
             && error.kind() == ErrorKind::Denied
-            && self.namespace.filesystem().authorizer().evaluate(&current_grant(), &request).allowed
+            && self.namespace.filesystem.authorizer().evaluate(&current_grant(), &request).allowed
             && draft.keep_aside_if_refused()
         {
             drafts.remove(draft);
@@ -98,7 +98,7 @@ impl Vfs {
         // marker.
         let _lock = self.directories.lock_marker(&directory).await;
         let page =
-            self.namespace.filesystem().list(&current_grant(), first_two(&directory)).await?.page;
+            self.namespace.filesystem.list(&current_grant(), first_two(&directory)).await?.page;
         if let Some(entry) = page.entries.iter().find(|entry| entry.key != directory.key) {
             let rest = &entry.key.as_str()[directory.key.as_str().len()..];
             if !is_valid_name(rest.split('/').next().unwrap_or_default()) {

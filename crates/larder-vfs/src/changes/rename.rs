@@ -90,7 +90,7 @@ impl Vfs {
                 }
             }
             Inode::File(_, status)
-                if self.namespace.filesystem().kind(&from.file.mount) == StoreKind::Hdfs =>
+                if self.namespace.filesystem.kind(&from.file.mount) == StoreKind::Hdfs =>
             {
                 self.namespace.revalidate(&from.file, status).await?;
                 let renaming = self.namespace.rename_native(&from.file, &to.file, only_if.as_ref());
@@ -120,7 +120,7 @@ impl Vfs {
     /// Returns the error for a rename between two mounts. After `EXDEV` a program copies and then
     /// removes the source, which would remove the copy too if both mounts show one location.
     fn between_mounts(&self, from: &Path, to: &Path) -> Result<Error> {
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         let (one, other) = (filesystem.mount(&from.mount)?, filesystem.mount(&to.mount)?);
         let [source, target] =
             [one.store_uri(&from.key), other.store_uri(&to.key)].map(|it| it + "/");
@@ -140,7 +140,7 @@ impl Vfs {
         if matches!(inode, Inode::Directory(_)) {
             return Ok(None);
         }
-        self.namespace.filesystem().lock_move(MoveKind::File, from, to).await.map(Some)
+        self.namespace.filesystem.lock_move(MoveKind::File, from, to).await.map(Some)
     }
 
     /// Looks up a name. If it is a draft, it stays one until the hold is dropped.
@@ -224,7 +224,7 @@ impl Vfs {
         from: &EntryLocation<'_>,
         to: &EntryLocation<'_>,
     ) -> Result<bool> {
-        let filesystem = self.namespace.filesystem();
+        let filesystem = &self.namespace.filesystem;
         if filesystem.kind(&from.file.mount) != StoreKind::Directory
             || to.drafts.get(&to.file).is_some()
         {
@@ -351,7 +351,7 @@ impl Vfs {
         }
         self.namespace.resolve_nofollow(&location.directory, &location.name).await.ok()?;
         let request = StatRequest::with_user_metadata(location.file.clone());
-        let found = self.namespace.filesystem().stat(&current_grant(), request).await.ok()?;
+        let found = self.namespace.filesystem.stat(&current_grant(), request).await.ok()?;
         found.status.attributes.map(|it| *it)
     }
 

@@ -95,7 +95,7 @@ impl Vfs {
 
     async fn remove_if(&self, path: &Path, only_if: RemovalCondition) -> Result<()> {
         let (is_repeat, removal) = (self.begin_change(), Removal { only_if, is_bulk: false });
-        let writer = self.namespace.filesystem().writer();
+        let writer = self.namespace.filesystem.writer();
         match writer.remove(&current_grant(), path.clone(), removal).await {
             Err(error) if is_repeat && error.kind() == ErrorKind::NotFound => Ok(()),
             // It may have been the last entry, and be gone.

@@ -260,7 +260,7 @@ impl Vfs {
             return None;
         }
         let start = self.files.changes.count();
-        let handle = self.namespace.filesystem().open(&Caller::larder(), path).await.ok();
+        let handle = self.namespace.filesystem.open(&Caller::larder(), path).await.ok();
         let handle = handle.filter(|handle| handle.status().version == status.version)?;
         self.start_draft(handle, status.clone(), start).await.ok().filter(|it| it.number == number)
     }
@@ -269,7 +269,7 @@ impl Vfs {
     /// changes.
     pub(super) async fn save_metadata(&self, draft: &Arc<Draft>) {
         if draft.has_only_metadata_changes() && self.may_batch(draft.number, &draft.path()) {
-            self.namespace.filesystem().clock().sleep(BATCH_WINDOW).await;
+            self.namespace.filesystem.clock().sleep(BATCH_WINDOW).await;
         }
         self.at_fixed_path(draft, self.save_metadata_now(draft)).await;
     }

@@ -78,7 +78,7 @@ impl Vfs {
     }
 
     async fn take_from_cache(&self, number: u64, handle: &FileHandle) -> Option<TakenFile> {
-        let (filesystem, modes) = (self.namespace.filesystem(), &self.files.io_modes);
+        let (filesystem, modes) = (&self.namespace.filesystem, &self.files.io_modes);
         let file = match modes.backing(number).and_then(|it| it.file.clone()) {
             Some(file) => file,
             None => filesystem.unverified_local_file(handle).await?,
@@ -102,7 +102,7 @@ impl Vfs {
 
     async fn wait_for_release(&self, number: u64, checks: u64) {
         for pause in (0..checks).take_while(|_| self.files.io_modes.backing(number).is_some()) {
-            self.namespace.filesystem().clock().sleep(Duration::from_millis(pause)).await;
+            self.namespace.filesystem.clock().sleep(Duration::from_millis(pause)).await;
         }
     }
 }

@@ -103,7 +103,7 @@ impl Directories {
         mounted: SystemTime,
     ) -> Self {
         Self {
-            filesystem: Arc::clone(namespace.filesystem()),
+            filesystem: Arc::clone(&namespace.filesystem),
             namespace,
             runtime,
             local: LocalTimes::new(journal.clone()),

@@ -74,7 +74,7 @@ impl Vfs {
         if self.is_shared && self.name_index.lock().is_expired(number) {
             return Duration::ZERO;
         }
-        let lifetime = |path| self.namespace.filesystem().lifetime(&path, Duration::ZERO);
+        let lifetime = |path| self.namespace.filesystem.lifetime(&path, Duration::ZERO);
         self.followed_path(inode).map_or(Duration::MAX, lifetime).max(DRAFT_TTL)
     }
 
@@ -100,7 +100,7 @@ impl Vfs {
             return Some(true);
         }
         self.namespace
-            .filesystem()
+            .filesystem
             .clock()
             .timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited))
             .await
@@ -121,8 +121,7 @@ impl Vfs {
             }
             loop {
                 let request = StatRequest::with_user_metadata(path.clone());
-                let found = match self.namespace.filesystem().stat(&Caller::larder(), request).await
-                {
+                let found = match self.namespace.filesystem.stat(&Caller::larder(), request).await {
                     Err(error) if error.kind() == ErrorKind::NotFound => {
                         return Ok(self.version_of(number) != Some((path, base)));
                     }
@@ -176,7 +175,7 @@ impl Vfs {
 
     pub(crate) fn uri_of(&self, path: &Path) -> String {
         self.namespace
-            .filesystem()
+            .filesystem
             .mount(&path.mount)
             .map(|it| it.store_uri(&path.key))
             .unwrap_or_default()
@@ -221,7 +220,7 @@ impl Vfs {
             _ => None,
         };
         let Some(draft) = draft else { return Ok(()) };
-        let handle = self.namespace.filesystem().reopen(&Caller::larder(), path, found.clone())?;
+        let handle = self.namespace.filesystem.reopen(&Caller::larder(), path, found.clone())?;
         let (base, stat) = (base.cloned(), self.defaults.stat(found, UsePosixMetadata::Yes));
         let rebase = self.runtime.spawn(async move {
             let version = handle.status().version.clone();
@@ -258,7 +257,7 @@ impl Vfs {
             self.on_followed(number);
             return Ok(None);
         }
-        let handle = self.namespace.filesystem().reopen(&Caller::larder(), path, base.clone())?;
+        let handle = self.namespace.filesystem.reopen(&Caller::larder(), path, base.clone())?;
         let started = self.start_draft(handle, base.clone(), start).await;
         match self.inodes.get(number).as_deref() {
             Some(Inode::Draft(draft)) => Ok(DraftHold::new(self, draft)),

@@ -222,7 +222,7 @@ impl Vfs {
     async fn revalidate_locked(&self, number: u64) -> Result<()> {
         let Some(path) = self.inode(number)?.file_path() else { return Ok(()) };
         let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path) };
-        match self.namespace.filesystem().stat(&Caller::larder(), request).await {
+        match self.namespace.filesystem.stat(&Caller::larder(), request).await {
             Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable("its store is unreachable"))
             }
@@ -259,7 +259,7 @@ impl Vfs {
         let inspect = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
         let is_mapped = tokio::select! {
         found = spawn_blocking(inspect) => found.ok(),
-            () = self.namespace.filesystem().clock().sleep(INSPECTION_TIMEOUT) => None,
+            () = self.namespace.filesystem.clock().sleep(INSPECTION_TIMEOUT) => None,
             };
         if is_mapped == Some(true) {
             _ = spawn_blocking(move || kernel.drop_pages(inode)).await;

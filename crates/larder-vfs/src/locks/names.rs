@@ -97,7 +97,7 @@ impl Vfs {
 
     /// Returns the outermost writable mount that has `path`, so that all its names share locks.
     fn domain_of(&self, path: &Path) -> Option<Domain> {
-        let mounts = self.namespace.filesystem().mounts();
+        let mounts = self.namespace.filesystem.mounts();
         let own =
             mounts.iter().find(|it| it.name == path.mount && it.is_writable && it.is_shared)?;
         let names = mounts

@@ -37,7 +37,7 @@ pub(crate) struct ResolvedEntry {
 /// Larder's namespace as a tree of inodes.
 #[derive(Debug)]
 pub(crate) struct Namespace {
-    pub(super) filesystem: Arc<Filesystem>,
+    pub(crate) filesystem: Arc<Filesystem>,
     pub(crate) settings: NamespaceSettings,
     /// The other mounts on which a symlink has been found.
     pub(super) with_links: RwLock<HashSet<MountName>>,
@@ -58,10 +58,6 @@ impl Namespace {
     pub(crate) fn new(filesystem: Arc<Filesystem>, settings: NamespaceSettings) -> Self {
         let (with_links, disputed) = Default::default();
         Self { filesystem, settings, with_links, disputed }
-    }
-
-    pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {
-        &self.filesystem
     }
 
     /// Returns whether the mount of `path` is writable, and therefore stores permissions and times.

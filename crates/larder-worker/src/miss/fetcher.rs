@@ -46,7 +46,7 @@ pub(super) struct FetchTask {
 #[derive(Debug)]
 pub(crate) struct Fetcher {
     pub(crate) fetches: FetchTable,
-    pub(super) unread: UnreadBytes,
+    pub(crate) unread: UnreadBytes,
     pub(crate) scheduler: Arc<PrefetchScheduler>,
     pub(super) pages: Arc<PageStore>,
     pub(super) budget: MemoryBudget,
@@ -129,11 +129,11 @@ impl Fetcher {
         if !is_small {
             // Register as a reader of this version, so that its pages are kept if it is replaced
             // before the caller starts reading.
-            self.replaced.readers().enter(whole, self.clock.elapsed());
+            self.replaced.readers.enter(whole, self.clock.elapsed());
             // Stop at the end of the first gap, so that cached data is not fetched again.
             let missing = self.coalesce((mount, whole), ByteRange::new(start, start), end, end);
             fetch.truncate(page::align(missing, whole.length).end);
-            self.replaced.readers().leave(whole.id, self.clock.elapsed());
+            self.replaced.readers.leave(whole.id, self.clock.elapsed());
         }
         let skip = start - range.start;
         self.spawn_fetch(file, fetch, prediction, Some(FetchBody::from_store(body, skip)));
@@ -162,7 +162,7 @@ impl Fetcher {
         prediction: Prediction,
     ) -> FetchTask {
         // A purge records its time before it closes fences, so one of the two reaches this fetch.
-        let fence = self.sinks.fences().add(&file.path);
+        let fence = self.sinks.fences.add(&file.path);
         if file.mount.history.purges.purged_since(&file.path.key, file.checked)
             && self.metadata.is_purged(&file)
         {
@@ -230,10 +230,5 @@ impl Fetcher {
             }
         }
         coalescer.range()
-    }
-
-    /// Returns the fetched bytes that have not been read yet.
-    pub(crate) fn unread(&self) -> &UnreadBytes {
-        &self.unread
     }
 }

@@ -71,7 +71,7 @@ impl ContentReader {
             checked,
         };
         let content = mount.content(&path.key, status);
-        self.replaced.readers().enter(content, self.clock.elapsed());
+        self.replaced.readers.enter(content, self.clock.elapsed());
         ReadCursor {
             source: Arc::clone(self),
             content,
@@ -170,7 +170,7 @@ pub(crate) struct ReadCursor {
 
 impl Drop for ReadCursor {
     fn drop(&mut self) {
-        self.source.replaced.readers().leave(self.content.id, self.source.clock.elapsed());
+        self.source.replaced.readers.leave(self.content.id, self.source.clock.elapsed());
     }
 }
 
@@ -303,7 +303,7 @@ impl ReadCursor {
     /// Advances past `part`, of which `fetched` bytes were not cached here, and counts it.
     fn advance(&mut self, part: ByteRange, mut fetched: u64) {
         self.rest.start = part.end;
-        let claim = || self.source.fetcher.unread().claim_bytes(self.content.id, part);
+        let claim = || self.source.fetcher.unread.claim_bytes(self.content.id, part);
         if self.purpose == CursorPurpose::Load {
             let claimed = claim();
             self.file.mount.counters.loaded.inc_by(claimed);

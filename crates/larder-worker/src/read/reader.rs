@@ -102,7 +102,7 @@ impl Reader {
         let outcome = cursor.outcome(opened.outcome);
         listener.on_read((&mount, &request.path), cursor.content, rest, outcome);
         let is_final = !matches!(outcome, CacheOutcome::Miss | CacheOutcome::Part)
-            && !self.fetcher.unread().overlaps(cursor.content.id, rest);
+            && !self.fetcher.unread.overlaps(cursor.content.id, rest);
         let live =
             (!is_final && outcome != CacheOutcome::StaleIfError).then(|| Arc::new(outcome.into()));
         // A peer counts its own clients' reads.
@@ -142,7 +142,7 @@ impl Reader {
         let observer = repeated.observer.as_deref();
         for range in &repeated.ranges {
             let (bytes, store_bytes) =
-                (range.length(), self.fetcher.unread().claim_bytes(repeated.content, *range));
+                (range.length(), self.fetcher.unread.claim_bytes(repeated.content, *range));
             if store_bytes == 0 {
                 (hits, hit_bytes) = (hits + 1, hit_bytes + bytes);
                 continue;
@@ -170,7 +170,7 @@ impl Reader {
         let mount = self.mounts.get(&request.path.mount)?;
         let content = mount.content(&request.path.key, &request.status);
         let length = content.length;
-        self.fetcher.unread().credit_predictors(content.id, ByteRange::new(0, length));
+        self.fetcher.unread.credit_predictors(content.id, ByteRange::new(0, length));
         let starts = (0..length).step_by(usize::try_from(SEGMENT_SIZE).unwrap_or(usize::MAX));
         for start in starts {
             let range = ByteRange::new(start, (start + SEGMENT_SIZE).min(length));

@@ -20,7 +20,7 @@ use crate::{
 /// Disposes of replaced versions without cutting off their readers.
 #[derive(Debug)]
 pub(crate) struct ReplacedVersions {
-    readers: ActiveReaders,
+    pub(crate) readers: ActiveReaders,
     listeners: Listeners<dyn ChangeListener>,
     mounts: Arc<WorkerMounts>,
     pages: Arc<PageStore>,
@@ -90,11 +90,6 @@ impl ReplacedVersions {
                 "failed to remove the pages of a replaced version; they remain until evicted"
             );
         }
-    }
-
-    /// Returns the contents that are being read.
-    pub(crate) fn readers(&self) -> &ActiveReaders {
-        &self.readers
     }
 
     pub(crate) fn add_listener(&self, listener: &Arc<dyn ChangeListener>) {

@@ -71,7 +71,7 @@ impl Purger {
         mount.history.purges.record(&path.key, now.millis());
         mount.mark_freed(now);
         self.copies.unlink_below(path);
-        self.sinks.fences().close(path)?;
+        self.sinks.fences.close(path)?;
         self.purge_entries(&mount, path, freed)?;
         for name in self.meta.mounts(&SnapshotName::prefix(path.mount.as_str()))? {
             let is_own =

@@ -32,7 +32,7 @@ pub(crate) struct PageSinks {
     budget: MemoryBudget,
     clock: Clock,
     rules: Arc<RuleEngine>,
-    fences: Fences,
+    pub(crate) fences: Fences,
 }
 
 /// Stores pages on behalf of one path.
@@ -64,11 +64,6 @@ impl PageSinks {
             class,
             fence: self.fences.add(path),
         })
-    }
-
-    /// Returns the fences of all sinks.
-    pub(crate) fn fences(&self) -> &Fences {
-        &self.fences
     }
 }
 

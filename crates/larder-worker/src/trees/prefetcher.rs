@@ -93,7 +93,7 @@ impl ReadListener for TreePrefetcher {
         if content.length > FILE_MAX {
             return;
         }
-        let (shared, unread) = (&self.shared, self.shared.fetcher.unread());
+        let (shared, unread) = (&self.shared, &self.shared.fetcher.unread);
         let is_first = outcome == CacheOutcome::Miss || unread.overlaps(content.id, range);
         let is_sampled = range.start == 0 && content.id.0.is_multiple_of(HIT_SAMPLING.into());
         if !(is_first || is_sampled && mount.is_loading_trees()) {

@@ -166,7 +166,7 @@ impl TreeRun {
     async fn make_room(&self, loads: &mut Loads) -> Option<()> {
         if loads.running.len() >= (CONCURRENCY_MIN + loads.from_store).min(CONCURRENCY_MAX) {
             let (loaded, unread) =
-                (loads.running.join_next().await?.ok()?, self.shared.fetcher.unread());
+                (loads.running.join_next().await?.ok()?, &self.shared.fetcher.unread);
             let is_from_store =
                 |it: FileContent| unread.overlaps(it.id, ByteRange::new(0, it.length));
             loads.from_store += usize::from(loaded.is_some_and(is_from_store));

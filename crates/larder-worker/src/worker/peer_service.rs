@@ -95,7 +95,7 @@ impl PeerService for Worker {
 
     fn claim(&self, request: &PieceRequest, range: ByteRange) -> Vec<ByteRange> {
         let content = self.mounts.content_of(request);
-        content.map(|content| self.fetcher.unread().claim(content.id, range)).unwrap_or_default()
+        content.map(|content| self.fetcher.unread.claim(content.id, range)).unwrap_or_default()
     }
 
     fn probe_metadata(&self) {

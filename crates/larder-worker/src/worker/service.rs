@@ -126,7 +126,7 @@ impl LoadService for Worker {
     }
 
     fn is_unread(&self, fetched: Prefetched) -> bool {
-        self.fetcher.unread().overlaps(fetched.content, fetched.range)
+        self.fetcher.unread.overlaps(fetched.content, fetched.range)
     }
 
     fn cached_bytes(&self, content: FileContent) -> u64 {
