@@ -7,7 +7,7 @@
 use std::{ops::Range, sync::Arc};
 
 use larder_client::Caller;
-use larder_core::{Error, FileStatus, Result};
+use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -54,7 +54,10 @@ impl Draft {
     pub fn rebase_metadata(&self, base: &FileStatus, found: &FileStatus, stat: StatFields) {
         let mut state = self.lock();
         if state.stored.as_ref() == Some(base) && state.attempt.is_none() {
-            state.take_base(found, stat);
+            state.merge_access(base, found);
+            if base.version == found.version {
+                state.take_base(found, stat);
+            }
         }
     }
 
@@ -158,6 +161,26 @@ impl DraftState {
         self.sending = 0..u64::MAX;
         self.streaming.disable();
         Some((gaps, start.max(found.length)))
+    }
+
+    /// Takes each owner and the mode from `found`, unless the draft has changed it since `base`.
+    fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
+        let (Some(base), Some(found)) = (&base.attributes, &found.attributes) else { return };
+        let own = self.upload_attributes();
+        let [own, base, found] = [&own, base, found].map(|it| {
+            let Ownership { uid, gid, mode, .. } = Ownership::of(it, Owners::Larder);
+            let permissions = PosixMetadata::from_attributes(it).permissions.unwrap_or(0o644);
+            [uid, gid, mode, Some(permissions.into())]
+        });
+        let merged =
+            std::array::from_fn(|at| if own[at] == base[at] { found[at] } else { own[at] });
+        if let [uid, gid, mode, Some(permissions)] = merged
+            && merged != own
+        {
+            Ownership { uid, gid, mode, ..Ownership::default() }.apply_to(&mut self.attributes);
+            self.stat.permissions = permissions as u16;
+            self.restart_streaming();
+        }
     }
 
     fn take_base(&mut self, found: &FileStatus, stat: StatFields) {

@@ -10,7 +10,7 @@ import tempfile
 import time
 
 import pytest
-from support.harness import until
+from support.harness import call, until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 SCRIPT = [
@@ -47,6 +47,36 @@ def test_users_on_two_nodes_get_what_a_local_disk_gives(top, make_cluster):
         cluster.add()
     cluster.agree(), (top / "local").mkdir()
     assert list(trace([top / "a/lake", top / "b/lake"])) == list(trace([top / "local"] * 2))
+
+
+@pytest.mark.parametrize("command", ["touch f", "touch -c f", "echo y >> f", "echo y > f"])
+def test_an_upload_in_flight_does_not_undo_a_chmod_on_another_node(make_cluster, proxy, command):
+    one, other = (it.fuse / "lake/f" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.write_text("x"), os.utime(one, (0, 1000))
+    proxy.faults({"match": {"method": "PUT", "path_contains": "/f", "times": 1}, "action": {"delay": {"ms": 1_000}}})
+    with subprocess.Popen(command, shell=True, cwd=one.parent):
+        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+        other.chmod(0o600)
+    assert [(it.stat().st_mode & 0o777, it.stat().st_mtime > 1000) for it in (one, other)] == [(0o600, True)] * 2
+
+
+def test_a_file_that_is_being_overwritten_takes_the_owner_from_another_node(make_cluster):
+    one, other = (it.fuse / "lake/f" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.write_text("x")
+    with open(one, "wb", 0) as file:
+        os.fchown(file.fileno(), -1, 9), os.chown(other, 7, -1), other.chmod(0o600), file.write(b"y")
+    found = other.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777, other.read_text()) == (7, 9, 0o600, "y")
+
+
+def test_a_chown_does_not_bring_back_a_directory_that_has_moved(make_cluster, proxy, stored):
+    one, other = (it.fuse / "lake/d" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.mkdir(), (one / "f").touch()
+    proxy.faults({"match": {"method": "PUT", "path_contains": "/e/f"}, "action": {"delay": {"ms": 1_000}}})
+    with subprocess.Popen(["mv", "d", "e"], cwd=one.parent), pytest.raises(FileNotFoundError):
+        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+        os.chown(other, 7, -1)
+    assert stored("d") == {}
 
 
 def test_the_time_of_a_directory_does_not_undo_a_chmod_on_another_node(make_cluster, proxy):

@@ -105,6 +105,7 @@ impl Vfs {
     ) -> Result<Option<MoveGuard>> {
         let inode = self.inode(number)?;
         let is_copy = changes.length.is_none()
+            && !self.is_removed(number)
             && !matches!(&*inode, Inode::Draft(draft) if draft.has_unsaved_data());
         let path =
             inode.file_path().filter(|it| self.is_shared && is_copy && !self.may_batch(number, it));

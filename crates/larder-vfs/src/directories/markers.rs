@@ -12,7 +12,7 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::{
-    Grant,
+    Caller, Grant,
     message::{ListRequest, ListStart, StatRequest},
     move_lock::{MoveGuard, MoveKind},
     write::{CopyRequest, Precondition},
@@ -89,7 +89,9 @@ impl Directories {
         let (local, time) = (self.local.get(directory), self.time(directory).0);
         let write = async {
             match self.update_marker(&marker, local, change).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => {
+                Err(error)
+                    if error.kind() == ErrorKind::NotFound && self.exists(directory).await? =>
+                {
                     let attributes = new_marker(0o755, time, change);
                     put_small(&self.filesystem, &marker, (&[], attributes.clone()), None)
                         .await
@@ -270,21 +272,28 @@ impl Directories {
                 Err(error) => tracing::debug!(%directory, %error, "cannot update a marker"),
             }
         }
-        let is_needed = (has_markers && local.saving == Saving::Always)
-            || (self.emptied.contains(directory)
-                && self
-                    .filesystem
-                    .list(&current_grant(), first_two(directory))
-                    .await?
-                    .page
-                    .entries
-                    .is_empty());
+        let is_needed = match has_markers && local.saving == Saving::Always {
+            true => self.exists(directory).await?,
+            false => self.emptied.contains(directory) && !self.has_keys(directory).await?,
+        };
         if is_needed {
             let marker =
                 new_marker(0o755, local.time, self.known_ownership(directory).unwrap_or_default());
             put_small(&self.filesystem, directory, (&[], marker), None).await?;
         }
         Ok(is_needed)
+    }
+
+    /// Returns whether a directory without a marker is still there. Another node may have moved it.
+    async fn exists(&self, directory: &Path) -> Result<bool> {
+        Ok(directory.key.is_root()
+            || self.emptied.contains(directory)
+            || self.has_keys(directory).await?)
+    }
+
+    async fn has_keys(&self, directory: &Path) -> Result<bool> {
+        let listed = self.filesystem.list(&Caller::larder(), first_two(directory)).await?;
+        Ok(!listed.page.entries.is_empty())
     }
 
     /// Copies the marker onto itself, which fails if another client has removed the directory.

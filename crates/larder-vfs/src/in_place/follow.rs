@@ -214,6 +214,10 @@ impl Vfs {
                 }
                 hold => hold,
             },
+            Inode::Draft(_) => {
+                base.inspect(|base| self.follow_metadata((number, &inode), base, found));
+                None
+            }
             Inode::File(_, status) if base.is_some_and(|it| it.version == status.version) => {
                 vfs.advance_stored(number, (path, status), found).await?
             }

@@ -5,11 +5,12 @@
 use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
+use larder_client::move_lock::MoveKind;
 use larder_client::{
     Caller,
     message::{CacheOutcome, StatRequest},
 };
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Key, Path, Random, Result, path::SNAPSHOTS};
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
 use tokio::task::spawn_blocking;
@@ -150,8 +151,14 @@ impl Vfs {
             Box::pin(session.lock(!name, turn, Blocking::Wait, || ready(Ok(())))).await?;
             _turn.0 = Some((session, !name, turn));
         }
-        // The upload would undo a `chmod` on another node.
-        if draft.has_unsaved_data() {
+        // The upload would undo a `chmod` on another node. A move from an unused name excludes one,
+        // but not other uploads.
+        let (path, mut _metadata) = (draft.path(), None);
+        if self.is_shared && draft.has_unsaved_data() && draft.stored().is_some() {
+            let unused = Key::new(&format!("{SNAPSHOTS}{:x}", Random::new().next()))?;
+            let from = Path::new(path.mount.clone(), unused);
+            _metadata =
+                self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await.ok();
             self.try_follow(draft.number).await;
         }
         self.save(draft, SaveTrigger::Program).await
