@@ -84,12 +84,9 @@ impl S3Audit {
             return body;
         }
         let buffer = Arc::clone(&self.request);
-        Body::http_body(InspectedBody {
-            body,
-            watch: move |bytes: &Bytes| {
-                append_capped(&mut buffer.lock(), bytes);
-            },
-        })
+        Body::http_body(body.inspect_frame(move |frame| {
+            frame.data_ref().inspect(|bytes| append_capped(&mut buffer.lock(), bytes));
+        }))
     }
 
     /// Wraps the reply so that the log entry is written when it ends. `code` is the error code, if
@@ -182,36 +179,6 @@ fn batch(request: &[u8], result: &Element) -> Vec<BatchItem> {
         BatchItem { key, version_id, error }
     };
     objects.map(|it| (it.key, it.version_id)).map(item).collect()
-}
-
-/// A body that calls `watch` on every chunk.
-struct InspectedBody<F> {
-    body: Body,
-    watch: F,
-}
-
-impl<F: Fn(&Bytes) + Unpin> http_body::Body for InspectedBody<F> {
-    type Data = Bytes;
-    type Error = s3s::StdError;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Ok(frame)) = &frame {
-            frame.data_ref().into_iter().for_each(&self.watch);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
 
 /// A reply body that writes the access log entry when it is fully sent or dropped early.

@@ -6,7 +6,7 @@
 //! the two apart from another writer's file, so each link carries a random id in its metadata.
 //! So does a placeholder, the empty file that reserves a name.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use larder_core::{
@@ -44,12 +44,12 @@ pub struct LinkRequest {
 }
 
 /// Where the content of a link comes from.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum LinkContent {
     /// This version in the store.
     Stored(FileStatus),
     /// A file that is being written: its length, and a function that reads it from the start.
-    Local(u64, Arc<dyn Fn() -> ByteStream + Send + Sync>),
+    Local(u64, #[debug(skip)] Arc<dyn Fn() -> ByteStream + Send + Sync>),
 }
 
 impl Filesystem {
@@ -270,15 +270,6 @@ impl LinkContent {
         match self {
             Self::Stored(status) => status.length,
             Self::Local(length, _) => *length,
-        }
-    }
-}
-
-impl fmt::Debug for LinkContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Stored(status) => f.debug_tuple("Stored").field(status).finish(),
-            Self::Local(length, _) => f.debug_tuple("Local").field(length).finish(),
         }
     }
 }

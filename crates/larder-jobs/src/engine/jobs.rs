@@ -48,14 +48,8 @@ pub struct JobsConfig {
 }
 
 /// Handle to this node's job scheduler. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Jobs(pub(crate) Arc<Scheduler>);
-
-impl std::fmt::Debug for Jobs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Jobs").field(&self.0.id).finish()
-    }
-}
 
 impl Jobs {
     /// Loads the persisted jobs. Nothing runs until [`Jobs::spawn`] is called.

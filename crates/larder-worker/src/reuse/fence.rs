@@ -2,11 +2,12 @@
 //! Lets a purge stop writes and fetches from caching further pages. The transfers continue.
 
 use std::{
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use larder_core::{Error, Path, Result};
+use parking_lot::{Condvar, Mutex};
 
 /// How long a purge waits for queued pages to be written to disk.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -37,7 +38,7 @@ impl Fences {
     pub(crate) fn add(&self, path: &Path) -> Arc<Fence> {
         let (state, written) = Default::default();
         let fence = Arc::new(Fence { path: path.clone(), state, written });
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() == all.capacity() {
             all.retain(|fence| fence.strong_count() > 0);
             // Leave room, so that a nearly full list is not scanned for each new fence.
@@ -51,12 +52,15 @@ impl Fences {
     /// Closes the fences of all transfers at or below `path`, and blocks until their queued pages
     /// are written.
     pub(crate) fn close(&self, path: &Path) -> Result<()> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let all = self.0.lock().clone();
         for fence in all.iter().filter_map(Weak::upgrade).filter(|it| path.covers(&it.path)) {
-            let mut state = fence.lock();
+            let mut state = fence.state.lock();
             state.is_closed = true;
-            let waited = fence.written.wait_timeout_while(state, DISK_WAIT_MAX, |it| it.queued > 0);
-            if waited.unwrap_or_else(PoisonError::into_inner).1.timed_out() {
+            if fence
+                .written
+                .wait_while_for(&mut state, |it| it.queued > 0, DISK_WAIT_MAX)
+                .timed_out()
+            {
                 return Err(Error::unavailable(
                     "a cache directory is not responding; check its disk",
                 ));
@@ -69,7 +73,7 @@ impl Fences {
 impl Fence {
     /// Admits one page, or returns `None` if the file has been purged.
     pub(crate) fn admit(self: &Arc<Self>) -> Option<QueuedPage> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (!state.is_closed).then(|| {
             state.queued += 1;
             QueuedPage(Arc::clone(self))
@@ -78,17 +82,13 @@ impl Fence {
 
     /// Closes a fence that has admitted nothing yet.
     pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FenceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().is_closed = true;
     }
 }
 
 impl Drop for QueuedPage {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         state.queued -= 1;
         if state.is_closed {
             self.0.written.notify_all();
