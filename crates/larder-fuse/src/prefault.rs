@@ -8,15 +8,10 @@
 //! The FUSE library hides the buffers, so each thread is sent a made-up request, whose address
 //! shows where its buffer is. The thread is held until all have had one.
 
-use std::{
-    io,
-    os::unix::net::UnixDatagram,
-    ptr,
-    sync::{Condvar, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, os::unix::net::UnixDatagram, ptr, time::Duration};
 
 use fuser::Request;
+use parking_lot::{Condvar, Mutex};
 use rustix::{process::Pid, thread::gettid};
 
 use crate::buffer::READ_MAX;
@@ -51,14 +46,13 @@ impl Prefault {
         let request = [&FORGET_BYTES.to_ne_bytes()[..], &FUSE_FORGET.to_ne_bytes(), &[0; 40]];
         socket.set_write_timeout(Some(START_WAIT_MAX))?;
         (0..threads).try_for_each(|_| socket.send(&request.concat()).map(drop))?;
-        let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.changed.wait_timeout_while(held, START_WAIT_MAX, |held| *held < threads);
-        let (mut held, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
+        let timeout = self.changed.wait_while_for(&mut held, |it| *it < threads, START_WAIT_MAX);
         let connected =
             if timeout.timed_out() { Err(io::ErrorKind::TimedOut.into()) } else { connect() };
         *held = 0;
         self.changed.notify_all();
-        connected.map(|()| self.threads.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        connected.map(|()| self.threads.lock().clone())
     }
 
     /// Handles the made-up `request`, which lies at the start of the calling thread's buffer.
@@ -71,10 +65,10 @@ impl Prefault {
         unsafe {
             libc::madvise(start.cast(), READ_MAX + 2 * page, libc::MADV_POPULATE_WRITE)
         };
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner).push(gettid());
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        self.threads.lock().push(gettid());
+        let mut held = self.held.lock();
         *held += 1;
         self.changed.notify_all();
-        drop(self.changed.wait_while(held, |held| *held > 0));
+        self.changed.wait_while(&mut held, |held| *held > 0);
     }
 }

@@ -6,11 +6,11 @@
 //! at most this limit of unrecorded bytes in a directory. After a crash, that amount is withheld
 //! from the directory's quota until reconciliation finishes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use larder_core::Result;
 
-use crate::RecordIndex;
+use crate::{RecordIndex, lock::lock};
 
 #[derive(Debug, Default)]
 struct UnflushedCounts {
@@ -44,13 +44,13 @@ impl UnflushedBytes {
         if self.try_begin_write(bytes) {
             return Ok(());
         }
-        let _flushing = self.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _flushing = lock(&self.flushing);
         if self.try_begin_write(bytes) {
             return Ok(());
         }
-        let recorded = self.counts().recorded;
+        let recorded = lock(&self.counts).recorded;
         self.index.flush()?;
-        let mut counts = self.counts();
+        let mut counts = lock(&self.counts);
         counts.recorded -= recorded;
         // No need to check the limit again: the thread count and batch size are chosen so that all
         // concurrent writes fit within it.
@@ -60,21 +60,17 @@ impl UnflushedBytes {
 
     /// Ends a write of `bytes`, after its record was stored or the write was rolled back.
     pub(crate) fn end_write(&self, bytes: u64) {
-        let mut counts = self.counts();
+        let mut counts = lock(&self.counts);
         counts.writing -= bytes;
         counts.recorded += bytes;
     }
 
     fn try_begin_write(&self, bytes: u64) -> bool {
-        let mut counts = self.counts();
+        let mut counts = lock(&self.counts);
         let fits = counts.writing + counts.recorded + bytes <= self.limit;
         if fits {
             counts.writing += bytes;
         }
         fits
-    }
-
-    fn counts(&self) -> MutexGuard<'_, UnflushedCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,14 +5,10 @@
 //! are dropped and counted. The next line written is preceded by one that reports how many are
 //! missing.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
-    thread::JoinHandle,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, thread::JoinHandle, time::Duration};
 
 use larder_core::{Clock, Error, Metrics, Result, UnixMillis};
+use parking_lot::{Condvar, Mutex};
 
 use super::{file::LogOutput, line::LineWriter};
 
@@ -77,7 +73,7 @@ impl AccessLog {
 
     /// Queues a line, or counts it as missing if the buffer is full.
     pub(super) fn write(&self, fields: impl FnOnce(&mut LineWriter<'_>)) {
-        let mut buffer = self.lines.lock();
+        let mut buffer = self.lines.buffer.lock();
         let now = self.clock.now();
         if buffer.bytes.len() > BUFFERED_MAX {
             buffer.missing += 1;
@@ -93,9 +89,9 @@ impl AccessLog {
 
     /// Flushes the remaining lines, if the disk accepts them. Later lines are not written.
     pub fn close(&self) {
-        self.lines.lock().is_closed = true;
+        self.lines.buffer.lock().is_closed = true;
         self.lines.changed.notify_all();
-        if let Some(writer) = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(writer) = self.writer.lock().take() {
             // Ignore a panic of the writer thread: it was already reported when it happened.
             let _ = writer.join();
         }
@@ -127,15 +123,10 @@ fn line_prefix(now: UnixMillis) -> String {
 }
 
 impl LineQueue {
-    fn lock(&self) -> MutexGuard<'_, LineBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for one interval, then writes the queued lines. Returns `false` after the final flush.
     fn write_to(&self, output: &mut LogOutput) -> bool {
-        let buffer = self.lock();
-        let waited = self.changed.wait_timeout_while(buffer, INTERVAL, |it| !it.is_closed);
-        let (mut buffer, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut buffer = self.buffer.lock();
+        self.changed.wait_while_for(&mut buffer, |it| !it.is_closed, INTERVAL);
         let is_closed = buffer.is_closed;
         // While writes are failing, leave new lines in the queue, where the size limit applies.
         if output.is_ready() {

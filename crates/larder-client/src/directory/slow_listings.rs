@@ -6,7 +6,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use larder_core::MountName;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The kind of listing that has recently been slow or failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -18,11 +18,4 @@ pub(super) enum ListingSize {
 }
 
 /// For each mount and listing size, the time until which lookups avoid such listings.
-#[derive(Debug, Default)]
-pub(super) struct SlowListings(Mutex<HashMap<(MountName, ListingSize), Duration>>);
-
-impl SlowListings {
-    pub(super) fn lock(&self) -> MutexGuard<'_, HashMap<(MountName, ListingSize), Duration>> {
-        self.0.lock()
-    }
-}
+pub(super) type SlowListings = Mutex<HashMap<(MountName, ListingSize), Duration>>;

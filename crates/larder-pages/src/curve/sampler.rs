@@ -5,7 +5,7 @@ use std::{
     f64::consts::LN_2,
     ops::Range,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -23,6 +23,7 @@ use super::{
 use crate::{
     IndexKey,
     catalogue::{SEGMENT_OVERHEAD, class_eviction},
+    lock::lock,
     page_set::PageSet,
     slab,
 };
@@ -158,7 +159,7 @@ impl MissRatioSampler {
 
     /// Updates the page store's capacity. If it changed, resets all statistics and returns `true`.
     pub fn set_capacity(&self, capacity: u64) -> bool {
-        let mut sample = self.sample();
+        let mut sample = lock(&self.sample);
         if sample.capacity() == capacity {
             return false;
         }
@@ -180,7 +181,7 @@ impl MissRatioSampler {
         if hash > self.threshold.load(Ordering::Relaxed) {
             return;
         }
-        let mut sample = self.sample();
+        let mut sample = lock(&self.sample);
         // Check the threshold again under the lock: another thread may have halved the sampling
         // rate.
         if hash <= sample.threshold() && sample.read(account, access) {
@@ -190,7 +191,7 @@ impl MissRatioSampler {
 
     /// Returns the curve for all reads so far.
     pub fn curve(&self) -> MissRatioCurve {
-        let sample = self.sample();
+        let sample = lock(&self.sample);
         let accounts = self.totals.iter().zip(&sample.strata);
         let rate = sample.rate();
         let sizes = sample.sizes_error();
@@ -202,10 +203,6 @@ impl MissRatioSampler {
             full: sample.full(),
             accounts: accounts.map(|(total, strata)| total.curve(strata, rate, sizes)).collect(),
         }
-    }
-
-    fn sample(&self) -> MutexGuard<'_, CurveSample> {
-        self.sample.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

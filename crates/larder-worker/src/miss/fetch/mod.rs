@@ -36,7 +36,7 @@ use larder_core::{
 };
 use larder_pages::{Ownership, PutOutcome};
 use larder_ufs::priority::{Priority, Urgency};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub(crate) use self::source::{FetchSource, SourceSelector};
@@ -145,13 +145,9 @@ impl Fetch {
         Self { selector: SourceSelector::new(source), host: source.host(), ..self }
     }
 
-    fn state(&self) -> MutexGuard<'_, FetchState> {
-        self.state.lock()
-    }
-
     /// Returns whether this fetch can serve a reader at `page`.
     pub(crate) fn covers(&self, page: PageIndex) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         if !(self.start..state.stop).contains(&page.start()) {
             return false;
         }
@@ -166,7 +162,7 @@ impl Fetch {
 
     /// Returns the offset of the first page at or after `page` that this fetch can serve.
     pub(crate) fn next_covered(&self, page: PageIndex) -> Option<u64> {
-        let state = self.state();
+        let state = self.state.lock();
         let first = page.0.max(state.base);
         let received_end =
             state.base + u32::try_from(state.slots.len()).expect("pages have 32 bits");
@@ -181,13 +177,13 @@ impl Fetch {
 
     /// Returns the end offset.
     pub(crate) fn stop(&self) -> u64 {
-        self.state().stop
+        self.state.lock().stop
     }
 
     /// Returns whether `position` is more than `far` bytes ahead of the data received, and beyond
     /// what the current readers would fetch anyway. No position in a short fetch is.
     pub(crate) fn is_far_from(&self, position: u64, far: u64) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.stop - self.start > SHORT_FETCH_MAX
             && position.saturating_sub(state.received_to) > far.max(TRUNCATE_DISTANCE_MIN)
     }
@@ -195,7 +191,7 @@ impl Fetch {
     /// Shortens the fetch to end at the page-aligned offset `stop`, unless it has already reached
     /// it. Returns whether it was shortened. Readers beyond `stop` are woken to look elsewhere.
     pub(crate) fn truncate(&self, stop: u64) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if stop <= state.received_to || stop >= state.stop || state.end.is_some() {
             return false;
         }
@@ -224,7 +220,7 @@ impl Fetch {
         presence: ReaderPresence,
     ) -> FetchReader {
         self.priority.join(urgency);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let reader = state.next_reader_id;
         state.next_reader_id += 1;
         state.readers.insert(reader, position);
@@ -241,7 +237,7 @@ impl Fetch {
     /// Appends the next chunk and wakes the readers waiting for it. Returns the part of the chunk
     /// that is within the fetch, which may have been truncated in the meantime.
     pub(crate) fn publish(&self, mut chunk: ReceivedChunk) -> ReceivedChunk {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         debug_assert_eq!(chunk.start, state.received_to, "arrivals come in order");
         let belongs = state.stop.saturating_sub(chunk.start);
         chunk.bytes.truncate(usize::try_from(belongs).unwrap_or(usize::MAX));
@@ -267,7 +263,7 @@ impl Fetch {
 
     /// Records whether the page store stored or rejected a page.
     pub(crate) fn settle(&self, page: PageIndex, outcome: PutOutcome) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.unsettled -= 1;
         state.refused |= matches!(outcome, PutOutcome::Rejected(_));
         let at = page.0.checked_sub(state.base).map(|at| at as usize);
@@ -284,7 +280,7 @@ impl Fetch {
 
     /// Marks the fetch as completed or failed, and wakes all readers.
     pub(crate) fn finish(&self, result: Result<()>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.end = Some(result);
         let woken = std::mem::take(&mut state.waiting);
         drop(state);
@@ -294,7 +290,7 @@ impl Fetch {
 
     /// Fails the fetch if its task died without finishing it.
     pub(crate) fn finish_if_open(&self) {
-        let open = self.state().end.is_none();
+        let open = self.state.lock().end.is_none();
         if open {
             self.finish(Err(Error::internal("the fetch was aborted")));
         }
@@ -317,7 +313,7 @@ impl Fetch {
     /// Returns whether this fetch belongs to a background job and has pages queued for the disk.
     /// Fetches with readers never wait for the disk.
     pub(crate) fn can_wait_for_disk(&self) -> bool {
-        self.priority.urgency() == Urgency::Bulk && self.state().unsettled > 0
+        self.priority.urgency() == Urgency::Bulk && self.state.lock().unsettled > 0
     }
 
     /// Waits until all received pages are written, the `enough` callback returns true, or a reader
@@ -336,7 +332,7 @@ impl Fetch {
             tokio::pin!(settled);
             settled.as_mut().enable();
             {
-                let state = self.state();
+                let state = self.state.lock();
                 if condition(&state) {
                     return;
                 }
@@ -348,20 +344,20 @@ impl Fetch {
     /// Returns whether the fetch should continue or stop, or `None` if it should pause. If
     /// `low_memory` is set, it continues only for active readers, not for reservations.
     pub(crate) fn demand(&self, low_memory: bool) -> Option<FetchDemand> {
-        self.state().demand(self.ahead_to, low_memory)
+        self.state.lock().demand(self.ahead_to, low_memory)
     }
 
     /// Makes the fetch request one window of data at a time. Called after slow readers have forced
     /// it to close its request, so that they cannot stall later requests too.
     pub(crate) fn switch_to_windows(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.requested_to = Some(state.received_to);
     }
 
     /// Waits until the next byte is needed or the fetch should stop.
     pub(crate) async fn wait_for_demand(&self, low_memory: bool) -> FetchDemand {
         poll_fn(|context| {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let demand = state.demand(self.ahead_to, low_memory);
             if demand.is_none() {
                 state.driver = Some(context.waker().clone());
@@ -373,7 +369,7 @@ impl Fetch {
 
     /// Polls for the data at `position`; pending until that byte arrives.
     fn poll_step(&self, reader: u64, position: u64, context: &Context<'_>) -> Poll<FetchStep> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !(self.start..state.stop).contains(&position) {
             return Poll::Ready(FetchStep::Elsewhere);
         }
@@ -417,18 +413,18 @@ impl FetchReader {
 
     /// Returns whether the fetch is waiting for its readers or for memory.
     pub(crate) fn is_paused(&self) -> bool {
-        self.fetch.state().driver.is_some()
+        self.fetch.state.lock().driver.is_some()
     }
 
     /// Returns whether a reader at `position` would have to wait for the store.
     pub(crate) fn would_wait(&self, position: u64) -> bool {
-        let state = self.fetch.state();
+        let state = self.fetch.state.lock();
         state.received_to <= position && position < state.stop && state.end.is_none()
     }
 
     /// Turns a reservation into an active reader. Returns `false` if the fetch has failed.
     pub(crate) fn activate(&mut self) -> bool {
-        let mut state = self.fetch.state();
+        let mut state = self.fetch.state.lock();
         if self.presence == ReaderPresence::Reserved {
             self.presence = ReaderPresence::Active;
             state.reservations -= 1;
@@ -445,7 +441,7 @@ impl FetchReader {
     /// received. Returns the end offset, whether or not it changed.
     pub(crate) fn split_off_remainder(&self, part: u64) -> u64 {
         let (reached, stop) = {
-            let state = self.fetch.state();
+            let state = self.fetch.state.lock();
             (state.received_to, state.stop)
         };
         let cut = reached.saturating_add(TRUNCATE_DISTANCE_MIN).next_multiple_of(part);
@@ -465,7 +461,7 @@ impl FetchReader {
 
 impl Drop for FetchReader {
     fn drop(&mut self) {
-        let mut state = self.fetch.state();
+        let mut state = self.fetch.state.lock();
         if let Some(position) = state.readers.remove(&self.reader) {
             state.waiting.remove(&(position, self.reader));
         }
