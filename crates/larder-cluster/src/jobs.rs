@@ -2,6 +2,8 @@
 //! Tells jobs who the members are, fetches their file lists, and carries their updates to releases
 //! that have no replicator.
 
+use std::time::Duration;
+
 use larder_async_trait::async_trait;
 use larder_core::Result;
 use larder_protocol::{
@@ -21,6 +23,10 @@ use crate::{
 impl JobPeers for Cluster {
     fn reachable(&self) -> Vec<WorkerId> {
         Peers::reachable(self)
+    }
+
+    fn serving(&self, grace: Duration) -> Vec<WorkerId> {
+        self.members().present(self.settings.clock.elapsed().saturating_sub(grace))
     }
 
     fn voters(&self) -> Vec<Voter> {

@@ -64,6 +64,25 @@ def test_a_load_waits_for_an_owner_that_stalls(make_cluster, fill, proxy):
     assert all(three.s3.get_object(Bucket="lake", Key=it)["Body"].read() for it in keys) and proxy.bytes() < 15.5 * MIB
 
 
+def test_a_load_replaces_what_a_node_that_it_loses_has_cached(make_cluster, fill, proxy):
+    (one, two, three), _ = make_cluster(3).nodes, fill("set", 40)
+    proxy.reset()
+    job = one.cli("load", "/lake/set", "--bwlimit", "4M", "--detach").stdout.strip()
+    until(lambda: proxy.bytes() > 8 * MIB)
+    three.crash()
+    one.cli("jobs", job, "--follow")
+    until(lambda: is_warm(two, "/lake/set"))
+    assert lines(one, "jobs")[0]["tally"]["files"] == 40
+
+
+def test_a_load_fails_if_it_overflows_the_quota_on_one_node(make_cluster, fill):
+    cluster, _ = make_cluster(3), fill("set", 23)
+    cluster.nodes[0].cli("rules", "set", "/lake/set", "--quota", "12MiB")
+    for node in cluster.nodes:
+        done = node.cli("load", "/lake/set", check=False)
+        assert is_warm(node, "/lake/set") if done.returncode == 0 else "not cached" in done.stderr
+
+
 def test_a_pin_survives_a_restart_and_ends_in_time(larder, fill):
     fill("long", 1), fill("short", 1)
     larder.cli("load", "/lake/long", "--pin"), larder.cli("load", "/lake/short/", "--pin", "--for", "3s")

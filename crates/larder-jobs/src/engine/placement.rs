@@ -2,7 +2,7 @@
 //! Decides which nodes work on a job. There is no coordinator: an idle node claims unstarted ranges
 //! (`range_table`), including those of nodes it considers dead.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use larder_client::MountRecord;
 use larder_core::{Error, MountName, Path, Result};
@@ -22,6 +22,10 @@ impl Scheduler {
     /// Returns the reachable peers.
     pub(crate) fn live_peers(&self) -> Vec<WorkerId> {
         self.peers.get().map(|peers| peers.reachable()).unwrap_or_default()
+    }
+
+    pub(crate) fn serving_peers(&self, grace: Duration) -> Vec<WorkerId> {
+        self.peers.get().map(|peers| peers.serving(grace)).unwrap_or_default()
     }
 
     /// Splits each mount's rate limits between this node and the peers running jobs on it.

@@ -33,6 +33,8 @@ use crate::{
 
 /// Interval between progress updates for a range.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Loads wait for a node that stalls for this long, so no other node caches its part.
+const STALL_MAX: Duration = Duration::from_secs(3);
 
 /// Results that are not yet persisted.
 #[derive(Default)]
@@ -63,18 +65,18 @@ impl JobRunner {
         }
         self.save_attempt(&range).await;
         let uploads = UploadTracker::new(self.handle.clone(), range_id(&range));
-        let (mut batch, mut present) = (None, HashSet::new());
-        let failed = self.failed_before(range.round);
+        let (mut present, failed) = (HashSet::new(), self.failed_before(range.round));
         let items = self.work.task().items(&range, files);
         let mut items = pin!(items.and_then(|item| self.admit(item, permits)));
         let (mut steps, mut pending) = (RunningSteps::default(), self.omitted_records(&range));
-        let (mut is_listed, mut removals) = (false, range.removes_max);
+        let (mut is_listed, mut removals, mut batch) = (false, range.removes_max, None);
         let mut progress_timer = pin!(self.scheduler.clock().sleep(PROGRESS_INTERVAL));
         while fence::check().is_ok() && !(is_listed && self.may_finish(&range, &steps)) {
             tokio::select! {
                 biased;
                 () = &mut progress_timer => {
                     range.counters.moving_bytes = steps.moving_bytes();
+                    self.record_loss(&mut range, STALL_MAX);
                     self.persist(take(&mut pending)).await;
                     if !self.publish_progress(&mut range) {
                         return Ok(());
@@ -119,6 +121,12 @@ impl JobRunner {
         self.persist(pending).await;
         self.finish((range, is_retaken), present, &uploads, evicted).await;
         Ok(())
+    }
+
+    fn record_loss(&self, range: &mut KeyRange, grace: Duration) {
+        let left = self.scheduler.serving_peers(grace);
+        range.counters.ranges_after_loss |=
+            u64::from(self.peers.iter().any(|it| !left.contains(it)));
     }
 
     /// After a crash, the counts depend on knowing of this attempt. A failure is logged.
@@ -198,6 +206,7 @@ impl JobRunner {
         self.prune_ledger(&range, present).await;
         range.counters.pattern_hits = self.work.task().filter.hits();
         range.counters.evicted_pages = self.scheduler.evicted_pages().saturating_sub(evicted);
+        self.record_loss(&mut range, Duration::ZERO);
         self.abort_uploads(uploads.all()).await;
         (range.is_done, range.counters.moving_bytes) = (true, 0);
         self.publish_progress(&mut range);

@@ -114,6 +114,8 @@ pub(crate) struct JobRunner {
     pub(crate) work: Box<dyn FileWork>,
     /// `None` if the job is harmless.
     pub(crate) lease: Option<JobLease>,
+    /// The peers that were reachable at the start.
+    pub(crate) peers: Vec<WorkerId>,
 }
 
 impl JobRunner {

@@ -197,7 +197,8 @@ fn shortfall(JobReport { job, counters, .. }: &JobReport) -> Option<Error> {
     match &job.work {
         JobKind::Leave | JobKind::Free { .. } | JobKind::Snapshot { .. } => None,
         JobKind::Load { path } if lost > 0 => Some(Error::internal(format!(
-            "{} not cached: the files do not fit in the cache; see `larder explain {path}`",
+            "{} not cached: a node's part of the files does not fit in its cache, quota or share; \
+             see `larder explain {path}`",
             ByteSize(lost)
         ))),
         work if is_empty && job.schedule.is_none() => Some(Error::not_found(format!(

@@ -117,7 +117,8 @@ impl Scheduler {
                 hide_internal_directories(work.locations(), &context).await?;
                 let (scheduler, handle) = (Arc::clone(self), self.handle(&job.id));
                 let lease = kinds::needs_lease(&job).then(|| JobLease::new(self, &job.id));
-                JobRunner { scheduler, job, handle, work, lease }.run().await;
+                let peers = self.serving_peers(Duration::ZERO);
+                JobRunner { scheduler, job, handle, work, lease, peers }.run().await;
                 Ok(())
             }
             Work::Single(operation) => self.run_operation(&*operation, &context).await,

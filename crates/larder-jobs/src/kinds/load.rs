@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `larder load`: reads files into the cache. If pages were evicted meanwhile, a second round
-//! counts what is no longer cached.
+//! `larder load`: reads files into the cache. After the loss of a node, a second round loads what
+//! is missing. If data may have been lost or evicted, a last round counts what is not cached.
 //!
 //! The files of an explicit list are loaded in its order, and without a lookup unless an option
 //! needs their sizes or times beforehand.
@@ -14,7 +14,7 @@ use larder_client::{
     dataset::RoomRequest,
     message::{LoadPart, LoadReply, StatRequest},
 };
-use larder_core::{ByteRange, ByteSize, Error, FileStatus, Path, Result};
+use larder_core::{ByteRange, ByteSize, Error, ErrorKind, FileStatus, Path, Result, UnixMillis};
 use larder_protocol::wire::job::{JobCounters, JobError, JobOptions, JobReport};
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     location::directory::Entry,
     state::{
         range_table::{Coverage, RangeTable},
-        rounds::{FIRST, SECOND},
+        rounds::{COUNT_UNCACHED, FIRST, SECOND},
     },
     task::{
         context::{JobContext, caller},
@@ -41,6 +41,8 @@ const PART_MIN: u64 = 1 << 20;
 const PART_MAX: u64 = 16 << 20;
 /// Ranges of one file that are loaded at once, without a bandwidth limit.
 const CONCURRENT_RANGES: usize = 4;
+/// A load of fewer files may leave a node without a range.
+const FEW_FILES: u64 = 10_000;
 const TOO_LARGE: &str = "of files do not fit in";
 
 pub(super) struct Load {
@@ -53,6 +55,7 @@ pub(super) struct Loader {
     pub(super) caller: Grant,
     /// The most that the cache can keep, and what limits that.
     room: Option<(u64, String)>,
+    began: UnixMillis,
 }
 
 #[async_trait]
@@ -105,6 +108,7 @@ impl Kind for Load {
             filesystem: Arc::clone(&context.filesystem),
             caller: caller(&context.job),
             room,
+            began: context.job.began,
         };
         Ok(Work::PerFile(
             match context.job.options.table.as_ref().and_then(|it| it.snapshot.as_ref()) {
@@ -121,8 +125,16 @@ impl Kind for Load {
 
     fn counters(&self, table: &RangeTable) -> JobCounters {
         let mut counters = table.totals(FIRST).2;
-        if table.coverage(SECOND, true) == Coverage::End {
-            counters.not_kept_bytes = table.totals(SECOND).2.not_kept_bytes;
+        let JobCounters { fetched_bytes, errors, .. } = table.totals(SECOND).2;
+        counters.fetched_bytes += fetched_bytes;
+        errors
+            .into_iter()
+            .filter(|it| it.kind != ErrorKind::NotFound)
+            .for_each(|it| counters.fail(it));
+        // 0.3.0 counts in the second round.
+        let is_complete = |round: &u8| table.coverage(*round, true) == Coverage::End;
+        if let Some(last) = [COUNT_UNCACHED, SECOND].into_iter().find(is_complete) {
+            counters.not_kept_bytes = table.totals(last).2.not_kept_bytes;
         }
         counters
     }
@@ -144,7 +156,15 @@ impl FileWork for Loader {
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
-        round == SECOND && first.evicted_pages > 0 && !self.task.options.is_metadata_only
+        // A node that takes no range reports no evictions, and its part of the room may overflow.
+        let is_tight =
+            first.files < FEW_FILES && self.room.as_ref().is_some_and(|it| first.bytes > it.0 / 4);
+        let is_needed = match round {
+            SECOND => first.ranges_after_loss > 0,
+            COUNT_UNCACHED => first.ranges_after_loss + first.evicted_pages > 0 || is_tight,
+            _ => false,
+        };
+        is_needed && !self.task.options.is_metadata_only && !self.task.options.is_dry_run
     }
 }
 
@@ -156,7 +176,7 @@ impl Loader {
             Ok(count_processed(file.status.length))
         } else if self.task.options.is_dry_run {
             self.estimate(&path, file).await
-        } else if round == FIRST {
+        } else if round != COUNT_UNCACHED {
             self.load(path, file).await.map(count_loaded)
         } else {
             let not_kept_bytes = self.uncached_bytes(&path, file).await?;
@@ -251,6 +271,10 @@ impl Loader {
             }
             false => &file.status,
         };
+        if status.modified > self.began && !self.task.options.is_dry_run {
+            // The load may not have seen this version.
+            return Ok(0);
+        }
         Ok(status.length.saturating_sub(self.filesystem.admin().cached_bytes(path, status).await?))
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         load::{Loader, count_loaded},
     },
     location::directory::Entry,
-    state::pins::Pins,
+    state::{pins::Pins, rounds::COUNT_UNCACHED},
     task::{
         dry_run::RequestEstimate,
         file_task::Task,
@@ -159,7 +159,8 @@ impl FileWork for TableLoader {
     }
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
-        // The second round can only count whole files.
-        self.columns.is_empty() && self.loader.needs_round(round, first)
+        // Only whole files can be counted.
+        (self.columns.is_empty() || round != COUNT_UNCACHED)
+            && self.loader.needs_round(round, first)
     }
 }

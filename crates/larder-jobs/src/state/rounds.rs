@@ -10,15 +10,16 @@ use crate::state::{range_table::Coverage, tracked::TrackedJob};
 /// The round that every job has. It copies, loads or removes files, and counts work for later
 /// rounds.
 pub(crate) const FIRST: u8 = 0;
-/// The round in which `--delete` removes extra files, or in which a load counts the data that was
-/// evicted while it ran.
+/// The round in which `--delete` removes extra files, or a load makes up for a lost node.
 pub(crate) const SECOND: u8 = 1;
 /// The round that copies files deferred because of a name conflict.
 pub(crate) const COPY_DEFERRED: u8 = 2;
 /// The round in which a move removes source files whose copies are listed at the destination.
 pub(crate) const REMOVE_SOURCES: u8 = 3;
+/// The round in which a load counts the data that is not cached.
+pub(crate) const COUNT_UNCACHED: u8 = 4;
 /// Sentinel for "all rounds are done".
-pub(crate) const FINISHED: u8 = 4;
+pub(crate) const FINISHED: u8 = 5;
 
 /// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of a job whose
 /// nodes must know today's filters, links and rounds.

@@ -270,6 +270,8 @@ pub struct JobCounters {
     pub uncacheable_bytes: u64,
     /// Pages that the node evicted while the job ran.
     pub evicted_pages: u64,
+    /// Key ranges during which a node was away that had been there at the start of the job.
+    pub ranges_after_loss: u64,
     /// Files excluded by the job's filters.
     pub excluded_files: u64,
     /// Files spared from removal because an exclude pattern matches them under other tools' pattern
@@ -384,6 +386,7 @@ impl JobCounters {
         self.not_kept_bytes += other.not_kept_bytes;
         self.uncacheable_bytes += other.uncacheable_bytes;
         self.evicted_pages += other.evicted_pages;
+        self.ranges_after_loss += other.ranges_after_loss;
         self.excluded_files += other.excluded_files;
         self.spared_files += other.spared_files;
         self.vanished_files += other.vanished_files;

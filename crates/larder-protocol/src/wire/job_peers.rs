@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The messages about jobs that nodes exchange outside of replication.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, time::Duration};
 
 use larder_async_trait::async_trait;
 use larder_core::Result;
@@ -44,6 +44,9 @@ pub trait JobUpdateListener: Debug + Send + Sync {
 pub trait JobPeers: Debug + Send + Sync {
     /// Returns the peers that are believed to be reachable, or were very recently.
     fn reachable(&self) -> Vec<WorkerId>;
+
+    /// Returns those of them that have not been away for longer than `grace`.
+    fn serving(&self, grace: Duration) -> Vec<WorkerId>;
 
     /// Returns the members, reachable or not, that may vote on a new job. Cache-only nodes come and
     /// go, so they vote only if there are no others.
