@@ -122,6 +122,8 @@ pub(crate) struct DraftState {
     pub(crate) attributes: Attributes,
     /// The version that the store has at `path`.
     pub(crate) stored: Option<FileStatus>,
+    /// A version that was `stored`, and the owners and mode last merged from a later one.
+    pub(crate) merged_access: Option<(Version, [Option<u32>; 4])>,
     /// Whether the store may have an object other than `stored` at `path`. This is the case after
     /// an upload with an unknown outcome, or after this draft was renamed over a file.
     pub(crate) is_stored_uncertain: bool,
@@ -219,6 +221,7 @@ impl Draft {
             stat,
             attributes,
             stored: None,
+            merged_access: None,
             is_stored_uncertain: false,
             replaces: None,
             uploads: 0,

@@ -55,7 +55,7 @@ impl Draft {
         let mut state = self.lock();
         if state.stored.as_ref() == Some(base) && state.attempt.is_none() {
             state.merge_access(base, found);
-            if base.version == found.version {
+            if base.version == found.version && base.attributes != found.attributes {
                 state.take_base(found, stat);
             }
         }
@@ -165,18 +165,23 @@ impl DraftState {
 
     /// Takes each owner and the mode from `found`, unless the draft has changed it since `base`.
     fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
+        let version = (base.version != found.version).then_some(&base.version);
         let (Some(base), Some(found)) = (&base.attributes, &found.attributes) else { return };
         let own = self.upload_attributes();
         let [own, base, found] = [&own, base, found].map(|it| {
             let Ownership { uid, gid, mode, .. } = Ownership::of(it, Owners::Larder);
             let permissions = PosixMetadata::from_attributes(it).permissions.unwrap_or(0o644);
-            [uid, gid, mode, Some(permissions.into())]
+            [uid, gid, mode.map(|it| it & !0o777), Some(permissions.into())]
         });
+        let base =
+            self.merged_access.take().filter(|it| Some(&it.0) == version).map_or(base, |it| it.1);
+        self.merged_access = version.cloned().zip(Some(found));
         let merged =
             std::array::from_fn(|at| if own[at] == base[at] { found[at] } else { own[at] });
         if let [uid, gid, mode, Some(permissions)] = merged
             && merged != own
         {
+            let mode = mode.map(|it| it | permissions);
             Ownership { uid, gid, mode, ..Ownership::default() }.apply_to(&mut self.attributes);
             self.stat.permissions = permissions as u16;
             self.restart_streaming();

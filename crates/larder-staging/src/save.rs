@@ -181,7 +181,7 @@ impl Draft {
 
     /// Marks the file as complete in its on-disk record, if `trigger` shows that the program has
     /// finished writing.
-    pub(crate) async fn mark_complete(self: &Arc<Self>, trigger: SaveTrigger) {
+    pub async fn mark_complete(self: &Arc<Self>, trigger: SaveTrigger) {
         // What was written under a lock must not be uploaded after a crash has ended the lock.
         if !self.lock().is_completed_by(trigger) || Fence::current().is_some() {
             return;

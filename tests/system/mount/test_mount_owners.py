@@ -69,6 +69,16 @@ def test_a_file_that_is_being_overwritten_takes_the_owner_from_another_node(make
     assert (found.st_uid, found.st_gid, found.st_mode & 0o777, other.read_text()) == (7, 9, 0o600, "y")
 
 
+def test_an_overwrite_takes_the_last_mode_of_later_versions(make_cluster):
+    one, other = (it.fuse / "lake/f" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    one.write_text("x")
+    with open(one, "wb", 0) as file:
+        with open(other, "a") as appended:
+            appended.write("z")
+        other.chmod(0o666), file.write(b"y"), os.fstat(file.fileno()), other.chmod(0o600)
+    assert (other.stat().st_mode & 0o777, other.read_text()) == (0o600, "y")
+
+
 def test_a_chown_does_not_bring_back_a_directory_that_has_moved(make_cluster, proxy, stored):
     one, other = (it.fuse / "lake/d" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
     one.mkdir(), (one / "f").touch()

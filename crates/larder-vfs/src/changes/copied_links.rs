@@ -106,7 +106,7 @@ impl Vfs {
     }
 
     /// Writes a draft to the names that were linked to it, if it has changed since.
-    pub(super) async fn update_links(&self, draft: &Arc<Draft>) -> Result<()> {
+    pub(crate) async fn update_links(&self, draft: &Arc<Draft>) -> Result<()> {
         if self.open_links.get(draft.id).is_empty() || draft.is_abandoned() {
             return Ok(());
         }

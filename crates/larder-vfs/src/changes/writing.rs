@@ -269,7 +269,7 @@ impl Vfs {
     }
 
     /// Uploads a draft's unsaved changes.
-    pub(super) async fn save_to_own_name(
+    pub(crate) async fn save_to_own_name(
         &self,
         draft: &Arc<Draft>,
         trigger: SaveTrigger,

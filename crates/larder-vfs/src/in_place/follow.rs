@@ -277,10 +277,10 @@ impl Vfs {
         found: &FileStatus,
     ) {
         match inode {
-            _ if base.attributes == found.attributes => {}
             Inode::Draft(draft) => {
                 draft.rebase_metadata(base, found, self.defaults.stat(found, UsePosixMetadata::Yes))
             }
+            _ if base.attributes == found.attributes => {}
             Inode::File(path, _) if self.inodes.is_current(number, inode) => {
                 let is_unchanged =
                     |it: &Inode| matches!(it, Inode::File(at, it) if at == path && it == base);

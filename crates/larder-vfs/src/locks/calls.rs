@@ -5,10 +5,10 @@
 use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use larder_client::move_lock::MoveKind;
 use larder_client::{
     Caller,
     message::{CacheOutcome, StatRequest},
+    move_lock::MoveKind,
 };
 use larder_core::{Error, ErrorKind, Key, Path, Random, Result, path::SNAPSHOTS};
 use larder_locks::{Blocking, Lock, Session, Span};
@@ -153,15 +153,17 @@ impl Vfs {
         }
         // The upload would undo a `chmod` on another node. A move from an unused name excludes one,
         // but not other uploads.
-        let (path, mut _metadata) = (draft.path(), None);
+        let (path, mut metadata) = (draft.path(), None);
         if self.is_shared && draft.has_unsaved_data() && draft.stored().is_some() {
             let unused = Key::new(&format!("{SNAPSHOTS}{:x}", Random::new().next()))?;
             let from = Path::new(path.mount.clone(), unused);
-            _metadata =
-                self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await.ok();
+            draft.mark_complete(SaveTrigger::Program).await;
+            metadata = self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await.ok();
             self.try_follow(draft.number).await;
         }
-        self.save(draft, SaveTrigger::Program).await
+        self.save_to_own_name(draft, SaveTrigger::Program).await?;
+        drop(metadata);
+        self.update_links(draft).await
     }
 
     /// Ends the lock sessions of a mount that is gone. Blocks for up to two seconds.
