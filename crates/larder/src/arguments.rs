@@ -117,7 +117,7 @@ pub(crate) enum Command {
     Jobs(Jobs),
     /// Evict a file or directory from the cache.
     ///
-    /// Files in the store are not affected.
+    /// Files in the store are not affected. With --recursive, the pins below PATH are released.
     Free(Free),
     /// List, add, drain or resume cache directories.
     #[command(subcommand)]

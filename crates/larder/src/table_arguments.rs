@@ -29,7 +29,7 @@ pub(crate) struct LoadArgs {
     /// End the pin after this time, such as 7d.
     #[arg(long = "for", value_name = "TIME", requires = "pin", help_heading = None::<&str>)]
     pin_time: Option<HumanDuration>,
-    /// Count the files against the share of this access key.
+    /// Count the files against the share of this access key. Not with --pin: pins use no share.
     #[arg(long = "as", value_name = "KEY", conflicts_with = "pin", help_heading = None::<&str>)]
     pub(crate) key: Option<String>,
     /// Load the table and end its pin. Its files stay cached until they are evicted.

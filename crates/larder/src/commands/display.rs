@@ -87,10 +87,12 @@ pub(super) fn rule(rule: &RuleReport) -> String {
 pub(super) fn rules(reports: &[RuleReport], cached: &str) -> Table {
     let mut rules = table(["RULE", "SETTINGS", "FOR", "FILES", cached]);
     for rule in reports {
+        // Its size is the room for all pins.
+        let is_pin = rule.path.starts_with("pinned");
         rules.add_row([
             sanitize(&rule.path),
-            rule_settings(rule),
-            if rule.is_cluster_wide { "the cluster" } else { "each node" }.to_owned(),
+            if is_pin { "pin".to_owned() } else { rule_settings(rule) },
+            if is_pin || rule.is_cluster_wide { "the cluster" } else { "each node" }.to_owned(),
             rule.resident_files.to_string(),
             ByteSize(rule.resident_bytes).to_string(),
         ]);
