@@ -21,10 +21,10 @@ MIB, LARGE_MIB = 1 << 20, 512
 
 
 @contextmanager
-def timed() -> Iterator[None]:
+def timed(passes: int = 1) -> Iterator[None]:
     start = time.perf_counter()
     yield
-    print(time.perf_counter() - start)
+    print((time.perf_counter() - start) / passes)
 
 
 def files_below(top: Path) -> list[str]:
@@ -65,8 +65,8 @@ def stat_tree(top: Path) -> None:
 def read_tree(top: Path) -> None:
     files = files_below(top)
     length = sum(map(read_file, files))
-    with timed():
-        assert sum(map(read_file, files)) == length
+    with timed(passes=10):
+        assert sum(map(read_file, files * 10)) == length * 10
 
 
 def save(path: Path) -> None:
