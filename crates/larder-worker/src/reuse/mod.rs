@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Caches a file version from bytes that this node already has, without a request to the store.
+//! Reading a job's output after its commit by rename then fetches none of it, instead of all.
 //!
 //! - `copies` lets a server-side copy use the pages of its source.
 //! - `pieces` reads cached bytes and verifies them.
