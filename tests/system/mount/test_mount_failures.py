@@ -164,11 +164,11 @@ def test_only_new_content_lets_a_failed_file_replace_a_newer_one(lake):
         "renamed": lambda path: path.rename(path.with_name("moved")),
         "rewritten": lambda path: path.write_bytes(b"step 4"),
     }
-    # After this status Larder waits for a change, so each change finds its file pending.
+    # After this status Larder retries once and then waits for a change, so each change finds its file pending.
     lake.fail_to_save(changes, 400)
+    until(lambda: all(lake.proxy.log.read_text().count(f'"PUT","path":"/{lake.bucket}/{it}"') > 1 for it in changes))
     for name in changes:
         lake.put(name, NEWER)
-    until(lambda: all(it["state"] == "refused" for it in waiting(lake.larder)["files"]["oldest"]))
     lake.proxy.faults()
     for name, change in changes.items():
         error_of(change, lake.root / name)
