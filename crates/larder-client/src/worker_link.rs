@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The client's connection to the worker, with a timeout for replies. It checks no permissions.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use larder_core::{Clock, Error, Result};
 use larder_protocol::wire::{
@@ -13,8 +13,9 @@ use larder_protocol::wire::{
 pub const REPLY_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// A handle to one of the worker's services. It dereferences to `S`, whose calls have no timeout.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct WorkerLink<S: ?Sized> {
+    #[deref(forward)]
     service: Arc<S>,
     clock: Clock,
 }
@@ -42,14 +43,6 @@ impl<S: ?Sized> WorkerLink<S> {
         reply: impl Future<Output = Result<T>>,
     ) -> impl Future<Output = Result<T>> {
         with_timeout(&self.clock, reply)
-    }
-}
-
-impl<S: ?Sized> Deref for WorkerLink<S> {
-    type Target = S;
-
-    fn deref(&self) -> &Self::Target {
-        &self.service
     }
 }
 

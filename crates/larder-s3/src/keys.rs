@@ -4,7 +4,7 @@
 //! Keys inserted here are *owner* keys, which have full access. Named keys are added and removed at
 //! run time, and temporary keys are derived from either kind.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::StatusCode;
@@ -24,7 +24,8 @@ use crate::error::{ErrorReply, default_message};
 pub(crate) const TOKEN: &str = "x-amz-security-token";
 
 /// Access keys and their secrets.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("{:?}", Vec::from_iter(self.rights.owners().iter().map(|it| &it.access_key_id)))]
 pub struct AccessKeys {
     pub(crate) rights: Arc<AccessControl>,
 }
@@ -103,12 +104,6 @@ impl AccessKeys {
     /// Returns whether there are no owner keys.
     pub fn is_empty(&self) -> bool {
         self.rights.owners().is_empty()
-    }
-}
-
-impl fmt::Debug for AccessKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.rights.owners().iter().map(|it| &it.access_key_id)).finish()
     }
 }
 

@@ -161,9 +161,8 @@ impl StoreHttpClient {
             }
             loop {
                 let before = progress.get();
-                tokio::select! {
-                    reply = &mut reply => return self.check_response(reply, &uri),
-                    () = self.clock.sleep(wait) => {}
+                if let Some(reply) = self.clock.timeout(wait, &mut reply).await {
+                    return self.check_response(reply, &uri);
                 }
                 if progress.get() == before {
                     let server = address(&uri);

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use larder_core::{Clock, Error, Result};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{
     OutgoingBody,
@@ -68,7 +68,7 @@ impl ReplayableBody {
 
     /// Stops the current attempt, because the store has responded.
     pub(super) fn pause(&self, clock: &Clock) {
-        if let Some(mut recording) = self.0.as_ref().map(SharedRecording::lock) {
+        if let Some(mut recording) = self.0.as_ref().map(|it| it.0.lock()) {
             recording.is_paused = true;
             recording.gate.interrupt(clock);
         }
@@ -77,14 +77,14 @@ impl ReplayableBody {
     /// Returns the whole body for another attempt, unless a part of it is gone.
     pub(super) fn replay(&self) -> Option<OutgoingBody> {
         let Some(recording) = &self.0 else { return Some(OutgoingBody::empty()) };
-        let is_whole = recording.lock().chunks.is_some();
+        let is_whole = recording.0.lock().chunks.is_some();
         is_whole.then(|| recording.lend())
     }
 }
 
 impl Drop for ReplayableBody {
     fn drop(&mut self) {
-        if let Some(mut recording) = self.0.as_ref().map(SharedRecording::lock)
+        if let Some(mut recording) = self.0.as_ref().map(|it| it.0.lock())
             && recording.is_paused
         {
             (recording.rest, recording.chunks) = (OutgoingBody::empty(), None);
@@ -94,15 +94,11 @@ impl Drop for ReplayableBody {
 
 impl SharedRecording {
     fn lend(&self) -> OutgoingBody {
-        let (mut recording, gate) = (self.lock(), ContinueGate::default());
+        let (mut recording, gate) = (self.0.lock(), ContinueGate::default());
         gate.open();
         (recording.gate, recording.is_paused) = (gate.clone(), false);
         let left = recording.length;
         OutgoingBody::new(LentBody { recording: self.clone(), gate, next: 0, left })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Recording> {
-        self.0.lock()
     }
 }
 
@@ -140,7 +136,7 @@ impl Body for LentBody {
             return Poll::Ready(None);
         }
         // The gate is checked under the lock, so that a paused attempt reads nothing more.
-        let mut recording = recording.lock();
+        let mut recording = recording.0.lock();
         ready!(gate.poll(context))?;
         let Some(chunk) = ready!(recording.poll_chunk(*next, context)).transpose()? else {
             return Poll::Ready(None);

@@ -266,10 +266,9 @@ impl Vfs {
     async fn write_back(&self, lock: &Lock) {
         let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.kernel));
         let inspect = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
-        let is_mapped = tokio::select! {
-        found = spawn_blocking(inspect) => found.ok(),
-            () = self.namespace.filesystem.clock().sleep(INSPECTION_TIMEOUT) => None,
-            };
+        let clock = self.namespace.filesystem.clock();
+        let is_mapped =
+            clock.timeout(INSPECTION_TIMEOUT, spawn_blocking(inspect)).await.and_then(|it| it.ok());
         if is_mapped == Some(true) {
             _ = spawn_blocking(move || kernel.drop_pages(inode)).await;
         }

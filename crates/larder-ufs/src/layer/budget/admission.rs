@@ -13,7 +13,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    fmt,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -75,6 +74,8 @@ pub(super) trait AdmissionLimits: AdmissionGate + Send + 'static {
 }
 
 /// Queues requests and admits them as the limits allow.
+#[derive(derive_more::Debug)]
+#[debug("AdmissionController({:?})", self.state.lock().queue)]
 pub(super) struct AdmissionController<L: AdmissionLimits> {
     this: Weak<Self>,
     clock: Clock,
@@ -354,12 +355,6 @@ impl<L: AdmissionLimits> AdmissionController<L> {
              waiting"
         ))
         .with_retry_after(wait_max(urgency))
-    }
-}
-
-impl<L: AdmissionLimits> fmt::Debug for AdmissionController<L> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AdmissionController({:?})", self.state.lock().queue)
     }
 }
 
