@@ -50,7 +50,7 @@ pub use adapter::CredentialsPending;
 pub use http::{DocumentClient, client_config as tls_client_config};
 pub use key_locks::KeyLock;
 pub use local::Fingerprint;
-pub use s3::{SqsMessage, SqsQueue, journaled_uploads};
+pub use s3::{COPY_PART_SIZE, SqsMessage, SqsQueue, journaled_uploads};
 pub use under_storage::{
     ByteStream, Condition, Content, ListEntry, ListPage, ListRequest, ListStart, NewFile, PartInfo,
     ReadOutcome, UnderStorage, WritePrecondition, missing_as_outage,

@@ -78,10 +78,8 @@ impl MountedStore {
             let attributes = Some(attributes).filter(|it| it.has(Attribute::Owner));
             return self.with_priority(&priority).copy(key, to, attributes, precondition).await;
         };
-        let is_in_parts = matches!(
-            self.copy_guard(to, status.length, precondition).await,
-            Some(PreconditionKind::CompleteAbsent | PreconditionKind::CompleteVersion)
-        );
+        let guard = self.copy_guard(to, status.length, precondition).await;
+        let is_in_parts = guard.is_some_and(PreconditionKind::is_completion);
         let from = CopySource { store, key, status, is_exact: true, is_in_parts };
         let copy = Box::pin(s3.copy_known(from, to, attributes, precondition));
         share.with_permit(&priority, Access::Write(to.name()), copy).await

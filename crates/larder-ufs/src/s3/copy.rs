@@ -31,7 +31,7 @@ use super::{
 
 /// Part size for multipart copies, increased if the copy would have too many parts. Objects up to
 /// this size are always copied with a single request.
-const PART_SIZE: u64 = 64 << 20;
+pub const COPY_PART_SIZE: u64 = 64 << 20;
 const SOURCE: &str = "x-amz-copy-source";
 const SOURCE_IF_MATCH: HeaderName = HeaderName::from_static("x-amz-copy-source-if-match");
 
@@ -184,7 +184,7 @@ impl S3Store {
                 self.record_written(to, &status, &copy);
                 return Ok(status);
             }
-            Err(error) if error.kind() == ErrorKind::Invalid && source.length > PART_SIZE => {
+            Err(error) if error.kind() == ErrorKind::Invalid && source.length > COPY_PART_SIZE => {
                 match self.copy_parts(from, &target, &copy).await {
                     // Return the original error, because this `NotFound` may be spurious: some
                     // radosgw versions cannot find a source whose key needs percent-encoding.
@@ -253,7 +253,7 @@ impl S3Store {
             headers.insert("x-amz-tagging", value(&tags)?);
         }
         Box::pin(from.store.warn_of_annotations(from.key)).await?;
-        let parts = PartLayout::new(from.status.length, PART_SIZE);
+        let parts = PartLayout::new(from.status.length, COPY_PART_SIZE);
         let (exact, any) =
             (CopySource { is_exact: true, ..from }, CopySource { is_exact: false, ..from });
         let copy = |from| {

@@ -68,6 +68,7 @@ mod xml;
 
 pub use aws_chunked::ChecksumTrailer;
 pub use buckets::{BucketInfo, list_buckets};
+pub use copy::COPY_PART_SIZE;
 pub(crate) use copy::CopySource;
 pub(crate) use endpoint::S3Root;
 pub use forward::{PassthroughRequest, PassthroughResponse, parse_completion, parse_copy};

@@ -58,6 +58,11 @@ pub enum PreconditionKind {
 }
 
 impl PreconditionKind {
+    /// Returns whether the request completes a multipart upload.
+    pub fn is_completion(self) -> bool {
+        matches!(self, Self::CompleteAbsent | Self::CompleteVersion)
+    }
+
     pub(crate) const ALL: [Self; 10] = [
         Self::PutAbsent,
         Self::PutVersion,

@@ -72,7 +72,8 @@ impl Writer {
             return self.finish_write(origin, from, Err(error), started).await;
         }
         let _lock = checker.lock_and_check(mount, to, check.as_ref(), urgency).await?;
-        let cached = self.sources.find(origin, from);
+        let mut cached = self.sources.find(origin, from);
+        cached.iter_mut().for_each(|it| it.is_in_parts = guard.is_completion());
         let is_unchanged = from == to && request.attributes.is_none();
         let copied = match cached {
             _ if !is_unchanged && (mount.storage.is_s3() || (*is_bulk && from != to)) => {

@@ -5,7 +5,7 @@
 //! Seeing the same ETag before and after the copy proves nothing either, because an ETag comes back
 //! with its content. So a copy in an S3 store is accepted only if
 //! - its ETag is a digest and equals the source's;
-//! - its ETag is the MD5 of the cached bytes, which are hashed while the store copies; or
+//! - its ETag is the MD5 of the cached bytes or their parts, hashed while the store copies; or
 //! - the copy was conditional on the source's ETag, at Amazon, which defines that condition.
 //!
 //! Other stores never use a version twice. There it is enough that the source still has the cached
@@ -39,6 +39,7 @@ pub(crate) struct CopySources {
 /// The cached version of a file that is about to be copied.
 pub(super) struct CachedSource {
     pub(super) status: FileStatus,
+    pub(super) is_in_parts: bool,
     mount: Arc<Mount>,
     key: Key,
     /// The bytes that are copied.
@@ -69,6 +70,7 @@ impl CopySources {
             mount: Arc::clone(mount),
             key: path.key.clone(),
             is_pinned: false,
+            is_in_parts: false,
             digest: None,
             sources: Arc::clone(self),
         })
@@ -80,7 +82,7 @@ impl CachedSource {
     /// `if_match`.
     pub(super) fn expect_copy(&mut self, if_match: Option<&Version>) {
         // The copy of an object that was uploaded whole has the same ETag, if it is a digest.
-        self.prepare(if_match, self.status.version.as_str().contains('-'));
+        self.prepare(if_match, self.is_in_parts || self.status.version.as_str().contains('-'));
     }
 
     /// Like [`Self::expect_copy`], for a copy of `range` into a part of an upload.
@@ -148,7 +150,8 @@ impl CachedSource {
         self.is_pinned = storage.enforces_copy_source() && if_match == Some(&self.status.version);
         let can_digest = storage.is_s3() && self.range.length() <= DIGEST_BYTES_MAX;
         if needs_digest && can_digest && !self.is_pinned && self.digest.is_none() {
-            self.digest = Some(self.sources.digests.start(self.content(), self.range));
+            self.digest =
+                Some(self.sources.digests.start(self.content(), self.range, self.is_in_parts));
         }
     }
 
@@ -160,7 +163,9 @@ impl CachedSource {
         if self.is_pinned || (is_digest && is_whole && *etag == self.status.version) {
             return true;
         }
-        let Some(digest) = self.digest.take().filter(|_| is_digest && parts.is_empty()) else {
+        let Some(digest) =
+            self.digest.take().filter(|_| is_digest && parts.is_empty() != self.is_in_parts)
+        else {
             return false;
         };
         digest.finish().await.is_some_and(|digest| digest.eq_ignore_ascii_case(hash))

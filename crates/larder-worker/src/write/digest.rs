@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures::TryStreamExt;
 use larder_core::{ByteRange, Clock, FileContent, SEGMENT_SIZE};
 use larder_pages::PageStore;
+use larder_ufs::COPY_PART_SIZE;
 use md5::{Digest, Md5};
 use tokio::{sync::Semaphore, task::JoinHandle};
 
@@ -35,7 +36,7 @@ pub(super) struct Digests {
 
 /// A digest that is being computed. Dropping this cancels it.
 pub(super) struct PendingDigest {
-    task: JoinHandle<Option<String>>,
+    task: JoinHandle<Option<[u8; 16]>>,
     clock: Clock,
     started: Duration,
 }
@@ -47,13 +48,29 @@ impl Digests {
         Arc::new(Self { pages, copies, clock, running: Semaphore::new(RUNNING_MAX) })
     }
 
-    /// Starts to hash `range` of a content.
-    pub(super) fn start(self: &Arc<Self>, content: FileContent, range: ByteRange) -> PendingDigest {
-        let task = tokio::spawn(Arc::clone(self).compute(content, range));
+    /// Starts to hash `range` of a content, whole or as the parts of a multipart copy.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        of: FileContent,
+        range: ByteRange,
+        in_parts: bool,
+    ) -> PendingDigest {
+        let this = Arc::clone(self);
+        let task = tokio::spawn(async move {
+            if !in_parts {
+                return this.compute(of, range).await;
+            }
+            let mut hasher = Md5::new();
+            for start in (range.start..range.end).step_by(COPY_PART_SIZE as usize) {
+                let part = ByteRange::new(start, range.end.min(start + COPY_PART_SIZE));
+                hasher.update(this.compute(of, part).await?);
+            }
+            Some(hasher.finalize().into())
+        });
         PendingDigest { task, clock: self.clock.clone(), started: self.clock.elapsed() }
     }
 
-    async fn compute(self: Arc<Self>, content: FileContent, range: ByteRange) -> Option<String> {
+    async fn compute(&self, content: FileContent, range: ByteRange) -> Option<[u8; 16]> {
         let holder = self.copies.holder(content)?;
         if self.pages.cached_prefix(holder, range).cached < range.length() {
             return None;
@@ -72,7 +89,7 @@ impl Digests {
             }
             position = end;
         }
-        Some(format!("{:032x}", u128::from_be_bytes(hasher.finalize().into())))
+        Some(hasher.finalize().into())
     }
 }
 
@@ -81,11 +98,8 @@ impl PendingDigest {
     /// the store has finished the copy.
     pub(super) async fn finish(mut self) -> Option<String> {
         let wait = WAIT_MIN + self.clock.elapsed().saturating_sub(self.started) / WAIT_DIVISOR;
-        tokio::select! {
-            biased;
-            digest = &mut self.task => digest.ok().flatten(),
-            () = self.clock.sleep(wait) => None,
-        }
+        let digest = self.clock.timeout(wait, &mut self.task).await?.ok()??;
+        Some(format!("{:032x}", u128::from_be_bytes(digest)))
     }
 }
 
