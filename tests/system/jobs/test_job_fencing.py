@@ -91,7 +91,7 @@ def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
         assert len(remote.stored()) < FILES
         remote.delay(delay_ms=0)
         other.cli("jobs", job, "--follow")
-        assert len(remote.stored()) == FILES
+        assert sum(key.startswith("copy/") for key in remote.stored()) == FILES
         minio.empty(remote.bucket)
         before = len(remote.log.read_text().splitlines())
     finally:

@@ -200,7 +200,8 @@ def test_keys_are_used_until_they_expire(site, tmp_path):
     keys = json.loads(file.read_text())
     file.write_text(json.dumps(keys | {"Expiration": time.strftime("%FT%TZ", time.gmtime(end))}))
     add(larder, "process")
-    file.write_text(json.dumps(keys | {"AccessKeyId": "next"}))
+    (tmp_path / "next.json").write_text(json.dumps(keys | {"AccessKeyId": "next"}))
+    (tmp_path / "next.json").replace(file)
     time.sleep(max(0, end - time.time()))
     larder.s3.list_objects_v2(Bucket="process", Prefix="new/")
     assert amazon.identities["process"] == "next"
