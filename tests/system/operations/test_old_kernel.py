@@ -2,6 +2,7 @@
 """Restarts where the kernel cannot resend requests, as on most managed clusters."""
 
 import concurrent.futures
+import os
 import subprocess
 import threading
 import time
@@ -55,7 +56,7 @@ def test_on_linux_6_1_restarts_keep_the_mount_and_a_crash_hangs_nobody(tmp_path)
 def test_a_restart_answers_a_slow_request_itself(minio, larder_on, tmp_path):
     """`setarch` makes the kernel report an old version."""
     bucket, arrived, requests = minio.bucket(), threading.Event(), []
-    minio.s3.put_object(Bucket=bucket, Key="file", Body=b"slow")
+    minio.s3.put_object(Bucket=bucket, Key="file", Body=bytes(16 << 20) + b"slow")
 
     def delay(request):
         if request.command == "GET" and request.key == "file":
@@ -64,11 +65,12 @@ def test_a_restart_answers_a_slow_request_itself(minio, larder_on, tmp_path):
             time.sleep(4)
 
     with Relay(minio) as relay, concurrent.futures.ThreadPoolExecutor() as pool:
-        relay.intercept = delay
         larder = larder_on(relay, {"lake": f"s3://{bucket}"}, fuse=tmp_path / "mnt", prefix=["setarch", "--uname-2.6"])
         larder.start()
-        read = pool.submit((larder.fuse / "lake/file").read_bytes)
-        assert arrived.wait(WAIT_S)
-        larder.cli("restart")
-        assert read.result(WAIT_S) == b"slow" and len(requests) == 1
+        with open(os.open(larder.fuse / "lake/file", os.O_DIRECT), "rb", 0) as file:
+            relay.intercept = delay
+            read = pool.submit(os.pread, file.fileno(), 4, 16 << 20)
+            assert arrived.wait(WAIT_S)
+            larder.cli("restart")
+            assert read.result(WAIT_S) == b"slow" and len(requests) == 1
     assert "adopted the mount" in larder.log.read_text() and "resend" not in larder.log.read_text()
