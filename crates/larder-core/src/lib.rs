@@ -17,6 +17,7 @@ pub mod freshness;
 pub mod link;
 pub mod listen;
 mod listeners;
+pub mod listing;
 pub mod memory;
 pub mod metric;
 mod name;

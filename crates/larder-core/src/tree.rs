@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use crate::{FileStatus, Key};
+use crate::{FileStatus, Key, listing::ListStart};
 
 /// How symbolic links below the listed directory are treated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,24 +22,13 @@ pub enum Symlinks {
 /// slash.
 pub type SkipDirectory = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// The start position of a page in a recursive listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TreeStart {
-    /// At the first key.
-    Beginning,
-    /// After this key.
-    After(String),
-    /// Continue after the page that returned this continuation token.
-    Token(String),
-}
-
 /// A request for one page of the files below a directory, in byte order.
 #[derive(Clone)]
 pub struct TreeRequest {
     /// The directory: empty, or ending with a slash.
     pub prefix: String,
     /// Where the page begins.
-    pub start: TreeStart,
+    pub start: ListStart,
     /// Whether links are resolved.
     pub symlinks: Symlinks,
     /// Selects directories to skip. A skipped directory is not opened, and is listed as a directory

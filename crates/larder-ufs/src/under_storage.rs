@@ -16,6 +16,7 @@ use std::{fmt::Debug, sync::Arc};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use larder_async_trait::async_trait;
+pub use larder_core::listing::{ListEntry, ListPage, ListStart};
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, UnixMillis,
     Version,
@@ -62,20 +63,6 @@ pub struct Content {
     pub body: ByteStream,
 }
 
-/// Where a listing starts.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub enum ListStart {
-    /// At the first key.
-    #[default]
-    Beginning,
-    /// Start after this key in byte order; the key need not exist. Common prefixes are computed
-    /// from the keys that follow. Stores differ on whether they return the common prefix that
-    /// contains the start key (radosgw omits it).
-    After(String),
-    /// Resume from the continuation token of the previous page.
-    Token(String),
-}
-
 /// A request for one page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct ListRequest {
@@ -87,28 +74,6 @@ pub struct ListRequest {
     pub start: ListStart,
     /// Maximum number of entries and common prefixes combined, from 1 to 1,000.
     pub max: u32,
-}
-
-/// One key in a listing, with its metadata but without attributes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListEntry {
-    /// The raw key, relative to the mount.
-    pub key: Key,
-    /// Length, version, modification time.
-    pub status: FileStatus,
-    /// The storage class, if the store reports a non-default one.
-    pub storage_class: Option<String>,
-}
-
-/// The response to a [`ListRequest`]. Both lists are in UTF-8 byte order.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ListPage {
-    /// The listed keys.
-    pub entries: Vec<ListEntry>,
-    /// Common prefixes, each ending with the delimiter.
-    pub prefixes: Vec<String>,
-    /// The continuation token, or `None` on the last page.
-    pub next: Option<String>,
 }
 
 /// The position of one part (`partNumber`) within a multipart object.

@@ -8,7 +8,7 @@ use larder_client::message::{ListRequest, ListStart, StatRequest};
 use larder_core::{
     Error, ErrorKind, FileStatus, Key, Result,
     path::snapshot_folder,
-    tree::{Omitted, TreePage, TreeRequest, TreeStart},
+    tree::{Omitted, TreePage, TreeRequest},
 };
 use larder_protocol::wire::job::JobError;
 
@@ -178,11 +178,6 @@ impl Location {
     }
 
     fn tree_request(&self, prefix: String, start: ListStart) -> TreeRequest {
-        let start = match start {
-            ListStart::Beginning => TreeStart::Beginning,
-            ListStart::After(key) => TreeStart::After(key),
-            ListStart::Token(token) => TreeStart::Token(token),
-        };
         let location = self.clone();
         let skip = Arc::new(move |directory: &str| {
             let key = directory.strip_prefix(location.prefix()).unwrap_or_default();

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 
 use larder_core::{
     FileStatus, Result,
-    tree::{Omitted, Symlinks, TreePage, TreeRequest, TreeStart},
+    tree::{Omitted, Symlinks, TreePage, TreeRequest},
 };
 use rustix::io::Errno;
 
@@ -15,7 +15,7 @@ use super::{
     resolve::{OpenRoot, TreeListing},
     root::{LocalRoot, errno_to_error},
 };
-use crate::{ListRequest, ListStart, skipped::SkipReason};
+use crate::{ListRequest, skipped::SkipReason};
 
 /// Maximum number of entries per page.
 const PAGE: u32 = 1_000;
@@ -23,11 +23,7 @@ const PAGE: u32 = 1_000;
 /// Lists one page of a tree.
 pub(super) fn page(lister: &Lister, root: &LocalRoot, request: TreeRequest) -> Result<TreePage> {
     let TreeRequest { prefix, start, symlinks, skip } = request;
-    let start = match start {
-        TreeStart::Beginning => ListStart::Beginning,
-        TreeStart::After(key) => ListStart::After(key),
-        TreeStart::Token(token) => ListStart::Token(token),
-    };
+
     let listing = TreeListing { symlinks, skip, omitted: RefCell::default() };
     let root_dir = OpenRoot { tree_listing: Some(&listing), ..root.open()? };
     let page =

@@ -9,7 +9,8 @@ use larder_client::{Caller, DirectoryPage, Node, message::StatRequest, write::Pr
 use larder_core::{
     FileStatus, Key, Path, Result, StoreKind,
     link::{EntryOperation, SymlinkEntry, TARGET_MAX},
-    tree::{Symlinks, TreeRequest, TreeStart},
+    listing::ListStart,
+    tree::{Symlinks, TreeRequest},
 };
 
 use super::namespace::{Namespace, ResolvedEntry};
@@ -145,7 +146,7 @@ impl Namespace {
         if filesystem.kind(&directory.mount) != StoreKind::Directory {
             return Ok(false);
         }
-        let mut start = TreeStart::Beginning;
+        let mut start = ListStart::Beginning;
         loop {
             let (prefix, skip) = (directory.key.to_string(), Arc::new(|_: &str| false));
             let request = TreeRequest { prefix, start, symlinks: Symlinks::Keep, skip };
@@ -154,7 +155,7 @@ impl Namespace {
                 return Ok(true);
             }
             let Some(token) = page.next else { return Ok(false) };
-            start = TreeStart::Token(token);
+            start = ListStart::Token(token);
         }
     }
 

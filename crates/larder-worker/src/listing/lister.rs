@@ -13,7 +13,7 @@ use larder_core::{
     Clock, Error, ErrorKind, Key, Path, Result, Timestamp,
     table_layout::{CommitFile, ICEBERG_METADATA, delta_log_of},
 };
-use larder_protocol::wire::message::{ListEntry, ListPage, ListReply, ListRequest, ListStart};
+use larder_protocol::wire::message::{ListPage, ListReply, ListRequest, ListStart};
 use larder_ufs::{
     priority::{Priority, Urgency},
     under_storage as ufs,
@@ -411,15 +411,10 @@ impl Lister {
         priority: &Priority,
     ) -> Result<CachedListing> {
         let sent = self.clock.timestamp();
-        let start = match request.start.clone() {
-            ListStart::Beginning => ufs::ListStart::Beginning,
-            ListStart::After(key) => ufs::ListStart::After(key),
-            ListStart::Token(token) => ufs::ListStart::Token(token),
-        };
         let store_request = ufs::ListRequest {
             prefix: request.prefix.clone(),
             delimiter: request.delimiter.clone(),
-            start,
+            start: request.start.clone(),
             max: request.max.clamp(1, 1_000),
         };
         let storage = mount.storage.with_priority(priority);
@@ -434,14 +429,6 @@ impl Lister {
             }
             supported.is_ok()
         });
-        let entries = page.entries.into_iter();
-        let entries = entries.map(|entry| ListEntry {
-            key: entry.key,
-            status: entry.status,
-            storage_class: entry.storage_class,
-        });
-        let page =
-            ListPage { entries: entries.collect(), prefixes: page.prefixes, next: page.next };
         Ok(self.listings.listing(request, Arc::new(page), sent))
     }
 }
