@@ -89,6 +89,15 @@ impl<'a> AtomicFile<'a> {
     }
 }
 
+/// Atomically writes a file that only its owner can read. Skips the write if the content is
+/// unchanged, so that a restart needs no free disk space.
+pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|existing| existing == text.as_bytes()) {
+        return Ok(());
+    }
+    AtomicFile::new(path, Durability::SyncFile).private().write(text)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

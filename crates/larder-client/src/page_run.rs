@@ -121,7 +121,8 @@ impl<'a> PageRun<'a> {
             let is_partial = at > page.start || part.end < page.end;
             let end = if is_partial { part.end.min(page.end) } else { whole_end.min(at + STEP) };
             let piece = ByteRange::new(at, end);
-            let target = &mut into[length(ByteRange::new(part.start, at))..][..length(piece)];
+            let target =
+                &mut into[slice_length(ByteRange::new(part.start, at))..][..slice_length(piece)];
             let verdict = if is_partial {
                 self.read_partial_page(piece, target)
             } else {
@@ -138,10 +139,10 @@ impl<'a> PageRun<'a> {
     fn read_pages(&self, pages: ByteRange, into: &mut [u8]) -> VerifyResult {
         if let Some(map) = self.map {
             let verdict = self.verify_with(pages, |page| {
-                let from = length(ByteRange::new(pages.start, page.start));
+                let from = slice_length(ByteRange::new(pages.start, page.start));
                 map.copy_with_checksum(
                     self.offset_of(page.start),
-                    &mut into[from..from + length(page)],
+                    &mut into[from..from + slice_length(page)],
                 )
             });
             if let VerifyResult::Good = verdict {
@@ -165,8 +166,8 @@ impl<'a> PageRun<'a> {
     /// Verifies each page of `pages`. Pages with missing bytes count as corrupt.
     pub(crate) fn verify(&self, pages: ByteRange, bytes: &[u8]) -> VerifyResult {
         self.verify_with(pages, |page| {
-            let from = length(ByteRange::new(pages.start, page.start));
-            bytes.get(from..from + length(page)).map(crc32c)
+            let from = slice_length(ByteRange::new(pages.start, page.start));
+            bytes.get(from..from + slice_length(page)).map(crc32c)
         })
     }
 
@@ -206,7 +207,7 @@ impl<'a> PageRun<'a> {
             return VerifyResult::Good;
         }
         let whole = page::align(part, self.range.end);
-        let mut buffer = vec![0; length(whole)];
+        let mut buffer = vec![0; slice_length(whole)];
         let filled = self.load(whole.start, &mut buffer);
         let is_good = filled == buffer.len()
             && match self.blocks {
@@ -227,7 +228,7 @@ impl<'a> PageRun<'a> {
         if !is_good {
             return VerifyResult::Bad(vec![page]);
         }
-        let from = length(ByteRange::new(whole.start, part.start));
+        let from = slice_length(ByteRange::new(whole.start, part.start));
         into.copy_from_slice(&buffer[from..from + into.len()]);
         VerifyResult::Good
     }
@@ -238,14 +239,14 @@ impl<'a> PageRun<'a> {
         let page = PageIndex::at(part.start).range(self.range.end);
         let start = part.start - part.start % BLOCK_SIZE;
         let end = part.end.next_multiple_of(BLOCK_SIZE).min(page.end);
-        let first = length(ByteRange::new(page.start, start)) / BLOCK_SIZE as usize;
+        let first = slice_length(ByteRange::new(page.start, start)) / BLOCK_SIZE as usize;
         let (before, after) = (ByteRange::new(start, part.start), ByteRange::new(part.end, end));
         if before.is_empty() && after.is_empty() {
             return self.load(start, into) == into.len()
                 && verify_blocks(checksums, first, [&[], into, &[]]);
         }
         let (mut front, mut back) = ([0; BLOCK_SIZE as usize], [0; BLOCK_SIZE as usize]);
-        let (front, back) = (&mut front[..length(before)], &mut back[..length(after)]);
+        let (front, back) = (&mut front[..slice_length(before)], &mut back[..slice_length(after)]);
         if let Some(map) = self.map {
             let [start, middle, end] = [start, part.start, part.end].map(|at| self.offset_of(at));
             return map.copy(start, front)
@@ -254,7 +255,7 @@ impl<'a> PageRun<'a> {
                 && verify_blocks(checksums, first, [front, into, back]);
         }
         let mut parts = [IoSliceMut::new(front), IoSliceMut::new(into), IoSliceMut::new(back)];
-        let wanted = length(ByteRange::new(start, end));
+        let wanted = slice_length(ByteRange::new(start, end));
         preadv(self.file, &mut parts, self.offset_of(start)) == Ok(wanted)
             && verify_blocks(checksums, first, [front, into, back])
     }
@@ -285,7 +286,7 @@ fn verify_blocks(
     true
 }
 
-fn length(range: ByteRange) -> usize {
+pub(crate) fn slice_length(range: ByteRange) -> usize {
     usize::try_from(range.length()).expect("no longer than a slice in memory")
 }
 

@@ -29,7 +29,8 @@ pub struct MountName(Arc<str>);
 
 /// The name of a snapshot: the mount that it was taken of (its *origin*), and a non-empty *label*
 /// that is unique within that mount. It is displayed as `ORIGIN@LABEL`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{origin}{}{}", USER_SEPARATOR, self.label())]
 pub struct SnapshotName {
     origin: MountName,
     mount_name: MountName,
@@ -155,12 +156,6 @@ impl TryFrom<String> for MountName {
 impl From<MountName> for String {
     fn from(name: MountName) -> Self {
         name.as_str().to_owned()
-    }
-}
-
-impl fmt::Display for SnapshotName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{USER_SEPARATOR}{}", self.origin, self.label())
     }
 }
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The identifier that a backing store assigns to a file's content.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// guessed, and are compared byte by byte. A weak tag keeps its `W/` prefix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-#[derive(derive_more::Debug)]
+#[derive(derive_more::Debug, derive_more::Display)]
 #[debug("Version({})", self.0)]
 pub struct Version(Arc<str>);
 
@@ -46,11 +46,5 @@ impl Version {
     /// (`W/"…"`).
     pub fn to_etag(&self) -> String {
         if self.0.starts_with("W/") { self.0.to_string() } else { format!("\"{}\"", self.0) }
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }

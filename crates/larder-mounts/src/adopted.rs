@@ -9,13 +9,14 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
+use larder_atomic_file::write_private;
 use larder_cluster::{MountPeers, PeerMounts};
 use larder_core::{Error, Result};
 use larder_replication::Edit;
 
 use crate::{
     MountRegistry,
-    saved::{ADOPTED, MAP, node_key, parse_adopted, save},
+    saved::{ADOPTED, MAP, node_key, parse_adopted},
 };
 
 /// How long the first start of a node without mounts waits for an answer from another node.
@@ -179,7 +180,7 @@ impl MountRegistry {
                 return;
             }
         }
-        if let Err(error) = save(&self.node().state.join(ADOPTED), &text) {
+        if let Err(error) = write_private(&self.node().state.join(ADOPTED), &text) {
             tracing::warn!(%error, "failed to save the cluster's mounts for the next start");
         }
     }

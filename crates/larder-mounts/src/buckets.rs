@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use larder_atomic_file::write_private;
 use larder_client::write::{ForwardReply, ForwardRequest};
 use larder_core::{Error, Freshness, MountName, Result};
 use larder_ufs::{
@@ -29,7 +30,6 @@ use tokio::{
 use crate::{
     FreshnessSetting, Mount, MountSelector,
     definition::StoreOpener,
-    saved::save,
     stores::s3_config,
     table::{MountTable, Stores},
 };
@@ -256,7 +256,7 @@ impl BucketMounts {
             None => format!("{name}\n"),
         };
         let text: String = listed.values().map(line).collect();
-        if let Err(error) = save(&self.opener.node.state.join(SAVED), &text) {
+        if let Err(error) = write_private(&self.opener.node.state.join(SAVED), &text) {
             tracing::warn!(%error, "failed to save the bucket list");
         }
     }

@@ -5,9 +5,8 @@
 //! `node/ADDRESS` with the shared mounts of each node that configures some. A node that adopts such
 //! a list keeps a copy, because nodes of earlier releases do not publish theirs in the map.
 
-use std::{collections::BTreeMap, fs, io, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
-use larder_atomic_file::{AtomicFile, Durability};
 use larder_cluster::PeerMounts;
 use larder_control::MountOrigin;
 use larder_core::{Error, MountName, Result};
@@ -72,12 +71,4 @@ pub(crate) fn parse_adopted(advertised: &str) -> Result<Definitions> {
     })?;
     let all = tables.into_iter().map(|values| Definition::parse(values, MountOrigin::Cluster));
     all.collect::<Result<_>>().map(Definition::by_name)
-}
-
-/// Replaces a private file, unless it is unchanged, so that a restart needs no free disk space.
-pub(crate) fn save(file: &Path, text: &str) -> io::Result<()> {
-    if fs::read(file).is_ok_and(|existing| existing == text.as_bytes()) {
-        return Ok(());
-    }
-    AtomicFile::new(file, Durability::SyncFile).private().write(text)
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The settings of a `[[mount]]` table. Their doc comments are what `larder config docs` prints.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
+use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 
 use larder_core::{ByteSize, Error, Freshness, MountName};
 use larder_settings::{
@@ -120,11 +120,12 @@ impl FromStr for FreshnessSetting {
 }
 
 /// A mount name, or `*` for one mount per bucket of a store.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum MountSelector {
     /// The mount of this name.
     One(MountName),
     /// `*`.
+    #[display("*")]
     AllBuckets,
 }
 
@@ -133,15 +134,6 @@ impl FromStr for MountSelector {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         if text == "*" { Ok(Self::AllBuckets) } else { MountName::new(text).map(Self::One) }
-    }
-}
-
-impl fmt::Display for MountSelector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::One(name) => name.fmt(f),
-            Self::AllBuckets => f.write_str("*"),
-        }
     }
 }
 

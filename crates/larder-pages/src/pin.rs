@@ -133,9 +133,7 @@ impl Catalogue {
     pub(crate) fn invalidate_readers(&self, content: ContentId) {
         self.generations.invalidate(content.0 as u64);
     }
-}
 
-impl Catalogue {
     /// Returns whether a reader has pinned any segment of `content`.
     pub(crate) fn is_pinned(&self, content: ContentId) -> bool {
         self.segments(content).into_iter().any(|(segment, _)| {

@@ -29,21 +29,12 @@ pub(crate) async fn admit(
     call: &S3Call,
     headers: &HeaderMap,
 ) -> Result<Grant, ErrorReply> {
-    state
-        .filesystem
-        .authorizer()
-        .throttle(&caller)
-        .await
-        .map_err(|error| ErrorReply::from_error(&error))?;
-    state
-        .filesystem
-        .discover(call.address.bucket())
-        .await
-        .map_err(|error| ErrorReply::from_error(&error))?;
+    state.filesystem.authorizer().throttle(&caller).await?;
+    state.filesystem.discover(call.address.bucket()).await?;
     if headers.contains_key(COPY_SOURCE)
         && let Ok(CopySource::Bucket { bucket, .. }) = copy_source(headers)
     {
-        state.filesystem.discover(&bucket).await.map_err(|error| ErrorReply::from_error(&error))?;
+        state.filesystem.discover(&bucket).await?;
     }
     match call.operation {
         Some(Operation::GetObject | Operation::HeadObject) => Ok(Grant::deferred(caller)),
@@ -61,22 +52,15 @@ pub(crate) async fn authorize(
     let Some(operation) = state.filesystem.identity(caller).and(call.operation) else {
         return Ok(Grant::deferred(caller.clone()));
     };
-    let mut grant = authorize_operation(state, caller, call, operation)
-        .map_err(|error| ErrorReply::from_error(&error))?;
+    let mut grant = authorize_operation(state, caller, call, operation)?;
     let (mount, key) = (call.address.bucket(), call.address.key());
     let scope = if key.is_empty() { Scope::Mount } else { Scope::File(key) };
     for action in crate::extra_actions::actions(operation, &call.query, headers) {
         let access = AccessRequest { action, mount, scope };
-        state
-            .filesystem
-            .authorizer()
-            .extend_grant(&mut grant, &access)
-            .map_err(|error| ErrorReply::from_error(&error))?;
+        state.filesystem.authorizer().extend_grant(&mut grant, &access)?;
     }
     if headers.contains_key(COPY_SOURCE) {
-        authorize_source(state, &mut grant, copy_source(headers)?)
-            .await
-            .map_err(|error| ErrorReply::from_error(&error))?;
+        authorize_source(state, &mut grant, copy_source(headers)?).await?;
     }
     Ok(grant)
 }

@@ -24,6 +24,12 @@ pub(crate) struct ErrorReply {
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
+impl From<Error> for ErrorReply {
+    fn from(error: Error) -> Self {
+        Self::from_error(&error)
+    }
+}
+
 impl ErrorReply {
     pub(crate) fn new(
         status: StatusCode,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use larder_client::{
     Caller, ReadOptions, ReadStream,
-    message::{CacheOutcome, PartRequest, StatRequest},
+    message::{CacheOutcome, PartReply, PartRequest, StatRequest},
 };
 use larder_core::{
     ByteRange, Error, ErrorKind, FileStatus, Key, MissingAttributes, MountName, Path, RangeSpec,
@@ -48,13 +48,6 @@ struct FoundObject<'a> {
     outcome: CacheOutcome,
     /// The range of a partial reply; `None` for the entire object.
     partial: Option<ByteRange>,
-}
-
-/// The byte range of one part, and the object version that it belongs to.
-struct PartLocation {
-    range: ByteRange,
-    count: Option<u32>,
-    status: FileStatus,
 }
 
 /// Returns the path for reading version `id`. A file in a local directory has only the version
@@ -204,12 +197,7 @@ pub(crate) async fn get_fast(
     range: Option<&(String, RangeSpec)>,
 ) -> Result<FastReadResult, ErrorReply> {
     let path = path_of(address)?;
-    state
-        .filesystem
-        .authorizer()
-        .throttle(caller)
-        .await
-        .map_err(|error| ErrorReply::from_error(&error))?;
+    state.filesystem.authorizer().throttle(caller).await?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
     let options = ReadOptions {
         span,
@@ -300,17 +288,15 @@ async fn find_part(
     checked: &CheckedRequest<'_>,
     path: &Path,
     number: u32,
-) -> Result<PartLocation, ErrorReply> {
+) -> Result<PartReply, ErrorReply> {
     let request = PartRequest { path: path.clone(), number };
     match state.filesystem.part(&checked.caller, request).await {
-        Ok(Some(reply)) => {
-            Ok(PartLocation { range: reply.range, count: reply.count, status: reply.status })
-        }
+        Ok(Some(reply)) => Ok(reply),
         Ok(None) if number == 1 => {
             let request = StatRequest::with_attributes(path.clone());
             let reply = state.filesystem.stat(&checked.caller, request).await;
             let status = reply.map_err(|error| state.object_error(path, &error))?.status;
-            Ok(PartLocation { range: ByteRange::new(0, status.length), count: None, status })
+            Ok(PartReply { range: ByteRange::new(0, status.length), count: None, status })
         }
         Ok(None) => Err(no_such_part(number)),
         Err(error) if error.kind() == ErrorKind::Invalid => Err(no_such_part(number)),
@@ -324,7 +310,7 @@ fn no_such_part(number: u32) -> ErrorReply {
         .with("PartNumberRequested", number.to_string())
 }
 
-fn add_parts_count(headers: &mut HeaderMap, part: Option<&PartLocation>) {
+fn add_parts_count(headers: &mut HeaderMap, part: Option<&PartReply>) {
     if let Some(count) = part.and_then(|part| part.count) {
         headers.insert(PARTS_COUNT, HeaderValue::from(count));
     }

@@ -207,8 +207,7 @@ fn issue(
     role: &str,
     result: &mut XmlWriter,
 ) -> Result<(), ErrorReply> {
-    let (credentials, token) =
-        session.issue(parent).map_err(|error| ErrorReply::from_error(&error))?;
+    let (credentials, token) = session.issue(parent)?;
     result.open("Credentials");
     result.text("AccessKeyId", &credentials.access_key_id);
     result.text("SecretAccessKey", &credentials.secret_access_key);

@@ -78,6 +78,7 @@ impl Element {
     }
 }
 
+#[derive(Default)]
 struct Parser<'a> {
     /// The elements whose end tag is still to come, outermost first.
     open: Vec<Element>,
@@ -93,15 +94,7 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn new() -> Self {
-        Self {
-            open: Vec::new(),
-            roots: Vec::new(),
-            elements_left: usize::MAX,
-            is_widened: false,
-            load: None,
-            entities: HashMap::new(),
-            expansions: 0,
-        }
+        Self { elements_left: usize::MAX, ..Self::default() }
     }
 
     fn read_bytes(&mut self, document: &[u8]) -> Result<(), ParseError> {

@@ -9,12 +9,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use larder_atomic_file::write_private;
 use larder_cluster::ClusterKey;
 use larder_core::{Credentials, Error, ErrorKind, Result};
 use larder_s3::AccessKeys;
 use larder_ufs::location::unquoted;
 
-use crate::state::{random_bytes, write_private};
+use crate::state::random_bytes;
 
 /// Maximum size of a credentials file in bytes.
 const FILE_LENGTH_MAX: u64 = 1 << 20;

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use larder_atomic_file::{AtomicFile, Durability};
+use larder_atomic_file::write_private;
 use larder_control::socket_path;
 use larder_core::{Clock, Error, Result};
 use larder_protocol::member::WorkerId;
@@ -153,15 +153,6 @@ fn acquire(lock: &File, directory: &Path) -> bool {
         thread::park_timeout(Duration::from_millis(5));
     }
     true
-}
-
-/// Atomically writes a file that only its owner can read. Skips the write if the content is
-/// unchanged, so that a restart needs no free disk space.
-pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    if fs::read(path).is_ok_and(|existing| existing == text.as_bytes()) {
-        return Ok(());
-    }
-    AtomicFile::new(path, Durability::SyncFile).private().write(text)
 }
 
 /// Fills `bytes` from the operating system's random number generator.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The origin of a request, as seen by the front end that received it.
 
-use std::{fmt, net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 use larder_rights::{Identity, RequestContext, RequestHeaders, Transport};
 
@@ -42,15 +42,19 @@ pub enum FrontEndKind {
 }
 
 /// The identity under which a request is made.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Principal {
     /// An unauthenticated caller.
+    #[display("-")]
     Anonymous,
     /// An unrestricted access key.
+    #[display("{_0}")]
     Key(Arc<str>),
     /// An access key restricted by policies, with its identity.
+    #[display("{_0}")]
     Restricted(Arc<str>, Arc<Identity>),
     /// A user of this machine.
+    #[display("uid:{_0}")]
     User(u32),
 }
 
@@ -89,17 +93,6 @@ impl FrontEndKind {
             Self::Control => "CONTROL",
             Self::Node => "NODE",
             Self::Larder => "LARDER",
-        }
-    }
-}
-
-/// Formats the principal for the access log. As in S3, `-` means anonymous.
-impl fmt::Display for Principal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Anonymous => f.write_str("-"),
-            Self::Key(key) | Self::Restricted(key, _) => f.write_str(key),
-            Self::User(uid) => write!(f, "uid:{uid}"),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     corruption::CorruptionRetries,
     extent::{VerifyResult, is_in_page_cache},
     mount_table::MountTable,
-    page_run::PageRun,
+    page_run::{PageRun, slice_length},
     prefetch::{OpenModels, Prefetcher},
     read::next_chunk,
     resources::Resources,
@@ -342,10 +342,6 @@ impl HandleReader {
             }
         }
     }
-}
-
-fn slice_length(range: ByteRange) -> usize {
-    usize::try_from(range.length()).expect("no longer than a slice in memory")
 }
 
 fn too_long() -> Error {

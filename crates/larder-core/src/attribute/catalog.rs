@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The kinds of attribute, and the fields of [`Attributes`] that belong to each.
 
-use std::fmt;
-
 use crate::{Attributes, UnixMillis};
 
 /// Names and name prefixes in [`Attributes::passed_on`]. Stores' headers keep their own names.
@@ -78,35 +76,49 @@ const FIELDS: [(&str, Attribute); 17] = [
 const UNSET: [&str; 3] = ["OFF", "false", "0"];
 
 /// A kind of attribute. A copy keeps or loses each kind as a whole.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Attribute {
     /// `Content-Type`, `-Encoding`, `-Language`, `-Disposition` and `Cache-Control`.
+    #[display("content headers")]
     ContentHeaders,
     /// The `Expires` header.
+    #[display("Expires header")]
     Expires,
     /// User metadata, apart from the mode and the modification time that it may hold.
+    #[display("user metadata")]
     UserMetadata,
     /// The mode of a file or directory.
+    #[display("permissions")]
     Permissions,
     /// The modification time that a user sees.
+    #[display("modification time")]
     ModificationTime,
     /// S3's website redirect.
+    #[display("website redirect")]
     Redirect,
     /// The storage class or access tier.
+    #[display("storage class")]
     StorageClass,
     /// Object tags or blob index tags.
+    #[display("tags")]
     Tags,
     /// Server-side encryption, with its key and context.
+    #[display("encryption")]
     Encryption,
     /// Retention and legal hold.
+    #[display("object lock")]
     Lock,
     /// The access control list of an object, a file or a directory.
+    #[display("ACL")]
     Acl,
     /// The user and group that own a local file.
+    #[display("owner")]
     Owner,
     /// The extended attributes of a local file.
+    #[display("extended attributes")]
     ExtendedAttributes,
     /// The setuid and setgid bits and the capabilities of a local file.
+    #[display("setuid, setgid or capabilities")]
     Privileges,
 }
 
@@ -175,27 +187,6 @@ impl Attribute {
             "mtime" | "larderedit" => Self::ModificationTime,
             _ => Self::UserMetadata,
         }
-    }
-}
-
-impl fmt::Display for Attribute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::ContentHeaders => "content headers",
-            Self::Expires => "Expires header",
-            Self::UserMetadata => "user metadata",
-            Self::Permissions => "permissions",
-            Self::ModificationTime => "modification time",
-            Self::Redirect => "website redirect",
-            Self::StorageClass => "storage class",
-            Self::Tags => "tags",
-            Self::Encryption => "encryption",
-            Self::Lock => "object lock",
-            Self::Acl => "ACL",
-            Self::Owner => "owner",
-            Self::ExtendedAttributes => "extended attributes",
-            Self::Privileges => "setuid, setgid or capabilities",
-        })
     }
 }
 

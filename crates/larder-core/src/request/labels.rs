@@ -2,7 +2,7 @@
 //! The fixed sets by which requests and their waits are classified. Their names appear in metrics,
 //! logs and traces.
 
-use std::{fmt, net::IpAddr};
+use std::net::IpAddr;
 
 /// Declares an enum whose variants each have a name, with the list of all variants.
 macro_rules! labels {
@@ -151,19 +151,11 @@ impl RequestInfo {
 }
 
 /// The sender of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum Requester {
     /// A network client.
     Address(IpAddr),
     /// A thread of a program on the mount.
+    #[display("pid:{_0}")]
     Process(u32),
-}
-
-impl fmt::Display for Requester {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Address(address) => address.fmt(f),
-            Self::Process(id) => write!(f, "pid:{id}"),
-        }
-    }
 }

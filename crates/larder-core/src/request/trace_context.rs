@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! W3C Trace Context: the `traceparent` header, which ties a request to its caller's trace.
 
-use std::fmt;
-
 /// The position of a span in a trace. It is displayed as the value of a `traceparent` header.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("00-{trace_id:032x}-{span_id:016x}-{:02x}", u8::from(self.is_sampled))]
 pub struct TraceContext {
     /// The trace; never zero.
     pub trace_id: u128,
@@ -41,18 +40,6 @@ impl TraceContext {
             span_id,
             is_sampled: flags & 1 == 1,
         })
-    }
-}
-
-impl fmt::Display for TraceContext {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "00-{:032x}-{:016x}-{:02x}",
-            self.trace_id,
-            self.span_id,
-            u8::from(self.is_sampled)
-        )
     }
 }
 

@@ -10,7 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use larder_async_trait::async_trait;
-use larder_core::{Error, ErrorKind, MountName, Path, Result, SnapshotName, UnixMillis};
+use larder_core::{Error, ErrorKind, MountName, Path, Result, SnapshotName, UnixMillis, optional};
 use larder_protocol::wire::job::{
     FileResult, JobError, JobKind, JobOptions, JobReport, JobState, ResultCode,
 };
@@ -230,9 +230,5 @@ async fn written_earlier(
     progress: &Progress,
 ) -> Result<Option<SnapshotInfo>> {
     let Some(began) = progress.last_attempt() else { return Ok(None) };
-    match snapshots.describe(name).await {
-        Ok(info) => Ok(Some(info).filter(|info| info.created == began)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(optional(snapshots.describe(name).await)?.filter(|info| info.created == began))
 }

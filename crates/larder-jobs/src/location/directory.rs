@@ -14,7 +14,7 @@ use larder_client::{
 };
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, MountName, Path, RangeSpec,
-    RemovalCondition, Result, StoreKind, UnixMillis, Version, tree::Symlinks,
+    RemovalCondition, Result, StoreKind, UnixMillis, Version, optional, tree::Symlinks,
 };
 use larder_ufs::{
     Condition, Fingerprint, NewFile, ReadOutcome, WritePrecondition,
@@ -469,11 +469,7 @@ impl Location {
             }
             Self::Local { store, .. } => bulk(store).stat(&self.store_key(key)?).await,
         };
-        match found {
-            Ok(status) => Ok(Some(Entry { key: key.to_owned(), status })),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(optional(found)?.map(|status| Entry { key: key.to_owned(), status }))
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::FetchReply;
 use larder_core::{
-    Error, ErrorKind, FileStatus, Result,
+    Error, FileStatus, Result,
     link::{EntryOperation, SymlinkEntry},
     optional,
 };
@@ -27,10 +27,8 @@ pub(crate) const TARGET_MAX: u64 = 4_095;
 impl Location {
     /// Returns the symbolic link at `key`, or `None` if there is none.
     pub(crate) async fn link(&self, key: &str) -> Result<Option<SymlinkEntry>> {
-        match self.by_name(key, EntryOperation::ReadLink).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            found => found.map(|links| links.into_iter().next()),
-        }
+        let links = optional(self.by_name(key, EntryOperation::ReadLink).await)?;
+        Ok(links.and_then(|links| links.into_iter().next()))
     }
 
     /// Reads a link in its object form, with the target path as content.

@@ -136,9 +136,7 @@ impl SizeClass {
         let last = u32::try_from(last).expect("clamped to the number of slots");
         u32::try_from(first).map_or(last, |first| first.min(last))..last
     }
-}
 
-impl SizeClass {
     /// Returns the smallest range of slots that must be free before one of the disk blocks of
     /// `slot` can be released. The range includes `slot`.
     pub(crate) fn least_shared(self, slot: u32) -> Range<u32> {

@@ -124,11 +124,7 @@ impl Batch {
         let Some(identity) = filesystem.identity(&self.caller) else { return Ok(()) };
         if identity.limits().requests_per_second.is_some() {
             let _turn = self.pace.lock().await;
-            filesystem
-                .authorizer()
-                .throttle(&self.caller)
-                .await
-                .map_err(|it| ErrorReply::from_error(&it))?;
+            filesystem.authorizer().throttle(&self.caller).await?;
         }
         match identity.is_expired(filesystem.clock().now()) {
             true => Err(ErrorReply::expired_token()),

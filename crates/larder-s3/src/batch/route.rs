@@ -47,12 +47,7 @@ pub(crate) async fn handle(
     let S3Request { headers, input, .. } = request;
     // A read counts each of its entries against the key's rate limit instead.
     if call.operation != Some(Operation::BatchRead) {
-        state
-            .filesystem
-            .authorizer()
-            .throttle(&caller)
-            .await
-            .map_err(|error| ErrorReply::from_error(&error))?;
+        state.filesystem.authorizer().throttle(&caller).await?;
     }
     let (body, permit) = request::receive(state, &headers, input).await?;
     match call.operation {

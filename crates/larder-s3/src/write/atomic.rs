@@ -35,7 +35,7 @@ pub(super) async fn check_supported(
         let path = Path::new(record.name.clone(), Key::new(key)?);
         state.filesystem.atomic_create(&path, length).await
     };
-    if method.await.map_err(|error| ErrorReply::from_error(&error))? != AtomicCreate::Unsupported {
+    if method.await? != AtomicCreate::Unsupported {
         return Ok(());
     }
     Err(ErrorReply::not_implemented(format!(

@@ -30,7 +30,7 @@ use s3s::{
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
-    direct::{condition, write, write_error, xml_reply},
+    direct::{condition, write, write_error},
     forward::parse,
     integrity::IntegrityExpectations,
     multipart::{completed_reply, no_such_upload, select_parts, upload_error},
@@ -39,6 +39,7 @@ use super::{
 };
 use crate::{
     error::ErrorReply,
+    list::xml_reply,
     state::{Reply, S3State},
 };
 

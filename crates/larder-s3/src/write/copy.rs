@@ -17,13 +17,13 @@ use larder_xml::XmlWriter;
 use s3s::dto::CopySource;
 
 use super::{
-    direct::{self, attributes_of, write_error, xml_reply},
+    direct::{self, attributes_of, write_error},
     upload::set_content_md5,
 };
 use crate::{
     condition::{self, ConditionResult, modified},
     error::ErrorReply,
-    list::format_timestamp,
+    list::{format_timestamp, xml_reply},
     object::versioned_path,
     source::copy_source,
     state::{Reply, S3State},
@@ -162,9 +162,7 @@ impl SourceBody {
         let mut bytes = Vec::with_capacity(usize::try_from(self.length).unwrap_or_default());
         // Copy and release each chunk: it holds a memory lease that the next chunk may be waiting
         // for.
-        while let Some(chunk) =
-            self.body.try_next().await.map_err(|error| ErrorReply::from_error(&error))?
-        {
+        while let Some(chunk) = self.body.try_next().await? {
             bytes.extend_from_slice(&chunk);
         }
         set_content_md5(&bytes, headers);
@@ -257,7 +255,7 @@ pub(super) fn source_path(state: &S3State, headers: &HeaderMap) -> Result<Path, 
             "Access points are not supported as a copy source",
         ));
     };
-    let key = Key::new(&key).map_err(|error| ErrorReply::from_error(&error))?;
+    let key = Key::new(&key)?;
     let version = version_id.as_deref().filter(|id| !id.is_empty());
     versioned_path(state, Path::new(state.mount_of(&bucket)?, key), version)
 }

@@ -12,11 +12,12 @@ use larder_client::{
 use larder_xml::Element;
 use s3s::{Body, S3Request};
 
-use super::{CheckedHead, direct, forward, mapping::NameMapping, upload};
+use super::{CheckedHead, forward, mapping::NameMapping, upload};
 use crate::{
     authorization::DELETE_VERSION,
     error::ErrorReply,
     extra_actions::BYPASS,
+    list::xml_reply,
     state::{Reply, S3State},
 };
 
@@ -73,5 +74,5 @@ pub(super) async fn handle(
     if result.name == "DeleteResult" {
         result.children.append(&mut errors);
     }
-    Ok(direct::xml_reply(result.to_document()))
+    Ok(xml_reply(result.to_document()))
 }

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     allow_list,
     error::ErrorReply,
+    list::xml_reply,
     operation::Operation,
     redact::redact,
     state::{Reply, S3State},
@@ -242,11 +243,5 @@ pub(super) fn etag_reply(status: &FileStatus) -> Reply {
     if let Ok(etag) = HeaderValue::try_from(status.version.to_etag()) {
         reply.headers_mut().insert(header::ETAG, etag);
     }
-    reply
-}
-
-pub(super) fn xml_reply(document: String) -> Reply {
-    let mut reply = Reply::new(Body::from(document));
-    reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     reply
 }

@@ -147,7 +147,7 @@ fn map_copy_source(
         return Err(invalid_source());
     };
     let mount = state.mount_of(&bucket)?;
-    let record = state.filesystem.mount(&mount).map_err(|error| ErrorReply::from_error(&error))?;
+    let record = state.filesystem.mount(&mount)?;
     let source = NameMapping::for_mount(&record, String::new())
         .filter(|source| source.endpoint == target.endpoint);
     // Avoid a server-side copy if the key contains `?versionId=`. Ceph decodes the source before

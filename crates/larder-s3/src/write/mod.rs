@@ -161,7 +161,7 @@ pub(crate) fn target_mount(
     operation: Operation,
 ) -> Result<MountRecord, ErrorReply> {
     let mount = state.mount_of(call.address.bucket())?;
-    let record = state.filesystem.mount(&mount).map_err(|error| ErrorReply::from_error(&error))?;
+    let record = state.filesystem.mount(&mount)?;
     if operation.is_write() {
         record.check_writable().map_err(|error| ErrorReply::denied(error.to_string()))?;
     }

@@ -26,12 +26,13 @@ use super::{
     CheckedHead,
     completion::Completion,
     copy::{SourceBody, SourceObject, copy_part_reply},
-    direct::{attributes_of, empty_reply, xml_reply},
+    direct::{attributes_of, empty_reply},
     upload::{self, BodyError},
     upload_listing::{list_parts, list_uploads},
 };
 use crate::{
     error::ErrorReply,
+    list::xml_reply,
     operation::Operation,
     state::{Reply, S3Call, S3State},
 };
@@ -55,7 +56,7 @@ pub(super) async fn handle(
     if operation == Operation::ListMultipartUploads {
         return list_uploads(uploads, record, &call.query).await;
     }
-    let key = Key::new(call.address.key()).map_err(|error| ErrorReply::from_error(&error))?;
+    let key = Key::new(call.address.key())?;
     let path = Path::new(record.name.clone(), key);
     if operation == Operation::CreateMultipartUpload {
         return create(uploads, record, &path, &attributes_of(&request.headers)).await;

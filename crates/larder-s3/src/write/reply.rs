@@ -86,7 +86,7 @@ pub(super) async fn relay(reply: ForwardReply, view: ClientView) -> Result<Reply
         _ => {
             // Read the entire body before replying, because only its end guarantees that all nodes
             // have been notified of a write.
-            let sent = collect(body).await.map_err(|error| ErrorReply::from_error(&error))?;
+            let sent = collect(body).await?;
             headers.remove(header::CONTENT_LENGTH);
             if !status.is_success() && status != StatusCode::NOT_MODIFIED {
                 headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));

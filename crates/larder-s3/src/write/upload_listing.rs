@@ -6,13 +6,10 @@ use larder_core::{Path, Result};
 use larder_staging::{ListedUpload, UPLOADS_PAGE_MAX, UploadHandle, UploadQuery, Uploads};
 use larder_xml::XmlWriter;
 
-use super::{
-    direct::xml_reply,
-    multipart::{log_and_convert, upload_error},
-};
+use super::multipart::{log_and_convert, upload_error};
 use crate::{
     error::ErrorReply,
-    list::{Encoding, format_timestamp},
+    list::{Encoding, format_timestamp, xml_reply},
     query::Query,
     state::Reply,
 };

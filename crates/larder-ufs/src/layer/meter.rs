@@ -9,7 +9,7 @@ use std::{future::Future, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_core::{
-    Clock, ErrorKind, Key, Metrics, MountName, RangeSpec, Result,
+    Clock, Key, Metrics, MountName, RangeSpec, Result,
     metric::{StoreLabels, StoreOutcomeLabels},
     request::{PendingWait, Wait, wait},
 };
@@ -43,7 +43,7 @@ impl Meter {
         let mut guard = OutcomeGuard { meter: self, operation, outcome: "cancelled" };
         let _waiting = wait(Wait::Store);
         let result = request.await;
-        guard.outcome = result.as_ref().map_or_else(|error| outcome(error.kind()), |_| "ok");
+        guard.outcome = result.as_ref().map_or_else(|error| error.kind().as_str(), |_| "ok");
         let seconds = self.clock.elapsed().saturating_sub(start).as_secs_f64();
         self.metrics.store_seconds.get_or_create(&self.labels(operation)).observe(seconds);
         result
@@ -82,25 +82,6 @@ impl Drop for OutcomeGuard<'_> {
         let Self { operation, outcome, .. } = *self;
         let labels = StoreOutcomeLabels { mount, operation, outcome };
         self.meter.metrics.store_requests.get_or_create(&labels).inc();
-    }
-}
-
-/// Returns the `outcome` label for an error kind.
-fn outcome(kind: ErrorKind) -> &'static str {
-    match kind {
-        ErrorKind::NotFound => "not_found",
-        ErrorKind::AlreadyExists => "already_exists",
-        ErrorKind::NotADirectory => "not_a_directory",
-        ErrorKind::IsADirectory => "is_a_directory",
-        ErrorKind::NotEmpty => "not_empty",
-        ErrorKind::Invalid => "invalid",
-        ErrorKind::Denied => "denied",
-        ErrorKind::Unsupported => "unsupported",
-        ErrorKind::Stale => "stale",
-        ErrorKind::Unavailable => "unavailable",
-        ErrorKind::Exhausted => "exhausted",
-        ErrorKind::Corrupt => "corrupt",
-        ErrorKind::Internal => "internal",
     }
 }
 

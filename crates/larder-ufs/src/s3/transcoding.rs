@@ -108,9 +108,7 @@ impl S3Store {
         }
         Ok(reply)
     }
-}
 
-impl S3Store {
     /// Retries without `x-amz-checksum-mode` if the store rejected that header. The store's error
     /// message shows whether it did, except for HEAD responses, which have no body.
     async fn retry_without_checksum_mode(

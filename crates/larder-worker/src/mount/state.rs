@@ -75,7 +75,7 @@ pub(crate) struct Mount {
 
 /// The events that outdate cached state, for as long as a name refers to one store location.
 /// Requests that started before and after a change of the mount's settings share it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct MountHistory {
     /// Incremented by each free or purge, so that listings cached earlier are no longer used. The
     /// upper half tells this use of the name from earlier and later ones in this process.
@@ -96,16 +96,7 @@ pub(crate) struct MountHistory {
 
 impl MountHistory {
     pub(super) fn new(incarnation: u32) -> Self {
-        Self {
-            generation: AtomicU64::new(u64::from(incarnation) << 32),
-            freed_at: AtomicI64::new(0),
-            distrusted_at: AtomicI64::new(0),
-            timeline: Timeline::default(),
-            learning: Mutex::default(),
-            purges: PurgeTimes::default(),
-            watermark: Watermark::default(),
-            is_retired: AtomicBool::new(false),
-        }
+        Self { generation: AtomicU64::new(u64::from(incarnation) << 32), ..Self::default() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, ()> {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use larder_core::{ErrorKind, Key, Path, Result};
+use larder_core::{Key, Path, Result, optional};
 use larder_meta::{MetadataEntry, PathState};
 use larder_protocol::wire::message::{
     CacheOutcome, LeafRequest, ListRequest, ListStart, OnExpired, StatReply, StatRequest,
@@ -64,11 +64,8 @@ impl LeafResolver {
         }
         let request =
             StatRequest { expects_read: expired == OnExpired::Fetch, ..StatRequest::new(path) };
-        match self.stats.handle_stat(request).await {
-            // The name may now refer to a directory.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            result => result.map(Some),
-        }
+        // The name may now refer to a directory.
+        optional(self.stats.handle_stat(request).await)
     }
 
     /// Returns whether a fresh cached listing shows no keys below this name. If so, the file is

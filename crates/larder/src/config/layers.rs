@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Layered configuration values, each tagged with the layer that set it.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt, fs, io, path::Path};
+use std::{cmp::Reverse, collections::BTreeMap, fs, io, path::Path};
 
 use larder_core::{Error, Result};
 use larder_settings::{Section, Shape};
@@ -15,36 +15,29 @@ use super::settings::Config;
 const FILE_LENGTH_MAX: u64 = 1 << 20;
 
 /// The source of a configuration value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum ConfigSource {
     /// The built-in default.
+    #[display("default")]
     Default,
     /// The configuration file.
+    #[display("file, line {line}")]
     File {
         /// The line number, starting at 1.
         line: usize,
     },
     /// An environment variable.
+    #[display("environment")]
     Environment,
     /// The command line.
+    #[display("flag")]
     Flag,
     /// Another node of the cluster.
+    #[display("cluster")]
     Cluster,
     /// `larder mount`.
+    #[display("command")]
     Command,
-}
-
-impl fmt::Display for ConfigSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { line } => write!(f, "file, line {line}"),
-            Self::Environment => f.write_str("environment"),
-            Self::Flag => f.write_str("flag"),
-            Self::Cluster => f.write_str("cluster"),
-            Self::Command => f.write_str("command"),
-        }
-    }
 }
 
 /// The values of one TOML table, each with its source.
