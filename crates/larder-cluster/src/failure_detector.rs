@@ -80,7 +80,7 @@ impl FailureDetector {
     pub(crate) fn try_probe(&self, now: Duration, delay: Duration) -> Option<ProbePermit<'_>> {
         let silent = in_ms(now).saturating_sub(self.heard_ms.load(Ordering::Relaxed));
         let is_due = silent >= in_ms(delay) && !self.is_probing.swap(true, Ordering::AcqRel);
-        is_due.then_some(ProbePermit(self))
+        is_due.then(|| ProbePermit(self))
     }
 
     /// Records a failed probe. Returns whether the peer now counts as dead.
@@ -102,6 +102,16 @@ fn in_ms(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_probe_does_not_release_the_permit() {
+        let detector = FailureDetector::default();
+        let probe = || detector.try_probe(PROBE_TIMEOUT, PROBE_DELAY);
+        let permit = probe().unwrap();
+        assert!((0..3).all(|_| probe().is_none()));
+        drop(permit);
+        assert!(probe().is_some());
+    }
 
     #[test]
     fn timeouts_stretch_only_while_many_peers_are_slow() {
