@@ -2,12 +2,14 @@
 """On a writable mount, a cold file's metadata and content come from one request."""
 
 import concurrent.futures
+import json
 import os
 import random
 import subprocess
 import time
 
 import pytest
+from support.harness import call, until
 from support.table_site import Site
 
 FILES = {f"train/{at:03}": bytes([at]) * (100 << 10) for at in range(60)}
@@ -38,9 +40,19 @@ def test_an_epoch_costs_one_request_for_each_file(site, is_shuffled, threads):
     site.proxy.delay(delay_ms=5)
     cold = epoch(site, lake, keys, threads)
     # Read-ahead of the next files can race with their lookups.
-    assert cold == len(FILES) if is_shuffled else cold <= 1.2 * len(FILES)
+    assert len(FILES) <= cold <= (1 if is_shuffled else 1.2) * len(FILES)
     assert epoch(site, lake, keys, threads) == 0
     assert {(lake / key).stat().st_mode for key in keys} == {0o100640}
+
+
+def test_read_ahead_joins_a_lookup_that_is_in_flight(site):
+    lake = site.node().fuse / "lake"
+    os.listdir(lake / "train")
+    site.proxy.faults({"match": {"method": "GET", "path_contains": "/train/012"}, "action": {"delay": {"ms": 2_000}}})
+    with subprocess.Popen(["cat", lake / "train/012"], stdout=subprocess.DEVNULL):
+        until(lambda: json.loads(call(f"{site.proxy.control}/faults"))[0]["fired"])
+        epoch(site, lake, list(FILES)[:12])
+    assert json.loads(call(f"{site.proxy.control}/faults"))[0]["fired"] == 1
 
 
 def test_expired_metadata_costs_no_second_request(site):

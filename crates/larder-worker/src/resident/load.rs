@@ -109,6 +109,9 @@ impl Loader {
         if is_unwanted || reads_ahead && self.metadata.is_recently_purged(&mount, &request.path) {
             return Ok(LoadReply::default());
         }
+        if request.predictor == Some(Predictor::Siblings) {
+            self.opener.wait_for_open(&mount, &request.path).await;
+        }
         let from_store = for_peer || request.revalidates;
         let opened = match &request.part {
             Some(part) => self.opener.open_pinned(&request.path, &part.status),
