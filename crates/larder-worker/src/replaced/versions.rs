@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Removes the pages of a replaced version once it has no readers, and notifies the front ends.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{Clock, ContentId, FileStatus, Listeners, Path};
@@ -16,6 +16,9 @@ use crate::{
     resources::Resources,
     reuse::{CachedFile, Copies},
 };
+
+/// When a version is first checked for readers again. Larder's own pins end within moments.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Disposes of replaced versions without cutting off their readers.
 #[derive(Debug)]
@@ -54,10 +57,13 @@ impl ReplacedVersions {
         self.metadata.write_trace(path, &old);
         let (this, clock, path) = (Arc::downgrade(self), self.clock.clone(), path.clone());
         tokio::spawn(async move {
+            let mut pause = PAUSE_MIN;
             let this = loop {
-                clock.sleep(IDLE_TIMEOUT).await;
+                clock.sleep(pause).await;
                 match this.upgrade() {
-                    Some(this) if this.is_read(content) => {}
+                    Some(this) if this.is_read(content) => {
+                        pause = (2 * pause).min(IDLE_TIMEOUT / 8)
+                    }
                     Some(this) => break this,
                     None => return,
                 }
