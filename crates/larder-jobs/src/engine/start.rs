@@ -14,7 +14,7 @@ use crate::{
     },
     location::directory::is_local,
     select::{file_list::FileList, filter::Filter},
-    state::rounds::{FILTER_REVISION, LEASE_REVISION},
+    state::rounds::{FILTER_REVISION, LEASE_REVISION, LOAD_REVISION},
     task::{throttle::Throttle, window::TimeWindow},
 };
 
@@ -108,6 +108,7 @@ impl Jobs {
         let named_files_digest = file_list.as_ref().filter(is_shared).map(FileList::digest);
         let has_patterns = !options.include.is_empty() || !options.exclude.is_empty();
         let revision = (changes_files || has_patterns || options.links).then_some(FILTER_REVISION);
+        let revision = matches!(work, JobKind::Load { .. }).then_some(LOAD_REVISION).or(revision);
         let mut job = Job {
             id: scheduler.new_job_id(),
             is_local: is_local || (file_list.is_some() && named_files_digest.is_none()),

@@ -53,7 +53,8 @@ pub(super) struct Loader {
     pub(super) task: Task,
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) caller: Grant,
-    /// The most that the cache can keep, and what limits that.
+    path: Path,
+    /// The room at the job's start, if this node has seen that.
     room: Option<(u64, String)>,
     began: UnixMillis,
 }
@@ -88,17 +89,7 @@ impl Kind for Load {
         // After a restart the node may not have met its peers yet.
         let clock = context.filesystem.clock();
         let is_new = clock.now().since(context.job.began) < clock.elapsed();
-        let request = RoomRequest {
-            path: &self.path.parse()?,
-            key: task.options.share.as_deref(),
-            pins: false,
-        };
-        let room = context
-            .filesystem
-            .admin()
-            .room(request)
-            .filter(|_| is_new && !is_dry_run && !is_metadata_only);
-        let loader = Loader {
+        let mut loader = Loader {
             task: Task {
                 from: task.from.with_cached_metadata(),
                 is_ordered,
@@ -107,9 +98,11 @@ impl Kind for Load {
             },
             filesystem: Arc::clone(&context.filesystem),
             caller: caller(&context.job),
-            room,
+            path: self.path.parse()?,
+            room: None,
             began: context.job.began,
         };
+        loader.room = loader.current_room().filter(|_| is_new && !is_dry_run && !is_metadata_only);
         Ok(Work::PerFile(
             match context.job.options.table.as_ref().and_then(|it| it.snapshot.as_ref()) {
                 Some(snapshot) => Box::new(TableLoader::new(loader, snapshot)),
@@ -157,11 +150,11 @@ impl FileWork for Loader {
 
     fn needs_round(&self, round: u8, first: &JobCounters) -> bool {
         // A node that takes no range reports no evictions, and its part of the room may overflow.
-        let is_tight =
-            first.files < FEW_FILES && self.room.as_ref().is_some_and(|it| first.bytes > it.0 / 4);
+        let is_tight = || self.current_room().is_some_and(|it| first.bytes > it.0 / 4);
         let is_needed = match round {
             SECOND => first.ranges_after_loss > 0,
-            COUNT_UNCACHED => first.ranges_after_loss + first.evicted_pages > 0 || is_tight,
+            COUNT_UNCACHED if first.ranges_after_loss + first.evicted_pages > 0 => true,
+            COUNT_UNCACHED => first.files < FEW_FILES && is_tight(),
             _ => false,
         };
         is_needed && !self.task.options.is_metadata_only && !self.task.options.is_dry_run
@@ -169,6 +162,12 @@ impl FileWork for Loader {
 }
 
 impl Loader {
+    /// Returns the most that the cache can keep, and what limits that.
+    fn current_room(&self) -> Option<(u64, String)> {
+        let key = self.task.options.share.as_deref();
+        self.filesystem.admin().room(RoomRequest { path: &self.path, key, pins: false })
+    }
+
     /// Processes the file at `path` in one round.
     pub(super) async fn run(&self, path: Path, file: &Entry, round: u8) -> Result<JobCounters> {
         if self.task.options.is_metadata_only {

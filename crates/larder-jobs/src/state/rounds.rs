@@ -24,8 +24,10 @@ pub(crate) const FINISHED: u8 = 5;
 /// The [`JobOptions::revision`](larder_protocol::wire::job::JobOptions::revision) of a job whose
 /// nodes must know today's filters, links and rounds.
 pub(crate) const FILTER_REVISION: u8 = 1;
-/// The revision of a job whose nodes must also hold leases. This release knows no later one.
+/// The revision of a job whose nodes must also hold leases.
 pub(crate) const LEASE_REVISION: u8 = 2;
+/// That of a load, which no node may end before its last round. This release knows no later one.
+pub(crate) const LOAD_REVISION: u8 = 3;
 
 impl TrackedJob {
     /// Returns the round in progress, or [`FINISHED`]. `is_needed` selects the rounds after the
