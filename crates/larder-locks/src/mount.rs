@@ -6,17 +6,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{FutureExt, future::join_all};
+use futures::future::join_all;
 use larder_core::{Clock, Result};
 use larder_staging::mount_journal::{MountJournal, Record};
 use parking_lot::Mutex;
 
 use crate::{
     Span,
-    protocol::{ClaimRequest, Domain, LockHost, Member, Message},
+    protocol::{ClaimRequest, Domain, LockHost, Member},
     register::{Membership, Standing},
     service::LockService,
-    session::Session,
+    session::{DOUBT_MAX, Session, pause},
     table::Lock,
 };
 
@@ -24,8 +24,6 @@ use crate::{
 const LOCAL: u64 = 1;
 /// How long a store that can't hold a register is not asked again.
 const OBSTACLE_TTL: Duration = Duration::from_secs(30);
-/// How long a mount without a session relies on a read of the register.
-const ARBITER_TTL: Duration = Duration::from_secs(1);
 /// How many names are tested concurrently.
 const TESTS_MAX: usize = 16;
 
@@ -38,15 +36,15 @@ pub struct MountLocks {
     /// One that has ended stays until its programs have released their locks.
     sessions: Mutex<Vec<Arc<Session>>>,
     unshared: Mutex<Vec<(Domain, Duration)>>,
-    /// The arbiter that was last looked up, and until when that holds.
-    arbiter: Mutex<Option<(Domain, Option<Member>, Duration)>>,
+    /// Watch the registers for renames.
+    observers: Mutex<Vec<Arc<Membership>>>,
 }
 
 impl MountLocks {
     /// Creates the locks of a mount that has none.
     pub fn new(service: Arc<LockService>, journal: MountJournal, clock: Clock) -> Self {
-        let (sessions, unshared, arbiter) = Default::default();
-        Self { service, journal, clock, sessions, unshared, arbiter }
+        let (sessions, unshared, observers) = Default::default();
+        Self { service, journal, clock, sessions, unshared, observers }
     }
 
     /// Restores the sessions of a previous process. Must be called inside a Tokio runtime.
@@ -101,44 +99,47 @@ impl MountLocks {
         found
     }
 
-    /// Returns whether another mount is known to have an exclusive lock on one of `names`. That
-    /// needs no session, and does not wait for the eviction of a lost one.
-    pub async fn is_locked_elsewhere(&self, domain: Domain, names: Vec<u64>) -> bool {
-        let Some(environment) = self.service.environment.get() else { return false };
-        let known =
-            self.arbiter.lock().clone().filter(|it| it.0 == domain && self.clock.elapsed() < it.2);
-        let remember =
-            |it, ttl| *self.arbiter.lock() = Some((domain.clone(), it, self.clock.elapsed() + ttl));
-        let arbiter = match known {
-            Some(known) => known.1,
-            None => environment.arbiter(&domain).inspect(|it| remember(*it, ARBITER_TTL)).await,
-        };
-        let Some(arbiter) = arbiter else { return false };
-        let own =
-            self.sessions.lock().iter().rfind(|it| it.domain() == Some(&domain)).map(|it| it.id);
-        let from = Member { session: own.unwrap_or(LOCAL), node: environment.host.node() };
+    /// Returns whether another mount has an exclusive lock on one of `names`. That needs no
+    /// session, but waits for the eviction of a lost one. Fails if no answer comes for 50 seconds.
+    pub async fn is_locked_elsewhere(&self, domain: Domain, names: Vec<u64>) -> Result<bool> {
+        let Some(environment) = self.service.environment.get() else { return Ok(false) };
+        let known = self.observers.lock().iter().find(|it| it.domain == domain).cloned();
+        let observer = known.unwrap_or_else(|| {
+            let new = Membership::new(environment, domain, LOCAL, Standing::Ended);
+            self.observers.lock().push(Arc::clone(&new));
+            new
+        });
+        let began = self.clock.elapsed();
+        loop {
+            match (self.test(&observer, &names).await, self.clock.elapsed() - began) {
+                (Err(error), waited) if error.is_transient() && waited < DOUBT_MAX => {
+                    self.clock.sleep(pause(waited)).await
+                }
+                (decided, _) => return decided,
+            }
+        }
+    }
+
+    async fn test(&self, observer: &Arc<Membership>, names: &[u64]) -> Result<bool> {
+        if observer.is_vacant().await? {
+            return Ok(false);
+        }
+        let domain = Some(&observer.domain);
+        let own = self.sessions.lock().iter().rfind(|it| it.domain() == domain).map(|it| it.id);
+        let from = Member { session: own.unwrap_or(LOCAL), ..observer.own };
         let test = |name, is_flock| {
             let span = Span { is_flock, is_exclusive: false, ..Span::WHOLE };
-            environment
-                .call(arbiter, Message::Claim(ClaimRequest { from, name, span, ticket: None }))
+            observer.claim(ClaimRequest { from, name, span, ticket: None })
         };
         for names in names.chunks(TESTS_MAX) {
             let tests: Vec<_> =
                 names.iter().flat_map(|it| [test(*it, true), test(*it, false)]).collect();
-            let began = self.clock.elapsed();
-            let replies: Option<Vec<_>> =
-                join_all(tests).await.into_iter().map(|it| it.ok()?.ok()).collect();
-            match replies {
-                Some(spans) if spans.iter().all(Vec::is_empty) => {}
-                Some(_) => return true,
-                // A silent node may take a tenth of the time.
-                None => {
-                    remember(None, 10 * (self.clock.elapsed() - began));
-                    break;
-                }
+            // None is cancelled, because it may be marking a suspect.
+            if let Some(found) = join_all(tests).await.into_iter().find_map(Result::transpose) {
+                return found.map(|_| true);
             }
         }
-        false
+        Ok(false)
     }
 
     /// Ends all sessions. Those without locks leave their register, so that no other node has to

@@ -11,12 +11,12 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use larder_core::{Clock, Error, Fence, Random, Result, fence};
+use larder_core::{Clock, Error, ErrorKind, Fence, Random, Result, fence};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    protocol::{Domain, LockHost, Member, Message, Name, Reply, decode, encode},
+    protocol::{ClaimRequest, Domain, LockHost, Member, Message, Name, Reply, decode, encode},
     span::Span,
 };
 
@@ -30,6 +30,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the register is read while a suspect is awaited.
 const SUSPECT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long an observer relies on an empty register. A session that joins waits that long.
+const VACANCY_TTL: Duration = Duration::from_millis(250);
 /// How often a change may lose against other sessions, and by how much its longest pause grows.
 const CONFLICTS_MAX: u64 = 30;
 const CONFLICT_PAUSE_MS: u64 = 50;
@@ -59,15 +61,7 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Returns the arbiter of `domain` without joining, unless there is none or it is suspected.
-    pub(crate) async fn arbiter(&self, domain: &Domain) -> Option<Member> {
-        let (content, _) =
-            self.clock.within(STORE_TIMEOUT, self.host.read(domain)).await.ok()??;
-        let register: Register = decode("a register", &content).ok()?;
-        register.sessions.first().filter(|it| it.suspicion.is_none()).map(|it| it.member)
-    }
-
-    pub(crate) async fn call(&self, to: Member, message: Message) -> Result<Reply> {
+    async fn call(&self, to: Member, message: Message) -> Result<Reply> {
         let limit = if matches!(message, Message::Claim(_)) { CLAIM_TIMEOUT } else { CALL_TIMEOUT };
         let call = self.host.call(to.node, encode(&(to.session, message)));
         decode::<Option<Reply>>("a reply", &self.clock.within(limit, call).await?)?
@@ -80,6 +74,7 @@ impl Environment {
 pub(crate) enum Standing {
     Joining,
     Joined,
+    /// Also that of an observer, which never joins, but can suspect and evict.
     Ended,
 }
 
@@ -156,6 +151,27 @@ impl Membership {
         self.view.lock().register.sessions.iter().map(|it| it.member).collect()
     }
 
+    /// Sends a request to the arbiter, and returns the locked span that conflicts with it, if any.
+    pub(crate) async fn claim(self: &Arc<Self>, request: ClaimRequest) -> Result<Option<Span>> {
+        let arbiter = self.members().first().copied().unwrap_or(self.own);
+        let reply = self.ask(arbiter, Message::Claim(request)).await?;
+        Ok(reply.ok_or_else(|| Error::unavailable("the arbiter has left"))?.first().map(|it| it.1))
+    }
+
+    /// Returns whether no session can have a lock.
+    pub(crate) async fn is_vacant(&self) -> Result<bool> {
+        if self.members().is_empty() && self.view.lock().requested + VACANCY_TTL <= self.now() {
+            match self.sync(&[]).await {
+                // Locks are not shared in such a store.
+                Err(it) if it.kind() == ErrorKind::Denied => {
+                    self.view.lock().requested = self.now()
+                }
+                read => read?,
+            }
+        }
+        Ok(self.members().is_empty())
+    }
+
     /// Sends a message to a session. Returns `None` if that has left or was evicted.
     /// Fails if it does not know the answer yet, or does not respond. It is then suspected.
     pub(crate) async fn ask(
@@ -214,7 +230,7 @@ impl Membership {
                 clock.within(STORE_TIMEOUT, fence::exempt(host.read(&self.domain))).await?.unzip();
             let found =
                 content.map(|it| decode("the store's register of locks", &it)).transpose()?;
-            self.observe(found.unwrap_or_default(), requested);
+            self.observe(found.unwrap_or_default(), requested).await;
             let Some(next) = self.next_register(suspects) else { return Ok(()) };
             if clock
                 .within(
@@ -223,7 +239,7 @@ impl Membership {
                 )
                 .await?
             {
-                self.observe(next, requested);
+                self.observe(next, requested).await;
                 return Ok(());
             }
             clock.sleep(Duration::from_millis(random.below(CONFLICT_PAUSE_MS * conflicts))).await;
@@ -232,7 +248,11 @@ impl Membership {
     }
 
     /// Takes in a register that the store had at some time since `requested`.
-    fn observe(&self, register: Register, requested: Duration) {
+    async fn observe(&self, register: Register, requested: Duration) {
+        let is_listed = register.sessions.iter().any(|it| it.member == self.own);
+        if is_listed && self.view.lock().standing == Standing::Joining {
+            self.environment.clock.sleep(VACANCY_TTL).await;
+        }
         let (mut view, now) = (self.view.lock(), self.now());
         match (view.standing, register.sessions.iter().find(|it| it.member == self.own)) {
             (Standing::Ended, _) | (Standing::Joining, None) => {}

@@ -34,7 +34,7 @@ const USABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// A session without locks ends after this long without use.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long a request goes on without an answer. An eviction takes half of that.
-const DOUBT_MAX: Duration = Duration::from_secs(50);
+pub(crate) const DOUBT_MAX: Duration = Duration::from_secs(50);
 /// The pause between two attempts is an eighth of the time waited, within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -193,7 +193,7 @@ impl Session {
         let now = self.clock.since_boot();
         Some(match message {
             Message::Claim(request) => {
-                *self.last_used.lock() = now;
+                request.ticket.inspect(|_| *self.last_used.lock() = now);
                 let conflict = self.arbiter.decide(membership, request).await;
                 // An arbiter that can't reach the store must not look alive.
                 if conflict.is_err() {
@@ -266,11 +266,7 @@ impl Session {
         let ticket =
             (blocking != Blocking::Test).then(|| self.tickets.fetch_add(1, Ordering::Relaxed) + 1);
         self.table.lock().claims(name).pending = ticket.map(|it| (it, span));
-        let arbiter = membership.members().first().copied().unwrap_or(membership.own);
-        let reply = membership
-            .ask(arbiter, Message::Claim(ClaimRequest { from: membership.own, name, span, ticket }))
-            .await?;
-        Ok(reply.ok_or_else(|| Error::unavailable("the arbiter has left"))?.first().map(|it| it.1))
+        membership.claim(ClaimRequest { from: membership.own, name, span, ticket }).await
     }
 
     fn insert(&self, table: &mut LockTable, name: Name, lock: Lock) -> Result<()> {
@@ -303,6 +299,6 @@ impl Drop for PendingClaim<'_> {
     }
 }
 
-fn pause(waited: Duration) -> Duration {
+pub(crate) fn pause(waited: Duration) -> Duration {
     (waited / 8).clamp(PAUSE_MIN, PAUSE_MAX)
 }

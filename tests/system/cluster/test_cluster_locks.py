@@ -14,6 +14,7 @@ import sqlite3
 import struct
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -263,6 +264,19 @@ def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name
     assert os.listdir(lakes[2]) == ["d"]
     holder.communicate("\n")
     (lakes[1] / name).rename(lakes[1] / "new")
+
+
+def test_a_rename_waits_for_a_holder_that_does_not_respond(nodes, lakes, spawn):
+    (lakes[1] / "first").touch(), (lakes[1] / "first").rename(lakes[1] / "lock")
+    hold(spawn, lakes[0])
+    with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+        (lakes[1] / "lock").rename(lakes[1] / "new")
+    nodes[0].process.send_signal(signal.SIGSTOP)
+    threading.Timer(10, nodes[0].process.send_signal, [signal.SIGCONT]).start()
+    with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+        (lakes[2] / "lock").rename(lakes[2] / "new")
+    nodes[0].crash()
+    (lakes[2] / "lock").rename(lakes[2] / "new")
 
 
 def test_a_database_with_a_write_ahead_log_is_used_by_one_node_at_a_time(lakes):

@@ -62,7 +62,7 @@ impl Vfs {
         let first = files.first().filter(|it| self.is_shared && self.namespace.is_object_store(it));
         let Some(domain) = first.and_then(|it| self.domain_of(it)) else { return Ok(()) };
         let names = files.iter().map(|it| self.name_of(it)).collect();
-        match Box::pin(self.locks.is_locked_elsewhere(domain, names)).await {
+        match Box::pin(self.locks.is_locked_elsewhere(domain, names)).await? {
             true => Err(Error::exhausted("cannot rename a file that is locked on another node")),
             false => Ok(()),
         }
