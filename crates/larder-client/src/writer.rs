@@ -121,6 +121,7 @@ impl Writer {
             | EntryOperation::StatDirectory => (Action::Stat, None),
             EntryOperation::CreateLink(_)
             | EntryOperation::SetTime(_)
+            | EntryOperation::SetOwnership(_)
             | EntryOperation::SetDirectory(_) => (Action::Write, None),
             EntryOperation::RemoveLink => (Action::Remove, None),
             EntryOperation::HardLink(from) => may_read(from).map(|()| (Action::Copy, None))?,

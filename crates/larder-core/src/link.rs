@@ -3,10 +3,12 @@
 
 use std::{ffi::OsString, time::SystemTime};
 
-use crate::{Attributes, FileStatus, Key};
+use crate::{Attributes, FileStatus, Key, Ownership};
 
 /// Maximum length of a symbolic link's target in bytes, as in Linux.
 pub const TARGET_MAX: u64 = 4_095;
+/// User metadata that marks a directory whose file system can record owners.
+pub const RECORDS_OWNERS: &str = "larderowners";
 
 /// An operation on a directory entry. If the entry is a symbolic link, the link is not followed.
 #[derive(Debug, Clone)]
@@ -21,6 +23,8 @@ pub enum EntryOperation {
     CreateLink(OsString),
     /// Sets the modification time of a directory, or of a symbolic link, which is returned.
     SetTime(SystemTime),
+    /// Sets the owners and mode of a directory, or the owners of a link, which is returned.
+    SetOwnership(Ownership),
     /// Removes a symbolic link.
     RemoveLink,
     /// Creates the entry as a directory if it is missing, and sets its owner, mode, ACLs and

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fuser::InitFlags;
 use larder_client::Filesystem;
-use larder_core::{Owners, Result};
+use larder_core::Result;
 use larder_staging::mount_journal::MountJournal;
 use larder_vfs::{Vfs, VfsParts, ignores_modes};
 use tokio::{runtime, sync::Semaphore};
@@ -69,8 +69,8 @@ impl ServerBuilder<'_> {
             keep_free_percent: settings.keep_free_percent,
             key: settings.key.clone(),
             always_show_posix: settings.metadata,
-            // The kernel hides the callers of such a mount, and maps the ids for each container.
-            owners: if settings.is_id_mappable { Owners::Off } else { settings.owners },
+            owners: settings.owners,
+            is_id_mappable: settings.is_id_mappable,
             allows_others: settings.allow_other,
             trash: settings.trash.clone(),
         })?;

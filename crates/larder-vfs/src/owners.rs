@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Owners, groups and the upper mode bits: what `stat` shows, and what a call stores.
 //!
-//! Only object stores keep them. A file records an id only if it differs from that of Larder, so
+//! HDFS does not keep them. A file records an id only if it differs from that of Larder, so
 //! nodes that run as different users can still share what they write. Where policies decide about
 //! access, a file belongs to whoever looks at it until it is given an owner.
 
@@ -10,7 +10,7 @@ use larder_staging::Draft;
 
 use crate::{
     inodes::{Inode, InodeKind, Stat},
-    request::{HIDDEN_USER, Request, current_caller},
+    request::{Request, current_caller},
     vfs::Vfs,
 };
 
@@ -20,6 +20,10 @@ const SET_GROUP: u16 = 0o2000;
 const GROUP_EXECUTE: u16 = 0o010;
 
 impl Vfs {
+    pub(crate) fn kernel_checks_modes(&self) -> bool {
+        self.namespace.settings.is_id_mappable || !self.callers.ignores_modes()
+    }
+
     /// Adds what is stored about the owners and the mode of `inode` to `stat`.
     pub(crate) fn show_ownership(&self, request: Request, inode: &Inode, stat: &mut Stat) {
         let stored = match inode {
@@ -33,8 +37,7 @@ impl Vfs {
         let Ownership { uid, gid, mode, device, accessed } = stored.unwrap_or_default();
         // Git rejects a repository that belongs to another user. And `cp -p` sets an ACL before it
         // sets the mode, which the kernel allows only for the owner.
-        let caller =
-            (self.callers.ignores_modes() && request.user != HIDDEN_USER).then_some(request.user);
+        let caller = (!self.kernel_checks_modes()).then_some(request.user);
         (stat.uid, stat.gid) = (uid.or(caller).unwrap_or(stat.uid), gid.unwrap_or(stat.gid));
         (stat.device, stat.accessed) = (device.unwrap_or(0), accessed);
         match mode.map(|it| (it & 0o7777) as u16) {
@@ -53,7 +56,7 @@ impl Vfs {
         if self.namespace.owners(directory) == Owners::Off {
             return Ownership::default();
         }
-        let creator = Some(current_caller()).filter(|_| !self.callers.ignores_modes());
+        let creator = Some(current_caller()).filter(|_| self.kernel_checks_modes());
         let (parent, mut gid) = (self.directories.ownership(directory), creator.map(|it| it.group));
         if parent.mode.is_some_and(|it| it & u32::from(SET_GROUP) != 0) {
             gid = parent.gid;
@@ -71,9 +74,10 @@ impl Vfs {
 
     /// Returns what must be recorded to turn the attributes `before` into `after`.
     pub(crate) fn ownership_change(&self, inode: &Inode, before: &Stat, after: &Stat) -> Ownership {
-        if inode.path().is_none_or(|it| self.namespace.owners(&it) == Owners::Off) {
+        let Some(path) = inode.path().filter(|it| self.namespace.owners(it) != Owners::Off) else {
             return Ownership::default();
-        }
+        };
+        let keeps_access_time = self.namespace.is_object_store(&path) && !path.key.is_root();
         let bits = if before.kind == InodeKind::Directory { !0 } else { !PERMISSIONS };
         let has_new_mode = (before.permissions ^ after.permissions) & bits != 0;
         Ownership {
@@ -81,7 +85,7 @@ impl Vfs {
             gid: Some(after.gid).filter(|it| *it != before.gid),
             mode: has_new_mode.then(|| before.kind.with_mode(after.permissions)),
             device: None,
-            accessed: after.accessed,
+            accessed: after.accessed.filter(|_| keeps_access_time),
         }
     }
 

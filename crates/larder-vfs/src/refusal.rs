@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The errors that only a POSIX program tells apart, and that therefore have no error kind.
 
-use std::{error::Error as StdError, fmt, io};
+use std::{error::Error as StdError, fmt, io, sync::Once};
 
 use larder_core::{Error, ErrorKind};
 use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
@@ -70,6 +70,15 @@ pub(crate) fn too_long() -> Error {
 
 pub(crate) fn read_only() -> Error {
     Refusal::ReadOnly.error("the mount is read-only; start Larder with --writable NAME")
+}
+
+/// Returns the error for an owner or a mode that a store can't keep.
+pub(crate) fn not_kept() -> Error {
+    const MESSAGE: &str =
+        "a store can't keep an owner or a mode; fuse.owners = \"off\" ignores them";
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| tracing::warn!("{MESSAGE}"));
+    Refusal::NotPermitted.error(MESSAGE)
 }
 
 /// Records that a write, resize or allocation of `draft` has failed with `error`.

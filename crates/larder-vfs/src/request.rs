@@ -23,7 +23,7 @@ const KILL_POLL_INITIAL: Duration = Duration::from_millis(50);
 const KILL_POLL_MAX: Duration = Duration::from_millis(400);
 
 /// The caller's id on a mount that allows id mappings, unless the request creates an inode.
-pub(crate) const HIDDEN_USER: u32 = u32::MAX;
+const HIDDEN_USER: u32 = u32::MAX;
 
 task_local! {
     /// The grant of the request that is being served.

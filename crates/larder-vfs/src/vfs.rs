@@ -123,6 +123,8 @@ pub struct VfsParts {
     pub owners: Owners,
     /// Whether other users than that of Larder can use the mount.
     pub allows_others: bool,
+    /// Whether the kernel maps ids. It then hides most callers, and checks the modes.
+    pub is_id_mappable: bool,
     /// Whether the node is part of a cluster, so that the kernel passes on locks, and drops the
     /// pages of a file whose time has changed.
     pub is_shared: bool,
@@ -334,11 +336,17 @@ impl VfsParts {
     }
 
     fn namespace(&self) -> Namespace {
-        let Self { always_show_posix, owners, allows_others, .. } = *self;
+        let Self { always_show_posix, owners, allows_others, is_id_mappable, .. } = *self;
         let can_write = self.staging.is_some();
         Namespace::new(
             Arc::clone(&self.filesystem),
-            NamespaceSettings { can_write, always_show_posix, owners, allows_others },
+            NamespaceSettings {
+                can_write,
+                always_show_posix,
+                owners,
+                allows_others,
+                is_id_mappable,
+            },
         )
     }
 }

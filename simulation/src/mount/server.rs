@@ -276,6 +276,7 @@ impl Server {
             always_show_posix: false,
             owners: Default::default(),
             allows_others: false,
+            is_id_mappable: false,
             locks: Arc::default(),
             is_shared: self.is_shared(),
             trash: None,

@@ -4,6 +4,7 @@
 import json
 import os
 import pathlib
+import re
 import socket
 import subprocess
 import tempfile
@@ -33,20 +34,67 @@ def top():
         yield pathlib.Path(name)
 
 
-def test_users_on_two_nodes_get_what_a_local_disk_gives(top, make_cluster):
-    def trace(directories):
-        for at, (user, script) in enumerate(SCRIPT):
-            done = subprocess.run(["sh", "-ec", script], cwd=directories[at % 2], user=user, group=user, extra_groups=[],
-                                  capture_output=True, text=True)
-            yield script, done.returncode, done.stdout.splitlines()
+def trace(steps, *directories):
+    """Runs the steps in the directories by turns, and returns their results."""
+    def run(at, user, script):
+        done = subprocess.run(["sh", "-ec", script], cwd=directories[at % len(directories)], user=user, group=user,
+                              extra_groups=[], capture_output=True, text=True)
+        return script, done.returncode, done.stdout.splitlines()
 
+    return [run(at, *step) for at, step in enumerate(steps)]
+
+
+def mount_directory(larder_on, minio, top, store, settings):
+    node = larder_on(minio, {"lake": f"file://{store}"}, writable=["lake"], fuse=top / "mnt", config=settings)
+    node.start()
+    return node
+
+
+def test_users_on_two_nodes_get_what_a_local_disk_gives(top, make_cluster):
     cluster = make_cluster(0, writable=["lake"])
     cluster.more = "[fuse]\nallow_other = true"
     for name in "ab":
         cluster.options["fuse"] = top / name
         cluster.add()
     cluster.agree(), (top / "local").mkdir()
-    assert list(trace([top / "a/lake", top / "b/lake"])) == list(trace([top / "local"] * 2))
+    assert trace(SCRIPT, top / "a/lake", top / "b/lake") == trace(SCRIPT, top / "local")
+
+
+def test_a_mounted_directory_keeps_owners_and_modes(top, larder_on, minio):
+    # It holds no special files and no access times.
+    steps = [(user, re.sub(r"mkfifo|mknod|stat -c", "true", script).replace("link tmp/pipe", "link")) for user, script in SCRIPT]
+    (top / "store").mkdir(), (top / "local").mkdir()
+    node = mount_directory(larder_on, minio, top, top / "store", "fuse.allow_other = true")
+    assert trace(steps, node.fuse / "lake") == trace(steps, top / "local")
+    assert (top / "store/tmp").stat().st_mode == (top / "store").stat().st_mode, "the real directories are as before"
+    node.cli("cp", "-r", "/lake/own", "/lake/again"), trace([(0, "cp -a own again")], top / "local")
+    node.stop(), (top / "store/own/f").write_text("by another program"), node.start()
+    assert trace(steps[-1:], node.fuse / "lake") == trace(steps[-1:], top / "local")
+
+
+def test_the_real_mode_of_a_directory_locks_nobody_out(top, larder_on, minio):
+    (top / "store/d").mkdir(0o700, parents=True), (top / "store/d/f").write_text("x"), os.chown(top / "store/d", 5, 5)
+    node = mount_directory(larder_on, minio, top, top / "store", "fuse.allow_other = true")
+    assert trace([(1000, "cat d/f")], node.fuse / "lake") == [("cat d/f", 0, ["x"])]
+
+
+@pytest.mark.parametrize(("setting", "code", "mode"), [("larder", 1, "750"), ("off", 0, "755")])
+def test_an_owner_that_cannot_be_recorded_is_an_error(top, larder_on, minio, setting, code, mode):
+    (store := top / "store").mkdir()
+    subprocess.run(["mount", "-t", "ramfs", "none", store], check=True)
+    try:
+        node = mount_directory(larder_on, minio, top, store, f'fuse.owners = "{setting}"')
+        steps = ["mkdir d; touch f; chmod 750 d; chown 0 f; stat -c %a d", "chown 5 d", "chown 5 f", "exec 3>g; echo >&3; chown 5 g"]
+        assert [it[1:] for it in trace([(0, it) for it in steps], node.fuse / "lake")] == [(0, [mode])] + [(code, [])] * 3
+    finally:
+        subprocess.run(["umount", "--lazy", store], check=True)
+
+
+def test_the_top_directory_keeps_its_owner_and_mode(either):
+    os.chown(either.fuse / "lake", 5, 6), (either.fuse / "lake").chmod(0o750)
+    either.stop(), either.start()
+    found = (either.fuse / "lake").stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777, os.listdir(either.fuse / "lake")) == (5, 6, 0o750, [])
 
 
 @pytest.mark.parametrize("command", ["touch f", "touch -c f", "echo y >> f", "echo y > f"])
@@ -100,6 +148,21 @@ def test_the_time_of_a_directory_does_not_undo_a_chmod_on_another_node(make_clus
     other.chmod(0o700)
     until(lambda: len(copies()) >= 3)
     assert [it.stat().st_mode & 0o777 for it in (one, other)] == [0o700] * 2
+
+
+def test_a_renamed_directory_shows_a_chmod_on_another_node(make_cluster):
+    one, other = (it.fuse / "lake" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
+    steps = ["mkdir d; ls -ld d; mv d e", "chmod 700 e", "stat -c %a e"]
+    assert trace([(0, it) for it in steps], one, other)[-1][2] == ["700"]
+
+
+def test_a_slow_lookup_does_not_hide_a_new_mode(mounted, lake, origin, bucket, proxy):
+    origin.s3.put_object(Bucket=bucket, Key="d/f")
+    proxy.faults({"match": {"method": "GET", "path_contains": "prefix=d%2F", "times": 1}, "action": {"delay": {"ms": 1_500}}})
+    with subprocess.Popen(["stat", lake / "d"]):
+        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+        mounted.s3.put_object(Bucket="lake", Key="d/", Metadata={"mode": "040700", "larderposix": "mode"})
+    assert (lake / "d").stat().st_mode & 0o777 == 0o700
 
 
 def test_pipes_and_sockets_connect_programs(lake, monkeypatch):

@@ -88,6 +88,7 @@ def test_a_pod_with_a_user_namespace(node):
     run_in_user_namespace(own, script.replace("mkdir", "test -d"), "after")
     assert [(node.store / "ana/d" / it).read_text() for it in ["before", "after"]] == ["data"] * 2
     assert (plain / "ana/d/after").read_text() == "data"
+    run_in_user_namespace(own, 'chown 7:8 ana/d && chmod 750 ana/d && test "$(stat -c %u:%g:%a ana/d)" = 7:8:750')
 
 
 def test_refusals_name_the_remedy_and_leave_nothing(node):

@@ -5,7 +5,7 @@ import os
 import urllib.parse
 
 import pytest
-from support.harness import FULL
+from support.harness import FULL, until
 from support.hdfs import hdfs
 from support.stores import mount, serving
 
@@ -83,6 +83,16 @@ def test_an_unknown_umask_stops_writes_only(make_larder, tmp_path, text, said):
         with pytest.raises(larder.s3.exceptions.ClientError, match=said):
             larder.s3.put_object(Bucket="lake", Key="f")
     assert modes == {"/lake": "777"}
+
+
+def test_the_mount_refuses_what_it_cannot_keep(make_larder, tmp_path):
+    with serving(namenode({"/lake": "755"})) as url:
+        (larder := make_larder({"lake": f"webhdfs://{url[7:]}/lake"}, writable=["lake"], fuse=tmp_path / "mnt")).start()
+        (lake := larder.fuse / "lake").chmod(0o755)
+        for change in (lambda: lake.chmod(0o700)), (lambda: os.chown(lake, 5, 5)):
+            with pytest.raises(PermissionError):
+                change()
+        until(lambda: 'fuse.owners = "off"' in larder.log.read_text())
 
 
 @FULL

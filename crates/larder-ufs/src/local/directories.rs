@@ -31,7 +31,7 @@ pub(super) const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY);
 /// Maximum attempts to create a directory that is concurrently pruned for being empty.
 pub(super) const ATTEMPTS_MAX: u32 = 16;
 /// The extended attribute that marks an implicit directory.
-const IMPLICIT_XATTR: &str = "user.larder.for-key";
+pub(super) const IMPLICIT_XATTR: &str = "user.larder.for-key";
 
 /// A lock that is held while directories are created or removed.
 #[derive(Debug, Default)]

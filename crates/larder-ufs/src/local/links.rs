@@ -8,13 +8,13 @@ use std::{
 };
 
 use larder_core::{
-    Error, Key, Result,
+    Error, Key, Ownership, Result,
     link::{EntryOperation, SymlinkEntry},
 };
 use rustix::{
     fs::{
-        AtFlags, Dir, FileType, OFlags, RenameFlags, fstat, linkat, readlinkat, renameat,
-        renameat_with, statat, symlinkat, unlinkat, utimensat,
+        AtFlags, Dir, FileType, Gid, OFlags, RenameFlags, Uid, chownat, linkat, readlinkat,
+        renameat, renameat_with, statat, symlinkat, unlinkat, utimensat,
     },
     io::Errno,
 };
@@ -22,7 +22,7 @@ use rustix::{
 use super::{
     destination::{WriteDestination, split},
     directories::DIRECTORY,
-    native,
+    native, ownership,
     resolve::OpenRoot,
     root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
     write::{sync_directory, times},
@@ -42,11 +42,12 @@ pub(super) fn call(
         EntryOperation::ListLinks => links_in(&root_dir, key),
         EntryOperation::StatDirectory => root_dir
             .resolve(key.as_str(), OFlags::PATH | OFlags::DIRECTORY)
-            .and_then(fstat)
-            .map(|stat| {
-                let status = Fingerprint::from_stat(&stat).listing_status();
-                vec![SymlinkEntry { key: key.clone(), target: OsString::new(), status }]
-            }),
+            .and_then(|it| ownership::status(&it))
+            .map(|status| vec![SymlinkEntry { key: key.clone(), target: OsString::new(), status }]),
+        EntryOperation::SetOwnership(change) if split(key.as_str()).1.is_empty() => root_dir
+            .resolve(key.as_str(), DIRECTORY)
+            .and_then(|it| ownership::set(&it, *change).and_then(|()| sync_directory(it)))
+            .map(|()| Vec::new()),
         _ => change(&root_dir, &WriteDestination::resolve_no_follow(&root_dir, key)?, key, call),
     };
     done.map_err(|errno| match errno {
@@ -71,6 +72,12 @@ fn change(
         EntryOperation::CreateLink(target) => symlinkat(target, directory, name)?,
         EntryOperation::SetTime(time) => {
             utimensat(directory, name, &times(*time), AtFlags::SYMLINK_NOFOLLOW)?
+        }
+        EntryOperation::SetOwnership(Ownership { uid, gid, .. }) if destination.is_link() => {
+            let (uid, gid) = (uid.map(Uid::from_raw), gid.map(Gid::from_raw));
+            // Archivers accept this error for a link.
+            chownat(directory, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
+                .map_err(|it| if it == Errno::PERM { Errno::OPNOTSUPP } else { it })?
         }
         EntryOperation::RemoveLink if destination.is_link() => {
             unlinkat(directory, name, AtFlags::empty())?
@@ -121,7 +128,8 @@ fn links_in(root_dir: &OpenRoot<'_>, directory: &Key) -> Result<Vec<SymlinkEntry
 fn link_at(directory: &OwnedFd, key: &Key) -> Option<SymlinkEntry> {
     let name = split(key.as_str()).1;
     let target = OsString::from_vec(readlinkat(directory, name, Vec::new()).ok()?.into_bytes());
-    let fingerprint =
-        Fingerprint::from_stat(&statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?);
-    Some(SymlinkEntry { key: key.clone(), target, status: fingerprint.listing_status() })
+    let stat = statat(directory, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+    let mut status = Fingerprint::from_stat(&stat).listing_status();
+    ownership::of_link(directory, &stat).apply_to(status.attributes.as_mut()?);
+    Some(SymlinkEntry { key: key.clone(), target, status })
 }

@@ -40,6 +40,7 @@ mod links;
 mod list;
 mod native;
 mod own;
+mod ownership;
 mod read;
 mod resolve;
 mod root;

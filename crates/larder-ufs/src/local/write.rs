@@ -22,7 +22,8 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt;
 use larder_core::{
-    Attribute, Attributes, Error, FileStatus, Key, PosixMetadata, Result, Version, fence,
+    Attribute, Attributes, Error, FileStatus, Key, Owners, Ownership, PosixMetadata, Result,
+    Version, fence,
 };
 use rustix::{
     fs::{
@@ -84,7 +85,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
         let precondition = precondition.get();
         if key.as_str().ends_with('/') && length == 0 {
             drain(receiver, &mut std::io::sink(), length)?;
-            return make_directory(&root, &key, precondition);
+            return make_directory(&root, &key, precondition, &attributes);
         }
         let target = WriteTarget {
             root: &root,
@@ -237,7 +238,7 @@ pub(super) fn copy(
         return Ok(xattr::status(&source.file, &Fingerprint::from_stat(&stat.map_err(failed_on)?)));
     }
     if from.as_str().ends_with('/') && to.as_str().ends_with('/') {
-        return make_directory(root, to, precondition);
+        return make_directory(root, to, precondition, attributes);
     }
     let own = native::read(&source.file).map_err(failed_on)?;
     let native = if given.is_some() { Native::Always(&own) } else { Native::IfNew(&own) };
@@ -276,6 +277,7 @@ fn make_directory(
     root: &LocalRoot,
     marker: &Key,
     precondition: WritePrecondition<'_>,
+    attributes: &Attributes,
 ) -> Result<FileStatus> {
     let uri = root.uri(marker.as_str());
     let path = marker.as_str().trim_end_matches('/');
@@ -289,6 +291,12 @@ fn make_directory(
         WritePrecondition::IfAbsent => create_new(&root_dir, path),
     };
     let created = new.and_then(|()| create_explicit(&root_dir, path)).and_then(|directory| {
+        let owners = Ownership::of(attributes, Owners::Larder);
+        if precondition == WritePrecondition::IfAbsent && !owners.is_empty() {
+            let mut recorded = Attributes::default();
+            owners.apply_to(&mut recorded);
+            xattr::write(&directory, &recorded)?;
+        }
         sync_directory(&directory)?;
         fstat(&directory)
     });

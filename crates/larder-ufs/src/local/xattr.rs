@@ -7,13 +7,13 @@
 //!
 //! Another program may rewrite the file in place and leave outdated attributes behind. To detect
 //! this, the JSON records the file's mtime and length. If those no longer match the file, only the
-//! content type is trusted.
+//! content type and the owners are trusted.
 
 use std::{collections::BTreeMap, os::fd::AsFd};
 
-use larder_core::{Attributes, FileStatus, PosixMetadata};
+use larder_core::{Attributes, FileStatus, Owners, Ownership, PosixMetadata};
 use rustix::{
-    fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr, fstat},
+    fs::{Mode, XattrFlags, fchmod, fgetxattr, fremovexattr, fsetxattr, fstat},
     io::{Errno, Result},
 };
 use serde::{Deserialize, Serialize};
@@ -40,8 +40,9 @@ struct StoredAttributes {
 /// differs from the default.
 pub(super) fn status(file: impl AsFd, fingerprint: &Fingerprint) -> FileStatus {
     let mut attributes = read(file, fingerprint);
-    let permissions =
-        Some(fingerprint.permissions).filter(|it| displayed_mode((*it).into()) != u32::from(*it));
+    let has_mode = attributes.user_value("mode").is_some();
+    let permissions = Some(fingerprint.permissions)
+        .filter(|it| has_mode || displayed_mode((*it).into()) != u32::from(*it));
     PosixMetadata { permissions, modified: None }.apply_to(&mut attributes);
     FileStatus { attributes: Some(Box::new(attributes)), ..fingerprint.listing_status() }
 }
@@ -53,10 +54,13 @@ pub(super) fn read(file: impl AsFd, fingerprint: &Fingerprint) -> Attributes {
     for (name, header) in attributes.headers_mut() {
         *header = stored.headers.remove(name);
     }
-    match stored.of == fingerprint.content_stamp() {
-        true => Attributes { user: stored.user, ..attributes },
-        false => Attributes { content_type: attributes.content_type, ..Attributes::default() },
+    attributes.user = stored.user;
+    if stored.of != fingerprint.content_stamp() {
+        let owners = Ownership::of(&attributes, Owners::Larder);
+        attributes = Attributes { content_type: attributes.content_type, ..Attributes::default() };
+        owners.apply_to(&mut attributes);
     }
+    attributes
 }
 
 /// Stores `attributes` on a new file, whose content and mtime must already be final.
@@ -65,10 +69,10 @@ pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
     let headers = attributes.headers_mut().into_iter();
     let headers: BTreeMap<_, _> =
         headers.filter_map(|(name, value)| Some((name.to_owned(), value.take()?))).collect();
+    // The file has the permissions itself, but never the upper bits.
+    let has_upper_bits = Ownership::of(&attributes, Owners::Larder).mode.is_some();
     let mut user = attributes.user;
-    // Omit the mode from the extended attribute, because it is stored in the file's own
-    // permissions.
-    user.retain(|(name, _)| name != "mode");
+    user.retain(|(name, _)| has_upper_bits || name != "mode");
     if headers.is_empty() && user.iter().all(|(name, _)| name == "mtime") {
         return Ok(());
     }
@@ -90,7 +94,10 @@ pub(super) fn write(file: impl AsFd, attributes: &Attributes) -> Result<()> {
 
 /// Replaces the attributes of an existing file.
 pub(super) fn replace(file: impl AsFd, attributes: &Attributes) -> Result<()> {
+    // That needs write permission, which the file's owner can take for a moment.
+    let mode = Mode::from_raw_mode(fstat(&file)?.st_mode);
+    let is_widened = !mode.contains(Mode::WUSR) && fchmod(&file, mode | Mode::WUSR).is_ok();
     // Ignore the error: most files do not have the attribute.
     let _ = fremovexattr(&file, NAME);
-    write(file, attributes)
+    write(&file, attributes).and(if is_widened { fchmod(&file, mode) } else { Ok(()) })
 }

@@ -86,10 +86,10 @@ impl Vfs {
     async fn make_link(&self, name: &EntryName, target: OsString) -> Result<Inode> {
         let location = self.locate(name)?;
         let path = location.file.clone();
+        let owners = self.new_ownership(&location.directory, InodeKind::Symlink, 0);
         let status = if self.namespace.is_object_store(&path) {
             let mut attributes = PosixMetadata::link(self.now());
-            self.new_ownership(&location.directory, InodeKind::Symlink, 0)
-                .apply_to(&mut attributes);
+            owners.apply_to(&mut attributes);
             attributes.content_type = Some("application/octet-stream".to_owned());
             put_small(
                 &self.namespace.filesystem,
@@ -99,11 +99,13 @@ impl Vfs {
             )
             .await?
         } else {
-            self.namespace
-                .entry_operation(&path, EntryOperation::CreateLink(target))
-                .await?
-                .ok_or_else(|| stale_link(&path))?
-                .status
+            let call = |it| self.namespace.entry_operation(&path, it);
+            let mut link = call(EntryOperation::CreateLink(target)).await?;
+            if !owners.is_empty() {
+                // Only a privileged Larder can give it to its creator.
+                link = call(EntryOperation::SetOwnership(owners)).await.unwrap_or(link);
+            }
+            link.ok_or_else(|| stale_link(&path))?.status
         };
         self.directories.on_added(&location.directory);
         Ok(Inode::File(location.file, status))

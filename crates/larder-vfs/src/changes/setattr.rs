@@ -8,7 +8,7 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Once},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -22,9 +22,9 @@ use rustix::fs::{Access, OFlags};
 
 use crate::{
     handles::DraftHold,
-    inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned},
+    inodes::{DRAFT_TTL, Inode, Stat, UsePosixMetadata, abandoned, parent_directory},
     owners::{PERMISSIONS, without_set_id},
-    refusal::Refusal,
+    refusal::{Refusal, not_kept},
     rename_locks::Intent,
     request::{Request, current_grant, with_grant},
     vfs::Vfs,
@@ -82,16 +82,18 @@ impl Vfs {
             None => error,
         })?;
         self.touch_ctime(number);
-        let stat = self.stat_of(request, number, &*self.inode(number)?);
-        // An error would fail every `tar x` and `cp -a` by root on such a mount.
+        let inode = self.inode(number)?;
+        let stat = self.stat_of(request, number, &inode);
         let shown = [
             (wanted.uid, stat.uid),
             (wanted.gid, stat.gid),
             (wanted.permissions.map(u32::from), stat.permissions.into()),
         ];
-        if shown.iter().any(|(wanted, shown)| wanted.is_some_and(|it| it != *shown)) {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| tracing::warn!("a mount does not keep an owner or a mode"));
+        if shown.iter().any(|(wanted, shown)| wanted.is_some_and(|it| it != *shown))
+            && self.namespace.settings.owners != Owners::Off
+            && inode.path().is_some_and(|it| !self.namespace.is_object_store(&it))
+        {
+            return Err(not_kept());
         }
         Ok(self.uncached_if_revoked(Stat { ttl: DRAFT_TTL.min(stat.ttl), ..stat }))
     }
@@ -137,7 +139,7 @@ impl Vfs {
         let after = Stat { uid, gid, accessed, permissions: permissions.unwrap_or(mode), ..before };
         let ownership = self.ownership_change(&inode, &before, &after);
         // Where policies decide, the kernel does not check this.
-        if ownership.uid.is_some() && request.user != 0 && self.callers.ignores_modes() {
+        if ownership.uid.is_some() && request.user != 0 && !self.kernel_checks_modes() {
             return Err(Refusal::NotPermitted.error("only root can give a file to another user"));
         }
         Ok(StoredChanges {
@@ -185,11 +187,12 @@ impl Vfs {
             Inode::File(path, status)
                 if status.is_link() && !self.namespace.is_object_store(path) =>
             {
-                if let Some(time) = changes.modified
-                    && let Some(link) =
-                        self.namespace.entry_operation(path, EntryOperation::SetTime(time)).await?
-                {
-                    self.inodes.rebind(number, Inode::File(path.clone(), link.status));
+                let owners = Some(changes.ownership).filter(|it| !it.is_empty());
+                let time = changes.modified.map(EntryOperation::SetTime);
+                for call in owners.map(EntryOperation::SetOwnership).into_iter().chain(time) {
+                    if let Some(link) = self.namespace.entry_operation(path, call).await? {
+                        self.inodes.rebind(number, Inode::File(path.clone(), link.status));
+                    }
                 }
                 Ok(())
             }
@@ -311,6 +314,11 @@ impl Vfs {
             return Err(abandoned());
         }
         draft.authorize_writer(&current_grant())?;
+        if let Some(parent) = parent_directory(&draft.path())
+            && !(changes.ownership.is_empty() || self.namespace.is_object_store(&parent))
+        {
+            Box::pin(self.directories.check_records_owners(&parent)).await?;
+        }
         if let Some(length) = changes.length {
             self.set_length(draft, length).await?;
         }

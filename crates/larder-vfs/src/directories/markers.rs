@@ -18,8 +18,8 @@ use larder_client::{
     write::{CopyRequest, Precondition},
 };
 use larder_core::{
-    Attributes, ErrorKind, Key, Ownership, Path, PosixMetadata, Result, RetryPolicy, StoreKind,
-    link::EntryOperation,
+    Attributes, ErrorKind, Key, Owners, Ownership, Path, PosixMetadata, Result, RetryPolicy,
+    StoreKind, link::EntryOperation, optional,
 };
 use larder_staging::{
     DirectoryRename,
@@ -75,16 +75,31 @@ impl Directories {
         self.forget(directory);
         if self.filesystem.kind(&directory.mount) == StoreKind::Objects {
             self.set_stored(directory, &marker);
+        } else if self.namespace.owners(directory) != Owners::Off {
+            optional(self.reload_native(directory).await)?;
         }
         Ok(())
     }
 
     /// Saves new owners or a new mode at once, along with the time.
     pub(crate) async fn set_ownership(&self, directory: &Path, change: Ownership) -> Result<()> {
-        let Some(marker) = self.marker_of(directory).filter(|_| !change.is_empty()) else {
+        if change.is_empty() {
             return Ok(());
-        };
-        let _lock = self.lock_marker(directory).await;
+        }
+        if !self.namespace.is_object_store(directory) {
+            // An emptied directory may exist only once it is saved.
+            if self.emptied.contains(directory) {
+                self.save(directory).await?;
+            }
+            let _lock = self.lock_marker(directory).await;
+            // Other users must not change a real mode with Larder's privileges.
+            if self.namespace.settings.allows_others {
+                self.check_records_owners(directory).await?;
+            }
+            self.namespace.entry_operation(directory, EntryOperation::SetOwnership(change)).await?;
+            return self.reload_native(directory).await;
+        }
+        let (marker, _lock) = (Self::marker_of(directory)?, self.lock_marker(directory).await);
         let _turn = self.exclude_other_nodes(&marker).await?;
         let (local, time) = (self.local.get(directory), self.time(directory).0);
         let write = async {
@@ -139,9 +154,8 @@ impl Directories {
     async fn set_native_time(&self, directory: &Path, time: SystemTime) -> Result<()> {
         let name = Key::new(directory.key.as_str().trim_end_matches('/'))?;
         if self.filesystem.kind(&directory.mount) == StoreKind::Directory && !name.is_root() {
-            let (path, call) =
-                (Path::new(directory.mount.clone(), name), EntryOperation::SetTime(time));
-            self.filesystem.writer().by_name(&current_grant(), path, call).await?;
+            let path = Path::new(directory.mount.clone(), name);
+            self.namespace.entry_operation(&path, EntryOperation::SetTime(time)).await?;
         }
         Ok(())
     }
@@ -235,7 +249,7 @@ impl Directories {
         });
     }
 
-    async fn save(self: &Arc<Self>, directory: &Path) -> Result<()> {
+    async fn save(&self, directory: &Path) -> Result<()> {
         let _lock = self.lock_marker(directory).await;
         let local = self.local.get(directory).filter(|it| it.saving != Saving::Impossible);
         let Some(local) = local else { return Ok(()) };

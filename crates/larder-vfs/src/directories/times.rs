@@ -23,8 +23,11 @@ use std::{
 
 use larder_client::{Caller, Filesystem, Grant, directory, message::StatRequest};
 use larder_core::{
-    Attributes, Key, MountName, Owners, Ownership, Path, PosixMetadata, Result, StoreKind,
-    UnixMillis, link::EntryOperation, path::SNAPSHOTS,
+    Attributes, Error, FileStatus, Key, MountName, Owners, Ownership, Path, PosixMetadata, Result,
+    StoreKind, UnixMillis,
+    link::{EntryOperation, RECORDS_OWNERS},
+    optional,
+    path::SNAPSHOTS,
 };
 use larder_staging::mount_journal::MountJournal;
 use parking_lot::Mutex;
@@ -34,7 +37,7 @@ use super::{
     emptied::{EmptiedDirectories, is_below},
     local_times::{LocalTimes, Saving},
 };
-use crate::{inodes::Inode, store::Namespace};
+use crate::{inodes::Inode, refusal::not_kept, store::Namespace};
 
 /// With more subdirectories in one page, [`TimeSource::Listings`] does not fetch their times.
 pub(crate) const SUBDIRECTORIES_MAX: usize = 100;
@@ -84,6 +87,8 @@ struct CachedTime {
     is_unmarked: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
+    /// Counts the changes of the marker, so that a refresh notices one that has overtaken it.
+    changes: u64,
 }
 
 /// What a mount takes the times of directories from.
@@ -146,30 +151,28 @@ impl Directories {
     }
 
     /// Returns the object that holds the owners of `directory`. The root of a mount can have no
-    /// marker, and its substitute is worth a request only if there are other users.
-    pub(super) fn marker_of(&self, directory: &Path) -> Option<Path> {
-        if !directory.key.is_root() {
-            return Some(directory.clone());
+    /// marker, and so has a substitute.
+    pub(super) fn marker_of(directory: &Path) -> Result<Path> {
+        match directory.key.is_root() {
+            true => Ok(Path::new(directory.mount.clone(), Key::new(&format!("{SNAPSHOTS}root"))?)),
+            false => Ok(directory.clone()),
         }
-
-        let key =
-            Key::new(&format!("{SNAPSHOTS}root")).ok().filter(|_| self.is_guarded(directory))?;
-        Some(Path::new(directory.mount.clone(), key))
     }
 
     /// Makes the next call read the marker again if `path`, which has changed, is one. Returns its
     /// directory.
     pub(crate) fn on_changed(&self, path: &Path) -> Option<Path> {
         let directory = match path.key.as_str() {
-            key if key.ends_with('/') => path.clone(),
+            key if key.is_empty() || key.ends_with('/') => path.clone(),
             key if key.strip_prefix(SNAPSHOTS) == Some("root") => {
                 directory::root(path.mount.clone())
             }
             _ => return None,
         };
-        let mut cache = self.cache.lock();
-        let cached = cache.times.get_mut(&directory)?;
-        (cached.expires, cached.is_checked) = (Duration::ZERO, false);
+        // The kernel may have attributes that this cache has dropped, as after a rename.
+        if let Some(it) = self.cache.lock().times.get_mut(&directory) {
+            (it.expires, it.is_checked, it.changes) = (Duration::ZERO, false, it.changes + 1);
+        }
         Some(directory)
     }
 
@@ -184,17 +187,14 @@ impl Directories {
 
     /// Records that a program has listed the parent of `directory`, and may ask for its time.
     pub(crate) fn want(&self, directory: &Path) {
-        self.put(
-            directory,
-            CachedTime { is_wanted: true, expires: Duration::ZERO, ..self.cached(directory) },
-        );
+        self.update(directory, |it| CachedTime { is_wanted: true, expires: Duration::ZERO, ..it });
     }
 
     /// Gets the time of `directory` from the store, and caches it.
     pub(crate) async fn refresh(&self, directory: &Path) {
         let ttl = self.namespace.listed_ttl(&Inode::Directory(directory.clone()), Duration::ZERO);
         let source = self.time_source(directory);
-        let (clock, cached) = (self.filesystem.clock(), self.cached(directory));
+        let (clock, cached) = (self.filesystem.clock(), self.update(directory, |it| it));
         let expiry = |ttl: Duration| clock.elapsed() + ttl.max(TTL_MIN);
         if source == TimeSource::Listings && !cached.is_wanted {
             return self.put(directory, CachedTime { expires: expiry(ttl), ..cached });
@@ -222,7 +222,11 @@ impl Directories {
         if cached.is_unmarked && next.is_unmarked {
             next.time = next.time.max(cached.time);
         }
-        self.put(directory, CachedTime { expires: expiry(ttl), is_checked: true, ..next });
+        self.update(directory, |now| match now.changes == cached.changes {
+            true => CachedTime { expires: expiry(ttl), is_checked: true, ..next },
+            false if now.is_checked => now,
+            false => CachedTime { expires: Duration::ZERO, is_checked: false, ..next },
+        });
     }
 
     /// Returns `None` if the store fails.
@@ -232,11 +236,8 @@ impl Directories {
         source: TimeSource,
         was_unmarked: bool,
     ) -> Option<CachedTime> {
-        let found = |time| Some(CachedTime { time: Some(time), ..CachedTime::default() });
         if self.filesystem.kind(&directory.mount) == StoreKind::Directory {
-            let (grant, stat) = (Grant::internal(), EntryOperation::StatDirectory);
-            let entries = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await;
-            return found(entries.ok()?.first()?.status.modified.to_system_time());
+            return self.fetch_native(directory).await.ok();
         }
         let (uses_marker, mut marked) = (source == TimeSource::Markers, CachedTime::default());
         if uses_marker && (!was_unmarked || directory.key.is_root()) {
@@ -260,8 +261,44 @@ impl Directories {
         Some(CachedTime { time: marked.time.or(listed), is_unmarked, ..marked })
     }
 
+    /// Caches a directory of a `file://` mount that was just changed.
+    pub(super) async fn reload_native(&self, directory: &Path) -> Result<()> {
+        let found = self.fetch_native(directory).await;
+        found.map(|it| self.put(directory, CachedTime { is_checked: true, ..it }))
+    }
+
+    /// Fails if the file system of such a directory can't record owners.
+    pub(crate) async fn check_records_owners(&self, directory: &Path) -> Result<()> {
+        match optional(self.native_status(directory).await)?.and_then(|it| it.attributes) {
+            Some(it) if it.user_value(RECORDS_OWNERS).is_none() => Err(not_kept()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn fetch_native(&self, directory: &Path) -> Result<CachedTime> {
+        let FileStatus { attributes, modified, .. } = self.native_status(directory).await?;
+        let owners = match self.namespace.owners(directory) {
+            // A real mode could lock out only other users.
+            Owners::Larder if !self.is_guarded(directory) => Owners::All,
+            owners => owners,
+        };
+        let ownership = attributes.map(|it| Ownership::of(&it, owners));
+        Ok(CachedTime { time: Some(modified.to_system_time()), ownership, ..CachedTime::default() })
+    }
+
+    async fn native_status(&self, directory: &Path) -> Result<FileStatus> {
+        let (grant, stat) = (Grant::internal(), EntryOperation::StatDirectory);
+        let mut found = self.filesystem.writer().by_name(&grant, directory.clone(), stat).await?;
+        Ok(found.pop().ok_or_else(|| Error::not_found("the directory is gone"))?.status)
+    }
+
     async fn read_marker(&self, directory: &Path) -> Result<CachedTime> {
-        let Some(marker) = self.marker_of(directory) else { return Ok(CachedTime::default()) };
+        let (marker, known) = (Self::marker_of(directory)?, self.cached(directory));
+        // Few roots have one, and looking again is worth a request only if there are other users.
+        let is_absent = known.is_checked && known.ownership.is_some_and(|it| it.is_empty());
+        if directory.key.is_root() && is_absent && !self.is_guarded(directory) {
+            return Ok(CachedTime::default());
+        }
         let attributes = match self
             .filesystem
             .stat(&Caller::larder(), StatRequest::with_user_metadata(marker))
@@ -293,11 +330,17 @@ impl Directories {
     }
 
     fn put(&self, directory: &Path, cached: CachedTime) {
+        self.update(directory, |_| cached);
+    }
+
+    fn update(&self, directory: &Path, with: impl FnOnce(CachedTime) -> CachedTime) -> CachedTime {
         let times = &mut self.cache.lock().times;
         if times.len() >= CACHED_MAX {
             times.clear();
         }
-        times.insert(directory.clone(), cached);
+        let cached = times.entry(directory.clone()).or_default();
+        *cached = CachedTime { changes: cached.changes, ..with(*cached) };
+        *cached
     }
 
     /// Expires the cached time of `directory`.

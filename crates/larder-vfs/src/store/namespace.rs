@@ -52,6 +52,7 @@ pub(crate) struct NamespaceSettings {
     pub(crate) always_show_posix: bool,
     pub(crate) owners: Owners,
     pub(crate) allows_others: bool,
+    pub(crate) is_id_mappable: bool,
 }
 
 impl Namespace {
@@ -72,7 +73,8 @@ impl Namespace {
 
     /// Returns which owners the mount of `path` shows.
     pub(crate) fn owners(&self, path: &Path) -> Owners {
-        if self.shows_posix(path) && self.is_object_store(path) {
+        let is_native = self.filesystem.kind(&path.mount) == StoreKind::Directory;
+        if self.shows_posix(path) && (is_native || self.is_object_store(path)) {
             self.settings.owners
         } else {
             Owners::Off

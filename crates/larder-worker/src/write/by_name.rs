@@ -70,7 +70,7 @@ impl Writer {
                     Err(_) => Vec::new(),
                 };
                 this.invalidate_with_suffixes(&mount, &names, &["", "/"]).await;
-                if !matches!(call, EntryOperation::SetTime(_)) {
+                if !matches!(call, EntryOperation::SetTime(_) | EntryOperation::SetOwnership(_)) {
                     this.invalidate_cached_below(&mount, &names).await;
                 }
                 if matches!(call, EntryOperation::Rename { .. }) {
