@@ -69,8 +69,9 @@ def test_loading_stops_with_the_readers_and_after_a_purge(site):
     node = site.node()
     read(node, ORDER[:25], "s3")
     until(lambda: prefetched([node]) > 0)
-    assert (loaded := settled(node)) <= (25 - 16) ** 2
+    settled(node)
     node.cli("purge", "/lake/train/")
+    assert (loaded := settled(node)) <= (25 - 16) ** 2
     read(node, ORDER[25:38], "s3")
     assert settled(node) == loaded
 

@@ -86,10 +86,11 @@ def start(make_larder, bucket, freshness, **options):
     return larder
 
 
-def test_a_stale_plan_fails_and_the_next_query_reads_the_new_table(make_larder, bucket, write):
+@pytest.mark.parametrize("change", NEW)
+def test_a_stale_plan_fails_and_the_next_query_reads_the_new_table(make_larder, bucket, write, change):
     s3 = start(make_larder, bucket, "10m").s3
-    cases = zip(itertools.product(NEW, READERS), itertools.cycle(LISTINGS), strict=False)
-    for (change, read), listing in cases:
+    listings = itertools.islice(itertools.cycle(LISTINGS), list(NEW).index(change), None)
+    for read, listing in zip(READERS, listings, strict=False):
         table, new = f"{change}-{read.__name__}", NEW[change]
         write(table, OLD)
         plan(s3, table, listing)

@@ -115,7 +115,7 @@ class Races:
     def run(self, route, contested=None, turn=None):
         """Another writer writes `contested` before the request number `turn`."""
         name = f"run-{next(self.names):04}"
-        run = types.SimpleNamespace(name=name, top=self.larder.fuse / "lake" / name, larder=self.larder)
+        run = types.SimpleNamespace(name=name, top=self.larder.fuse / "lake" / name, larder=self.larder, route=route)
         run.contested, run.turn, run.requests, run.has_raced, run.error = contested, turn, [], False, None
         for key, content in {"from/f": MINE, "keep": b""}.items():
             self.lake.put(f"{name}/{key}", content)
@@ -135,7 +135,9 @@ class Races:
         with self.lock:
             run, key = self.current, request.key or request.query.get("prefix", "")
             # The listings of lookups come and go with the cache, and would shift the turns.
-            if run and key.startswith(run.name) and "delimiter" not in request.query:
+            # So would the marker that is saved a second after a write, unless the route moves it.
+            is_upkeep = run and run.route in (rename_after_close, rename_of_a_file_being_written) and key.endswith("/")
+            if run and key.startswith(run.name) and "delimiter" not in request.query and not is_upkeep:
                 is_due = len(run.requests) == run.turn
                 if is_due and (run.contested == "from/f" or run.contested not in self.lake.keys(f"{run.name}/")):
                     self.lake.put(f"{run.name}/{run.contested}", THEIRS)

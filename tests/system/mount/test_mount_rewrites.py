@@ -184,7 +184,7 @@ def test_a_killed_writer_replaces_nothing_if_proc_cannot_be_read(mounted, lake, 
     until(lambda: "a written file was not uploaded" in mounted.log.read_text() or stored() != {"last.pt": FORMER})
     assert stored() == {"last.pt": FORMER}
     # Setting the file aside takes a descriptor too, and the release may come before there is one.
-    assert contents(mounted.state / "staging/kept", "**/*") == [b"half"] or "cannot stage" in mounted.log.read_text()
+    until(lambda: contents(mounted.state / "staging/kept", "**/*") == [b"half"] or "cannot stage" in mounted.log.read_text())
 
 
 def test_workers_that_outlive_the_trainer_upload_nothing(mounted, lake, put, stored):

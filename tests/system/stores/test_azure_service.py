@@ -115,7 +115,7 @@ def test_rm_sets_aside_the_draft_of_a_locked_blob(azure, larder, status, error):
         (file := larder.fuse / "lake" / error).write_text("a draft")
     until(lambda: [it["state"] for it in waiting()] == ["refused"])
     if "Immutable" in error:
-        time.sleep(0.5)
+        until(lambda: "next_try" not in waiting()[0]), time.sleep(0.5)
         tries = len(azure.writes)
         time.sleep(1.5)
         assert len(azure.writes) == tries and "next_try" not in waiting()[0]
