@@ -132,3 +132,17 @@ def test_pins_rules_shares_and_the_history_of_a_departed_node_open(tmp_path):
         assert [it["path"] for it in lines("pins") if it["until"]] == ["/lake/set"]
     finally:
         larder.stop()
+
+
+def test_owners_in_a_directory_a_load_and_a_snapshot_of_the_past_open(make_larder, origin, bucket, tmp_path):
+    subprocess.run(["tar", "--xattrs", "-xf", ROOT / "tests/system/formats/owners-1.tar.gz", "-C", tmp_path], check=True)
+    manifest = ".snapshots-of-larder/manifests/then.jsonl.gz"
+    origin.s3.put_object(Bucket=bucket, Key=manifest, Body=(tmp_path / "bucket" / manifest).read_bytes())
+    larder = make_larder({"lake": f"file://{tmp_path}/lake", "pond": f"s3://{bucket}"}, writable=["lake"], fuse=tmp_path / "mnt")
+    larder.state = tmp_path / "state"
+    larder.start()
+    shown = subprocess.check_output(["stat", "-c", "%u:%g:%a", "d", "d/f"], cwd=larder.fuse / "lake", text=True)
+    assert shown.split() == ["5:6:2750", "5:6:4755"]
+    assert [json.loads(it)["outcome"] for it in larder.cli("jobs", "--json").stdout.splitlines()] == ["done"] * 2
+    snapshot = json.loads(larder.cli("snapshot", "list", "pond", "--json").stdout)
+    assert (snapshot["at"], snapshot["bytes"]) == (1798715376000, 3)
