@@ -86,16 +86,9 @@ impl Jobs {
         if options.pin_seconds.is_none() || options.table.is_some() {
             return Ok(());
         }
-        let JobOptions { pin_seconds, bytes_per_second, is_dry_run, window, .. } = options.clone();
-        if *options
-            != (JobOptions {
-                pin_seconds,
-                bytes_per_second,
-                is_dry_run,
-                window,
-                ..JobOptions::default()
-            })
-        {
+        let mut rest = JobOptions { pin_seconds: None, revision: None, ..options.clone() };
+        (rest.bytes_per_second, rest.is_dry_run, rest.window) = Default::default();
+        if rest != JobOptions::default() {
             return Err(Error::invalid(
                 "a pin covers a whole directory and counts against no share; omit other options",
             ));
@@ -106,7 +99,7 @@ impl Jobs {
             room.map(|(it, name)| (it.saturating_sub(self.0.pins.bytes_beside(&path)), name));
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         check_room(bytes, room.as_ref())?;
-        if is_dry_run { Ok(()) } else { self.0.pins.pin((&path, bytes), None, options).await }
+        if options.is_dry_run { Ok(()) } else { self.0.pins.pin((&path, bytes), None, options).await }
     }
 
     /// Loads the pinned data again after a start or a change of owners, on the lowest node.
