@@ -4,6 +4,7 @@
 import hashlib
 import json
 import os
+import shutil
 import signal
 import threading
 import time
@@ -81,6 +82,16 @@ def test_a_load_replaces_what_a_node_that_it_loses_has_cached(make_cluster, fill
     one.cli("jobs", job, "--follow")
     until(lambda: is_warm(two, "/lake/set"))
     assert lines(one, "jobs")[0]["tally"]["files"] == 40
+
+
+def test_a_load_replaces_what_a_restarted_node_has_lost(make_cluster, fill, proxy):
+    nodes, _ = make_cluster(2).nodes, fill("set", 40)
+    proxy.reset()
+    job = nodes[0].cli("load", "/lake/set", "--bwlimit", "2M", "--detach").stdout.strip()
+    until(lambda: proxy.bytes() > 6 * MIB)
+    nodes[1].crash(), shutil.rmtree(nodes[1].cache), nodes[1].start()
+    nodes[0].cli("jobs", job, "--follow")
+    until(lambda: is_warm(nodes[0], "/lake/set"))
 
 
 def test_a_load_fails_if_it_overflows_the_quota_on_one_node(make_cluster, fill):

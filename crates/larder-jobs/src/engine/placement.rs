@@ -8,7 +8,7 @@ use larder_client::MountRecord;
 use larder_core::{Error, MountName, Path, Result};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Job, JobKind, JobOptions},
+    wire::job::{Job, JobKind, JobOptions, Voter},
 };
 
 use crate::{
@@ -24,8 +24,15 @@ impl Scheduler {
         self.peers.get().map(|peers| peers.reachable()).unwrap_or_default()
     }
 
-    pub(crate) fn serving_peers(&self, grace: Duration) -> Vec<WorkerId> {
-        self.peers.get().map(|peers| peers.serving(grace)).unwrap_or_default()
+    /// Returns the processes of the peers that own data, unless they are away for over `grace`.
+    pub(crate) fn serving_peers(&self, grace: Duration) -> Vec<Voter> {
+        let Some(peers) = self.peers.get() else { return Vec::new() };
+        let serving = peers.serving(grace);
+        peers
+            .voters()
+            .into_iter()
+            .filter(|it| it.instance != 0 && serving.contains(&it.node))
+            .collect()
     }
 
     /// Splits each mount's rate limits between this node and the peers running jobs on it.

@@ -206,6 +206,9 @@ impl JobRunner {
         self.prune_ledger(&range, present).await;
         range.counters.pattern_hits = self.work.task().filter.hits();
         range.counters.evicted_pages = self.scheduler.evicted_pages().saturating_sub(evicted);
+        let clock = self.scheduler.clock();
+        let has_restarted = is_retaken && clock.now().since(self.job.began) > clock.elapsed();
+        range.counters.ranges_after_loss |= u64::from(has_restarted);
         self.record_loss(&mut range, Duration::ZERO);
         self.abort_uploads(uploads.all()).await;
         (range.is_done, range.counters.moving_bytes) = (true, 0);

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use larder_core::{Error, Result, RetryPolicy};
 use larder_protocol::{
     member::WorkerId,
-    wire::job::{Job, JobError, JobState, KeyRange, Upload},
+    wire::job::{Job, JobError, JobState, KeyRange, Upload, Voter},
 };
 use tokio::{
     sync::Mutex,
@@ -115,7 +115,7 @@ pub(crate) struct JobRunner {
     /// `None` if the job is harmless.
     pub(crate) lease: Option<JobLease>,
     /// The peers that were reachable at the start.
-    pub(crate) peers: Vec<WorkerId>,
+    pub(crate) peers: Vec<Voter>,
 }
 
 impl JobRunner {
