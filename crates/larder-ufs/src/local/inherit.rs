@@ -127,13 +127,15 @@ pub(super) fn displayed_mode(permissions: u32) -> u32 {
 /// Computes the permissions of a file that replaces one with the mode `previous`. Only the bits in
 /// which `requested` differs from the mode that Larder displayed for the old file are changed. If
 /// the group or others could not read the old file, they gain no permissions.
+/// If they may not read the new one, they keep only those that are requested.
 fn permissions(previous: u32, requested: Option<u16>) -> u32 {
     let Some(requested) = requested.map(u32::from).filter(|requested| *requested != previous)
     else {
         return previous;
     };
+    let excluded: u32 = [0o070, 0o007].into_iter().filter(|who| requested & who & 0o444 == 0).sum();
     let (removed, added) =
-        (displayed_mode(previous) & !requested, requested & !displayed_mode(previous));
+        ((displayed_mode(previous) | excluded) & !requested, requested & !displayed_mode(previous));
     let readers = [0o070, 0o007].into_iter().filter(|who| previous & who & 0o444 != 0);
     previous & !removed | added & (0o700 | readers.sum::<u32>())
 }
@@ -151,6 +153,8 @@ mod tests {
             (0o750, Some(0o754), 0o750),
             // Made private or executable while it was being written.
             (0o644, Some(0o600), 0o600),
+            (0o666, Some(0o600), 0o600),
+            (0o777, Some(0o750), 0o770),
             (0o644, Some(0o755), 0o755),
             (0o600, Some(0o755), 0o700),
             (0o640, Some(0o666), 0o660),
