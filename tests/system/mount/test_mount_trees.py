@@ -169,8 +169,6 @@ def test_a_directory_with_names_that_are_not_shown_says_why_it_stays(origin, buc
 # What docs/mount.md declares, and the cases of pjdfstest that meet it.
 DECLARED_FOR_DIRECTORIES = {
     "pipes, sockets, devices": "::(fifo|socket|block|char)|^mkfifo|^mknod",
-    "owners": "uid_gid_eq|create_flags|write_access_required_subdir|clear_isgid_bit",
-    "permissions of directories": "mkdir::permission_bits|change_perm::dir",
     "access times": "utimensat::(subsecond|follow_symlink|changes_timestamps|y2038|utime_omit)",
 }
 DECLARED = {
@@ -198,4 +196,4 @@ def test_pjdfstest_fails_only_in_what_the_manual_declares(either, tmp_path):
     declared = "|".join((DECLARED | DECLARED_FOR_DIRECTORIES if either.is_directory else DECLARED).values())
     failed = re.findall(r"^(\S+) +FAILED", told, re.MULTILINE)
     assert not [name for name in failed if not re.search(declared, name)]
-    assert int(re.search(r"(\d+) passed", told)[1]) >= (170 if either.is_directory else 330)
+    assert int(re.search(r"(\d+) passed", told)[1]) >= (175 if either.is_directory else 330)
