@@ -99,7 +99,11 @@ impl Jobs {
             room.map(|(it, name)| (it.saturating_sub(self.0.pins.bytes_beside(&path)), name));
         let bytes = Survey::of(filesystem, &caller, &path).await?.bytes() as u64;
         check_room(bytes, room.as_ref())?;
-        if options.is_dry_run { Ok(()) } else { self.0.pins.pin((&path, bytes), None, options).await }
+        if options.is_dry_run {
+            Ok(())
+        } else {
+            self.0.pins.pin((&path, bytes), None, options).await
+        }
     }
 
     /// Loads the pinned data again after a start or a change of owners, on the lowest node.
