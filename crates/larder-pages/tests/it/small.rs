@@ -246,7 +246,9 @@ fn space_moves_between_size_classes_and_large_files() {
             put_small(&store, names.iter().copied(), length);
         }
         fits(length);
-        let last = first + count - 1;
+        // Fill threads publish their batches in any order, so only a separate put is the newest.
+        let last = first + count;
+        assert_eq!(put(&store, last, 0, length), CACHED);
         assert_eq!(read_all(&store, last, length).good, [0], "the newest file is cached");
     }
     for name in 0..30 {
