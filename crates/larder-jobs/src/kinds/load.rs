@@ -54,7 +54,7 @@ pub(super) struct Loader {
     pub(super) filesystem: Arc<Filesystem>,
     pub(super) caller: Grant,
     path: Path,
-    /// The room at the job's start, if this node has seen that.
+    /// The cache space at the job's start. `None` if this process started later.
     room: Option<(u64, String)>,
     began: UnixMillis,
 }

@@ -26,7 +26,7 @@ pub(crate) const FINISHED: u8 = 5;
 pub(crate) const FILTER_REVISION: u8 = 1;
 /// The revision of a job whose nodes must also hold leases.
 pub(crate) const LEASE_REVISION: u8 = 2;
-/// That of a load, which no node may end before its last round. This release knows no later one.
+/// The revision of a load whose nodes must know all its rounds. This release knows no later one.
 pub(crate) const LOAD_REVISION: u8 = 3;
 
 impl TrackedJob {

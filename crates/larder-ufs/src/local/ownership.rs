@@ -46,7 +46,7 @@ pub(super) fn set(directory: &OwnedFd, change: Ownership) -> Result<()> {
 }
 
 /// Returns the owners of a link in `directory`. It has no extended attributes, so they are its real
-/// ones. Those of an unprivileged Larder stand for the directory's.
+/// ones. An unprivileged Larder can't give links away, so its own show the directory's owners.
 pub(super) fn of_link(directory: &OwnedFd, link: &Stat) -> Ownership {
     let parent = (!geteuid().is_root()).then(|| status(directory).ok()?.attributes).flatten();
     let parent = Ownership::of(&parent.unwrap_or_default(), Owners::Larder);

@@ -17,7 +17,7 @@ use crate::{
     reuse::{CachedFile, Copies},
 };
 
-/// When a version is first checked for readers again. Larder's own pins end within moments.
+/// The initial interval for polling a replaced version's readers. A digest pins it only briefly.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Disposes of replaced versions without cutting off their readers.
