@@ -5,11 +5,7 @@
 //! Writes are visible to reads immediately, but reach the disk in batches. A crash may lose the
 //! last batch, but never an older one.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Debug,
-    sync::{Mutex, PoisonError},
-};
+use std::fmt::Debug;
 
 use larder_core::{ContentId, Result, SegmentIndex};
 
@@ -58,48 +54,6 @@ pub trait RecordIndex: Send + Sync + Debug {
     fn for_each(&self, visit: &mut dyn FnMut(IndexKey, &[u8]) -> Result<()>) -> Result<()>;
     /// Blocks until all earlier puts and removals are durable.
     fn flush(&self) -> Result<()>;
-}
-
-/// A non-persistent, in-memory index for tests and temporary caches.
-#[derive(Debug, Default)]
-pub struct MemoryIndex(Mutex<BTreeMap<IndexKey, Vec<u8>>>);
-
-impl MemoryIndex {
-    /// Creates an empty index.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    fn map(&self) -> std::sync::MutexGuard<'_, BTreeMap<IndexKey, Vec<u8>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl RecordIndex for MemoryIndex {
-    fn get(&self, key: &IndexKey) -> Result<Option<Vec<u8>>> {
-        Ok(self.map().get(key).cloned())
-    }
-
-    fn put(&self, key: IndexKey, record: Vec<u8>) -> Result<()> {
-        self.map().insert(key, record);
-        Ok(())
-    }
-
-    fn remove(&self, key: &IndexKey) -> Result<()> {
-        self.map().remove(key);
-        Ok(())
-    }
-
-    fn for_each(&self, visit: &mut dyn FnMut(IndexKey, &[u8]) -> Result<()>) -> Result<()> {
-        for (key, record) in self.map().iter() {
-            visit(*key, record)?;
-        }
-        Ok(())
-    }
-
-    fn flush(&self) -> Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,9 @@ mod index;
 mod lock;
 mod lookup;
 mod maintenance;
+#[cfg(test)]
+#[path = "../tests/it/memory_index.rs"]
+mod memory_index;
 mod open;
 mod options;
 mod page;
@@ -46,7 +49,7 @@ pub use content::Ownership;
 pub use curve::{AccountCurve, MissRatioCurve, MissRatioSampler, SCALES, SegmentRead};
 pub use disks::{DIRECTORIES_MAX, dry_run::check_directories};
 pub use evict::CacheSimulation;
-pub use index::{IndexKey, MemoryIndex, RecordIndex};
+pub use index::{IndexKey, RecordIndex};
 pub use maintenance::inventory::UnaccountedDirectory;
 pub use options::{DirectoryOptions, PageStoreOptions, ScrubOptions};
 pub use page::{NewPage, Presence, PutOutcome, PutRejection, RangePart};

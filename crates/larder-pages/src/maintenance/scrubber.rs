@@ -414,9 +414,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        ContentClass, DirectoryOptions, MemoryIndex, NewPage, PageBytes, PageStoreOptions,
-        ScrubOptions,
+        ContentClass, DirectoryOptions, NewPage, PageBytes, PageStoreOptions, ScrubOptions,
         fill::{PushOutcome, PutCallback, QueuedPage},
+        memory_index::MemoryIndex,
     };
 
     #[test]

@@ -12,13 +12,11 @@ use std::{
 
 use fail::FailScenario;
 use larder_core::{ByteSize, Metrics, PAGE_SIZE};
-use larder_pages::{
-    DirectoryOptions, MemoryIndex, PageStore, PageStoreOptions, PutOutcome, PutRejection,
-};
+use larder_pages::{DirectoryOptions, PageStore, PageStoreOptions, PutOutcome, PutRejection};
 use tempfile::tempdir;
 
 use super::{CACHED, FAULT, MIB, SMALL, bench, put_four};
-use bench::{content, eventually, new_page, options, put, put_all, read_all};
+use bench::{MemoryIndex, content, eventually, new_page, options, put, put_all, read_all};
 
 /// Twice the length that [`put_four`] writes.
 const LENGTH: u64 = 8 * PAGE_SIZE;

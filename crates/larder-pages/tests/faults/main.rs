@@ -23,11 +23,12 @@ use std::{
 
 use fail::FailScenario;
 use larder_core::{ByteRange, Clock, Metrics, PAGE_SIZE, PageIndex};
-use larder_pages::{MemoryIndex, PageStore, PutOutcome, PutRejection};
+use larder_pages::{PageStore, PutOutcome, PutRejection};
 use tempfile::{TempDir, tempdir};
 
 use bench::{
-    allocated, content, eventually, new_page, open, options, put, put_all, read_all, sized,
+    MemoryIndex, allocated, content, eventually, new_page, open, options, put, put_all, read_all,
+    sized,
 };
 
 const MIB: u64 = 1 << 20;

@@ -8,11 +8,11 @@ use std::{
 
 use fail::FailScenario;
 use larder_core::PAGE_SIZE;
-use larder_pages::{ClassRule, ContentClass, MemoryIndex, NewPage, PageStore};
+use larder_pages::{ClassRule, ContentClass, NewPage, PageStore};
 use tempfile::tempdir;
 
 use super::{CACHED, MIB, bench};
-use bench::{TIMEOUT, new_page, options, put_all, read_all};
+use bench::{MemoryIndex, TIMEOUT, new_page, options, put_all, read_all};
 
 #[test]
 fn new_file_is_fully_cached_under_a_one_file_quota() {

@@ -11,13 +11,13 @@ use std::{
 use fail::FailScenario;
 use larder_core::{ByteRange, ByteSize, Metrics, PAGE_SIZE};
 use larder_pages::{
-    ClassRule, ContentClass, DirectoryOptions, MemoryIndex, NewPage, PageStore, PutOutcome,
-    PutRejection, RangePart,
+    ClassRule, ContentClass, DirectoryOptions, NewPage, PageStore, PutOutcome, PutRejection,
+    RangePart,
 };
 use tempfile::tempdir;
 
 use crate::bench::{
-    TIMEOUT, eventually, new_page, open, options, put, put_all, read_all, sized, slabs,
+    MemoryIndex, TIMEOUT, eventually, new_page, open, options, put, put_all, read_all, sized, slabs,
 };
 
 const MIB: u64 = 1 << 20;

@@ -21,6 +21,10 @@ use larder_pages::{
     PageStoreOptions, PutOutcome, RangePart, RecordIndex,
 };
 
+#[path = "memory_index.rs"]
+mod memory_index;
+pub(crate) use memory_index::MemoryIndex;
+
 /// A generous timeout, meant only to detect hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -15,12 +15,12 @@ use std::{
 };
 
 use larder_core::{ByteRange, PAGE_SIZE, Random, Result};
-use larder_pages::{IndexKey, MemoryIndex, PutOutcome, RecordIndex};
+use larder_pages::{IndexKey, PutOutcome, RecordIndex};
 use tempfile::tempdir;
 
 use crate::bench::{
-    LossyIndex, allocated, content, eventually, files, new_page, open, put, put_all, random,
-    read_all, sized, slabs,
+    LossyIndex, MemoryIndex, allocated, content, eventually, files, new_page, open, put, put_all,
+    random, read_all, sized, slabs,
 };
 
 const CAPACITY: u64 = 4 << 20;

@@ -4,10 +4,10 @@
 use std::{fs, process::Command, sync::Arc, thread};
 
 use larder_core::{ByteRange, PAGE_SIZE};
-use larder_pages::{MemoryIndex, PageStore, PutOutcome};
+use larder_pages::{PageStore, PutOutcome};
 use tempfile::tempdir;
 
-use crate::bench::{check, new_page, open, put_all, sized};
+use crate::bench::{MemoryIndex, check, new_page, open, put_all, sized};
 
 const NAMES: u64 = 4000;
 const THREADS: u64 = 4;

@@ -10,13 +10,13 @@ use std::{
 
 use larder_core::{ByteSize, Error, ErrorKind, Metrics, PAGE_SIZE};
 use larder_pages::{
-    DirectoryOptions, DrainState, MemoryIndex, PageStore, PageStoreOptions, PutOutcome, RecordIndex,
+    DirectoryOptions, DrainState, PageStore, PageStoreOptions, PutOutcome, RecordIndex,
 };
 use tempfile::tempdir;
 
 use crate::bench::{
-    LossyIndex, allocated, check, content, eventually, files, new_page, open, options, put,
-    put_all, read_all, sized, slabs,
+    LossyIndex, MemoryIndex, allocated, check, content, eventually, files, new_page, open, options,
+    put, put_all, read_all, sized, slabs,
 };
 
 const MIB: u64 = 1 << 20;

@@ -5,10 +5,9 @@
 use std::{fs, sync::Arc};
 
 use larder_core::PAGE_SIZE;
-use larder_pages::MemoryIndex;
 use tempfile::tempdir;
 
-use crate::bench::{content, new_page, open, page_bytes, put_all, slabs};
+use crate::bench::{MemoryIndex, content, new_page, open, page_bytes, put_all, slabs};
 
 #[test]
 fn a_reused_slot_keeps_nothing_of_the_evicted_file() {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use larder_core::{ByteRange, PAGE_SIZE, SEGMENT_SIZE};
-use larder_pages::{MemoryIndex, PageStore};
+use larder_pages::PageStore;
 use tempfile::tempdir;
 
-use crate::bench::{allocated, check, content, open, put, sized};
+use crate::bench::{MemoryIndex, allocated, check, content, open, put, sized};
 
 const LENGTH: u64 = SEGMENT_SIZE + 3 * PAGE_SIZE + 1;
 /// Pages in both segments, including the short last page.

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use larder_core::{ByteRange, PAGE_SIZE, SEGMENT_PAGES, SEGMENT_SIZE};
-use larder_pages::{CachedPrefix, MemoryIndex, NewPage, Ownership, PageStore};
+use larder_pages::{CachedPrefix, NewPage, Ownership, PageStore};
 use tempfile::tempdir;
 
-use crate::bench::{new_page, open, put_all, read_all, sized};
+use crate::bench::{MemoryIndex, new_page, open, put_all, read_all, sized};
 
 /// A length of three pages, which gets its own backing file. Only the first page is put.
 const LONG: u64 = 3 * PAGE_SIZE;

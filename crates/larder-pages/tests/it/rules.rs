@@ -6,12 +6,14 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use larder_core::{Clock, Metrics, PAGE_SIZE, Priority, Random, UnixMillis};
 use larder_pages::{
-    ClassRule, ClassUsage, ContentClass, DrainState, MemoryIndex, NewPage, PageStore,
-    PageStoreOptions, PutOutcome, PutRejection, RecordIndex,
+    ClassRule, ClassUsage, ContentClass, DrainState, NewPage, PageStore, PageStoreOptions,
+    PutOutcome, PutRejection, RecordIndex,
 };
 use tempfile::tempdir;
 
-use crate::bench::{allocated, content, eventually, new_page, options, put_all, read_all, sized};
+use crate::bench::{
+    MemoryIndex, allocated, content, eventually, new_page, options, put_all, read_all, sized,
+};
 
 const MIB: u64 = 1 << 20;
 /// A length of three pages, which gets its own backing file. Only the first page is put.

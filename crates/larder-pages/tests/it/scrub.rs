@@ -17,13 +17,14 @@ use std::{
 
 use larder_core::{ByteSize, Metrics, PAGE_SIZE, Random};
 use larder_pages::{
-    DrainState, MemoryIndex, PageStore, PageStoreOptions, RecordIndex, ScrubOptions, ScrubProgress,
+    DrainState, PageStore, PageStoreOptions, RecordIndex, ScrubOptions, ScrubProgress,
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tempfile::tempdir;
 
 use crate::bench::{
-    content, eventually, files, new_page, options, page_bytes, put, put_all, random, read_all,
+    MemoryIndex, content, eventually, files, new_page, options, page_bytes, put, put_all, random,
+    read_all,
 };
 
 const CAPACITY: u64 = 64 << 20;

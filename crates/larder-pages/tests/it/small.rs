@@ -13,15 +13,14 @@ use std::{
 
 use larder_core::{ByteRange, ByteSize, Clock, Metrics, PAGE_SIZE, PageIndex, Random};
 use larder_pages::{
-    DirectoryOptions, MemoryIndex, PageStore, PageStoreOptions, PutOutcome, PutRejection,
-    RangePart, RecordIndex,
+    DirectoryOptions, PageStore, PageStoreOptions, PutOutcome, PutRejection, RangePart, RecordIndex,
 };
 use rustix::fs::{Advice, fadvise, statvfs};
 use tempfile::tempdir;
 
 use crate::bench::{
-    TIMEOUT, allocated, check, content, eventually, files, new_page, open, options, page_bytes,
-    put, put_all, read, read_all, sized, slabs,
+    MemoryIndex, TIMEOUT, allocated, check, content, eventually, files, new_page, open, options,
+    page_bytes, put, put_all, read, read_all, sized, slabs,
 };
 
 const MIB: u64 = 1 << 20;

@@ -4,14 +4,12 @@
 use std::{fs, os::unix::fs::FileExt, sync::Arc};
 
 use larder_core::{ByteRange, Metrics, PAGE_SIZE, PageIndex, SEGMENT_PAGES, crc32c};
-use larder_pages::{
-    MemoryIndex, NewPage, PageBytes, PageStore, PutOutcome, PutRejection, RangePart,
-};
+use larder_pages::{NewPage, PageBytes, PageStore, PutOutcome, PutRejection, RangePart};
 use tempfile::tempdir;
 
 use crate::bench::{
-    allocated, check, content, eventually, files, new_page, open, options, page_bytes, put,
-    put_all, read, read_all, sized,
+    MemoryIndex, allocated, check, content, eventually, files, new_page, open, options, page_bytes,
+    put, put_all, read, read_all, sized,
 };
 
 const MIB: u64 = 1 << 20;

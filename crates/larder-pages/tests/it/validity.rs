@@ -5,10 +5,12 @@
 use std::{fs, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
 
 use larder_core::{ByteRange, Extent, GenerationStamp, Metrics, PAGE_SIZE, PageIndex};
-use larder_pages::{ClassRule, ContentClass, MemoryIndex, NewPage, PageStore, RangePart};
+use larder_pages::{ClassRule, ContentClass, NewPage, PageStore, RangePart};
 use tempfile::tempdir;
 
-use crate::bench::{content, eventually, files, new_page, open, options, put, put_all, sized};
+use crate::bench::{
+    MemoryIndex, content, eventually, files, new_page, open, options, put, put_all, sized,
+};
 
 const MIB: u64 = 1 << 20;
 /// One length that is stored in a backing file, and one that is stored in a slab.

@@ -8,11 +8,11 @@ use std::{
 };
 
 use larder_core::{ByteRange, Extent, PAGE_SIZE, PageIndex, crc32c};
-use larder_pages::{MemoryIndex, PageStore};
+use larder_pages::PageStore;
 use tempfile::tempdir;
 
 use crate::bench::{
-    content, eventually, new_page, open, page_bytes, put, put_all, read_all, sized,
+    MemoryIndex, content, eventually, new_page, open, page_bytes, put, put_all, read_all, sized,
 };
 
 const MIB: u64 = 1 << 20;
