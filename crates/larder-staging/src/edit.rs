@@ -6,7 +6,7 @@
 
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
-use larder_core::{Error, Owners, Ownership, Result};
+use larder_core::{Error, Owners, Ownership, Result, StoreKind};
 use rustix::{
     fs::{FallocateFlags, fallocate},
     io::Errno,
@@ -131,6 +131,9 @@ impl Draft {
 
     /// Sets the permissions and modification time, where given.
     pub fn set_metadata(&self, permissions: Option<u16>, modified: Option<SystemTime>) {
+        if permissions.is_some() {
+            self.make_mode_exact();
+        }
         let mut state = self.lock();
         let before = state.stat;
         state.stat.permissions = permissions.unwrap_or(before.permissions);
@@ -140,6 +143,13 @@ impl Draft {
         }
         if state.stat != before {
             self.count_metadata_change(&mut state);
+        }
+    }
+
+    /// Keeps the draft from inheriting the mode of the local file that it replaces.
+    pub fn make_mode_exact(&self) {
+        if self.staging.filesystem.kind(&self.path().mount) == StoreKind::Directory {
+            self.lock().attributes.make_mode_exact();
         }
     }
 

@@ -181,3 +181,14 @@ def test_the_owners_of_other_tools_apply_only_on_request(make_larder, origin, bu
     found = (node.fuse / "lake/d").stat()
     assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == expected
     assert origin.s3.head_object(Bucket=bucket, Key="d/")["Metadata"]["uid"] == "501"
+
+
+def test_a_file_that_replaces_another_has_its_own_mode(either, tmp_path):
+    ways = ["mv new f", "exec 3>>new; echo y >&3; mv new f", "exec 3>>new; mv new f", "cp -p new f", "rsync -aI new f",
+            "rm new; umask 022; exec 3>new; mv new f; echo y >&3", "cat new > f"]
+    steps = [(0, f"rm -f f new; echo old > f; chmod {old} f; echo x > new; chmod {new} new; ({way}); stat -c %a f")
+             for way in ways for old, new in [(600, 644), (666, 644), (444, 644), (600, 755)]]
+    (tmp_path / "local").mkdir()
+    for step in steps:
+        assert trace([step], either.fuse / "lake") == trace([step], tmp_path / "local")
+        assert not either.is_directory or (tmp_path / "files/f").stat().st_mode == (tmp_path / "local/f").stat().st_mode, step

@@ -41,6 +41,8 @@ pub mod field {
     pub const OWNER: &str = "posix-owner";
     /// The mode of a local directory, in octal.
     pub const DIRECTORY_MODE: &str = "posix-directory-mode";
+    /// Present in a write or copy whose mode must owe nothing to the local file that it replaces.
+    pub const EXACT_MODE: &str = "posix-exact-mode";
     /// The prefix of an extended attribute that holds an ACL. The value is in Base64.
     pub const ACL: &str = "posix-acl:";
     /// The prefix of any other extended attribute. The value is in Base64.
@@ -194,6 +196,13 @@ impl Attributes {
     /// Returns the value of a store-specific field.
     pub fn field(&self, name: &str) -> Option<&str> {
         self.passed_on.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
+    }
+
+    /// Sets [`field::EXACT_MODE`].
+    pub fn make_mode_exact(&mut self) {
+        if self.field(field::EXACT_MODE).is_none() {
+            self.passed_on.push((field::EXACT_MODE.to_owned(), String::new()));
+        }
     }
 
     /// Returns the store-specific fields of one kind that are set.

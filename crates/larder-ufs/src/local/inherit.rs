@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A new file inherits the owner, group, permissions, ACL and extended attributes of the file that
-//! it replaces. A private file therefore stays private, however it is overwritten.
+//! it replaces. A private file therefore stays private, unless a program asks for another mode.
 //!
 //! If Larder lacks permission to set the owner, the new file belongs to Larder's user, as with
 //! editors that save by renaming. Writing in place would preserve the owner, but a crash could
@@ -55,10 +55,16 @@ impl ReplacedFile {
     }
 
     /// Applies the inherited owner, permissions and extended attributes to `new`. `requested` is
-    /// the mode sent with the write, if any.
+    /// the mode sent with the write, if any, which applies in full if `is_exact`.
     /// Fails with `ACCESS` if the original owner could lose read access to the file.
-    pub(super) fn apply_to(&self, new: impl AsFd, requested: Option<u16>) -> Result<()> {
-        let mut permissions = permissions(self.stat.st_mode & 0o777, requested);
+    pub(super) fn apply_to(
+        &self,
+        new: impl AsFd,
+        requested: Option<u16>,
+        is_exact: bool,
+    ) -> Result<()> {
+        let inherited = permissions(self.stat.st_mode & 0o777, requested);
+        let mut permissions = requested.filter(|_| is_exact).map_or(inherited, u32::from);
         let (owner, group) = (Uid::from_raw(self.stat.st_uid), Gid::from_raw(self.stat.st_gid));
         let created = fstat(&new)?;
         if (created.st_uid, created.st_gid) != (self.stat.st_uid, self.stat.st_gid)

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use larder_core::{
     Attribute, Attributes, Error, FileStatus, Key, Owners, Ownership, PosixMetadata, Result,
-    Version, fence,
+    Version, attribute::field, fence,
 };
 use rustix::{
     fs::{
@@ -93,6 +93,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
             source: None,
             attributes: &attributes,
             native: Native::Always(&attributes),
+            is_mode_exact: attributes.field(field::EXACT_MODE).is_some(),
             precondition,
         };
         target.replace(posix, |file| drain(receiver, file, length))
@@ -215,9 +216,10 @@ pub(super) fn copy(
     precondition: WritePrecondition<'_>,
 ) -> Result<FileStatus> {
     let source = root.open_file(from)?;
-    // A caller that names an owner wants the source as it is, even in place of another file.
+    // A caller that names an owner or an exact mode wants those of the source.
     let given = attributes.filter(|it| it.has(Attribute::Owner));
-    let attributes = attributes.filter(|_| given.is_none() || from == to);
+    let is_mode_exact = attributes.is_some_and(|it| it.field(field::EXACT_MODE).is_some());
+    let attributes = attributes.filter(|_| from == to || given.is_none() && !is_mode_exact);
     let (posix, stored) = (
         attributes.map(PosixMetadata::from_attributes),
         xattr::read(&source.file, &source.fingerprint),
@@ -253,6 +255,7 @@ pub(super) fn copy(
         source: Some((from, &stat)),
         attributes,
         native,
+        is_mode_exact,
         precondition,
     };
     target.replace(posix.unwrap_or(preserved), |file| {
@@ -344,6 +347,7 @@ struct WriteTarget<'a> {
     source: Option<(&'a Key, &'a Stat)>,
     attributes: &'a Attributes,
     native: Native<'a>,
+    is_mode_exact: bool,
     precondition: WritePrecondition<'a>,
 }
 
@@ -405,15 +409,15 @@ impl WriteTarget<'_> {
             .map_err(failed_on)?;
         // Look the old file up again, because its permissions may have changed during the write.
         let (file, mode) = (&new.file, posix.permissions);
-        let applied = match (destination.existing_file()?.or(replaced), self.native) {
-            (Some(replaced), Native::IfNew(_)) => replaced.apply_to(file, mode),
-            (Some(replaced), Native::Always(own)) => {
-                replaced.apply_to(file, mode).and_then(|()| native::apply(file, own))
-            }
-            (None, Native::Always(own) | Native::IfNew(own)) => {
-                set_permissions(file, mode).and_then(|()| native::apply(file, own))
-            }
+        let replaced = destination.existing_file()?.or(replaced);
+        let applied = match &replaced {
+            Some(replaced) => replaced.apply_to(file, mode, self.is_mode_exact),
+            None => set_permissions(file, mode),
         };
+        let applied = applied.and_then(|()| match self.native {
+            Native::IfNew(_) if replaced.is_some() => Ok(()),
+            Native::Always(own) | Native::IfNew(own) => native::apply(file, own),
+        });
         applied.and_then(|()| fsync(&new.file)).map_err(failed_on)?;
         if let WritePrecondition::IfVersion(version) = self.precondition
             && !destination.existing_file()?.is_some_and(|existing| {

@@ -267,6 +267,7 @@ impl Vfs {
             from.drafts.displace(draft);
             return Err(Error::stale(format!("{} was replaced by another writer", from.file)));
         }
+        draft.make_mode_exact();
         let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
             return Ok(());
@@ -322,6 +323,11 @@ impl Vfs {
     ) -> CopyRequest {
         let request = CopyRequest::new(from.file.clone(), to.file.clone());
         let request = CopyRequest { source: Some(status.clone()), ..request };
+        if self.namespace.filesystem.kind(&from.file.mount) == StoreKind::Directory {
+            let mut stored = *status.attributes.clone().unwrap_or_default();
+            stored.make_mode_exact();
+            return CopyRequest { attributes: Some(stored), ..request };
+        }
         let Some(mut attributes) =
             attributes.filter(|_| self.namespace.is_object_store(&from.file))
         else {
