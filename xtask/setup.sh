@@ -123,15 +123,20 @@ have_trino() {
     conda_install "$PWD/.tools/servers/openjdk-25" openjdk=25 && ln -sfn servers/openjdk-25 .tools/jdk-25
 }
 
-# have_release COMMIT: .tools/larder-COMMIT, where the checkout has that much history.
-have_release() {
-    local binary=.tools/larder-$1 source=.tools/source-$1
-    [ ! -x "$binary" ] && git cat-file -e "$1" 2>/dev/null || return 0
-    echo "building Larder of $1 (once)"
-    mkdir -p "$source" && git archive "$1" | tar -x -C "$source" \
-        && (cd "$source" && CARGO_TARGET_DIR=target timeout 1500 cargo build -q --locked -p larder) \
-        && mv "$source/target/debug/larder" "$binary" && rm -rf "$source" \
-        || complain "Larder of $1 could not be built"
+# have_releases COMMIT...: .tools/larder-COMMIT, where the checkout has that much history. The
+# builds share their dependencies, so the sources get today's time, for Cargo to see them change.
+have_releases() {
+    local commit place=$PWD/.tools/releases
+    local cargo=(env CARGO_INCREMENTAL=0 cargo --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
+    for commit in "$@"; do
+        if [ -x ".tools/larder-$commit" ] || ! git cat-file -e "$commit" 2>/dev/null; then continue; fi
+        echo "building Larder of $commit (once)"
+        mkdir -p "$place/$commit" && git archive "$commit" | tar -x --touch -C "$place/$commit" \
+            && (cd "$place/$commit" && timeout 1500 "${cargo[@]}" build -q --locked -p larder --target-dir ../target) \
+            && cp "$place/target/debug/larder" ".tools/larder-$commit" \
+            || complain "Larder of $commit could not be built" || return 1
+    done
+    rm -rf "$place"
 }
 
 # helm, kubeconform and csi-sanity as .tools/bin/NAME, and the programs of tests/testbed/kubernetes.sh.
