@@ -208,7 +208,7 @@ def test_buckets_have_the_dates_of_the_store(origin, bucket, larder):
 
 def test_the_manual_names_each_operation(origin):
     """Settings of buckets stand there without their verbs."""
-    words = set(re.findall(r"\w+", (ROOT / "docs" / "clients.md").read_text()))
+    words = set(re.findall(r"\w+", (ROOT / "docs" / "s3-api.md").read_text()))
     bare = lambda name: re.sub(r"^(Get|Put|Delete|List|Create|Update)(Bucket)?|Configurations?$", "", name)
     names = origin.s3.meta.service_model.operation_names
     assert [name for name in names if not {name, bare(name)} & words] == []
