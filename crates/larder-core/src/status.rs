@@ -62,6 +62,11 @@ pub struct Attributes {
 }
 
 impl FileStatus {
+    /// Returns the execute bits at their places in a mode.
+    pub fn execute_permissions(&self) -> u16 {
+        (0..3).map(|who| u16::from(self.execute_bits >> who & 1) << (3 * who)).sum()
+    }
+
     /// Returns whether the attributes are known and mark the file as a symbolic link.
     pub fn is_link(&self) -> bool {
         self.attributes.as_deref().is_some_and(PosixMetadata::is_link)

@@ -71,7 +71,11 @@ impl Draft {
                 return Err(self.give_way("another client removed the file in the meantime"));
             }
             None => self.claim.set(ClaimState::OpenOrCreate),
-            Some(found) if stored.is_some_and(|it| has_same_content(kind, &it, found)) => {}
+            Some(found)
+                if let Some(base) = stored.filter(|it| has_same_content(kind, it, found)) =>
+            {
+                self.lock().merge_access(&base, found);
+            }
             Some(found) if self.was_sent(&path, found).await? => {}
             Some(found) if !is_late && self.merge(found).await? => {}
             Some(_) => return Err(self.give_way("the store now has a different version")),

@@ -87,6 +87,7 @@ pub use key_directories::{
     key_directory_name, key_staging, keys_with_leftovers, staging_directories,
 };
 pub use lineage::{Lineage, Succession};
+pub use own_upload::has_same_content;
 pub use recover::Recovery;
 pub use refusal::WriteRefusal;
 pub use staging::{StagedFile, Staging};

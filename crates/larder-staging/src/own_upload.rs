@@ -114,7 +114,7 @@ impl Draft {
 
 /// Returns whether a file still has the content that it had `before`. In a directory, a new mode or
 /// link changes the version too.
-pub(crate) fn has_same_content(kind: StoreKind, before: &FileStatus, now: &FileStatus) -> bool {
+pub fn has_same_content(kind: StoreKind, before: &FileStatus, now: &FileStatus) -> bool {
     before.version == now.version
         || (kind == StoreKind::Directory
             && (before.length, before.modified) == (now.length, now.modified))

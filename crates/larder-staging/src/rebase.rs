@@ -164,13 +164,14 @@ impl DraftState {
     }
 
     /// Takes each owner and the mode from `found`, unless the draft has changed it since `base`.
-    fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
+    pub(crate) fn merge_access(&mut self, base: &FileStatus, found: &FileStatus) {
         let version = (base.version != found.version).then_some(&base.version);
-        let (Some(base), Some(found)) = (&base.attributes, &found.attributes) else { return };
+        let (Some(old), Some(new)) = (&base.attributes, &found.attributes) else { return };
         let own = self.upload_attributes();
-        let [own, base, found] = [&own, base, found].map(|it| {
+        let [own, base, found] = [(&own, base), (old, base), (new, found)].map(|(it, status)| {
             let Ownership { uid, gid, mode, .. } = Ownership::of(it, Owners::Larder);
-            let permissions = PosixMetadata::from_attributes(it).permissions.unwrap_or(0o644);
+            let permissions = PosixMetadata::from_attributes(it).permissions;
+            let permissions = permissions.unwrap_or(0o644 | status.execute_permissions());
             [uid, gid, mode.map(|it| it & !0o777), Some(permissions.into())]
         });
         let base =

@@ -7,6 +7,7 @@ use larder_client::{Caller, Grant, write::Precondition};
 use larder_core::{
     Attributes, ErrorKind, Fence, FileStatus, Owners, Ownership, Path, PosixMetadata, Result,
     RetryPolicy,
+    attribute::field,
     request::{self, Wait, waiting},
 };
 use tokio::task::spawn_blocking;
@@ -200,6 +201,9 @@ impl Draft {
         (state.attempt, state.inherited_attempt, state.is_late) = (None, None, false);
         state.is_stored_uncertain = false;
         state.edits.unsaved = state.edits.unsent.clone();
+        if state.metadata.are_saved() {
+            state.attributes.passed_on.retain(|it| it.0 != field::EXACT_MODE);
+        }
         let is_saved = state.is_saved();
         match &state.source {
             DataSource::Staged(staged) if state.recorded.is_some() && is_saved => {

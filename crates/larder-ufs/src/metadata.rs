@@ -29,9 +29,7 @@ pub fn is_file(status: &FileStatus) -> bool {
 /// Returns the permissions of a local file, or those in an object's metadata. A local file's
 /// metadata includes its mode only if it differs from the default.
 pub fn permissions(status: &FileStatus) -> Option<u16> {
-    let bit = |who: u8| u16::from((status.execute_bits >> who) & 1) << (3 * who);
-    let default_mode = is_file(status).then(|| 0o644 | (0..3).map(bit).sum::<u16>());
-    posix(status).permissions.or(default_mode)
+    posix(status).permissions.or(is_file(status).then(|| 0o644 | status.execute_permissions()))
 }
 
 /// Returns the names of the metadata fields of `key` that differ between `old` and `new`. Both must
@@ -123,7 +121,10 @@ pub fn surplus_metadata(
     wanted: &Attributes,
     copy: &Attributes,
 ) -> Vec<Attribute> {
-    let mut kinds = missing_metadata(key, copy, wanted);
+    // A local file inherits its owners from the one that it replaces.
+    let mut own = copy.clone();
+    own.user.retain(|it| route.to != StoreFamily::Directory || !matches!(&*it.0, "uid" | "gid"));
+    let mut kinds = missing_metadata(key, &own, wanted);
     if route.distance == Distance::OtherStore || route.from != StoreFamily::S3 {
         let holds_all = !matches!(route.from, StoreFamily::Directory | StoreFamily::Plain);
         kinds.retain(|kind| *kind == Attribute::UserMetadata && holds_all);

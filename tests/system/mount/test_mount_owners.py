@@ -192,3 +192,27 @@ def test_a_file_that_replaces_another_has_its_own_mode(either, tmp_path):
     for step in steps:
         assert trace([step], either.fuse / "lake") == trace([step], tmp_path / "local")
         assert not either.is_directory or (tmp_path / "files/f").stat().st_mode == (tmp_path / "local/f").stat().st_mode, step
+
+
+@pytest.mark.parametrize("begin", ["exec 3>f", "exec 3>>f", "cp -p f new; exec 3>>new; echo >&3; mv new f"])
+def test_a_writer_in_a_shared_directory_does_not_undo_a_chmod_on_another_node(make_cluster, tmp_path, begin):
+    (tmp_path / "store").mkdir()
+    cluster = make_cluster(0, mounted=True, writable=["lake"])
+    one, other = (cluster.add({"lake": f"file://{tmp_path}/store"}).fuse / "lake" for _ in "ab")
+    cluster.agree()
+    for old, new in [(755, 600), (4755, 400), (600, 644)]:
+        script = f"rm -f f; echo > f; chmod {old} f; ({begin}; echo >&3; echo; read -r _; echo >&3); stat -c %a f"
+        with subprocess.Popen(["bash", "-ec", script], cwd=one, text=True,
+                              stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+            writer.stdout.readline(), (other / "f").chmod(int(str(new), 8))
+            assert writer.communicate("\n")[0].split() == [str(new)], old
+
+
+def test_a_replacement_in_a_directory_neither_admits_nor_locks_out(top, larder_on, minio):
+    (store := top / "store").mkdir()
+    trace([(0, "touch private team; chown 5:7 *; chmod 600 private; chmod 640 team")], store)
+    node = mount_directory(larder_on, minio, top, store, "")
+    script = "for f in private team; do echo > n; chmod 640 n; touch -d @-1000 n; mv n $f; done; echo > put; chown 8:9 put"
+    trace([(0, script)], node.fuse / "lake"), node.s3.put_object(Bucket="lake", Key="put", Body=b"new")
+    assert trace([(0, "stat -c '%a %u:%g %Y' private team")], store)[0][2] == ["640 5:0 -1000", "640 5:7 -1000"]
+    assert trace([(0, "stat -c '%s %u:%g' put")], node.fuse / "lake")[0][2] == ["3 8:9"]

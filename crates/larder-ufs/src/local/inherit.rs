@@ -12,6 +12,7 @@ use std::{
     path::PathBuf,
 };
 
+use larder_core::{Attributes, Owners, Ownership};
 use rustix::{
     fs::{
         Access, AtFlags, CWD, FileType, Gid, Mode, OFlags, Stat, Uid, XattrFlags, accessat, fchmod,
@@ -20,6 +21,8 @@ use rustix::{
     io::{Errno, Result},
     path::Arg,
 };
+
+use super::fingerprint::Fingerprint;
 
 /// The default permissions of a file, apart from the execute bits.
 const DEFAULT_MODE: u32 = 0o644;
@@ -83,6 +86,24 @@ impl ReplacedFile {
             permissions &= 0o700;
         }
         fchmod(new, Mode::from_raw_mode(permissions))
+    }
+
+    /// Returns whether `mode` would admit the file's group, which can't read it now.
+    pub(super) fn would_admit_group(&self, mode: u16) -> bool {
+        self.stat.st_mode & 0o040 == 0 && mode >> 3 & !mode & 0o6 != 0
+    }
+
+    /// Adds the owners that the FUSE mount has recorded to `attributes`, unless those name some.
+    pub(super) fn pass_on_owners(&self, attributes: &mut Attributes) {
+        let has_own = attributes.user_value("uid").or(attributes.user_value("gid")).is_some();
+        if !has_own
+            && self.kind() == FileType::RegularFile
+            && let Ok(file) = std::fs::File::open(self.path())
+        {
+            let recorded = super::xattr::read(file, &Fingerprint::from_stat(&self.stat));
+            let Ownership { uid, gid, .. } = Ownership::of(&recorded, Owners::Larder);
+            Ownership { uid, gid, ..Ownership::default() }.apply_to(attributes);
+        }
     }
 
     /// Copies the extended attributes to `new`, and returns whether the ACL was preserved.

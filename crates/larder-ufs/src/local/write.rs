@@ -16,7 +16,7 @@ use std::{
     io::Write,
     os::fd::AsFd,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -27,8 +27,8 @@ use larder_core::{
 };
 use rustix::{
     fs::{
-        AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat,
-        fsync, futimens, unlinkat,
+        AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, Uid, fchmod,
+        fchown, fstat, fsync, futimens, unlinkat,
     },
     io::Errno,
 };
@@ -92,7 +92,8 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
             key: &key,
             source: None,
             attributes: &attributes,
-            native: Native::Always(&attributes),
+            native: &attributes,
+            names_owner: attributes.has(Attribute::Owner),
             is_mode_exact: attributes.field(field::EXACT_MODE).is_some(),
             precondition,
         };
@@ -217,9 +218,9 @@ pub(super) fn copy(
 ) -> Result<FileStatus> {
     let source = root.open_file(from)?;
     // A caller that names an owner or an exact mode wants those of the source.
-    let given = attributes.filter(|it| it.has(Attribute::Owner));
+    let names_owner = attributes.is_some_and(|it| it.has(Attribute::Owner));
     let is_mode_exact = attributes.is_some_and(|it| it.field(field::EXACT_MODE).is_some());
-    let attributes = attributes.filter(|_| from == to || given.is_none() && !is_mode_exact);
+    let attributes = attributes.filter(|_| from == to || !(names_owner || is_mode_exact));
     let (posix, stored) = (
         attributes.map(PosixMetadata::from_attributes),
         xattr::read(&source.file, &source.fingerprint),
@@ -242,11 +243,8 @@ pub(super) fn copy(
     if from.as_str().ends_with('/') && to.as_str().ends_with('/') {
         return make_directory(root, to, precondition, attributes);
     }
-    let own = native::read(&source.file).map_err(failed_on)?;
-    let native = if given.is_some() { Native::Always(&own) } else { Native::IfNew(&own) };
-    let since = u64::try_from(stat.st_mtime).ok().map(Duration::from_secs);
-    let nanos = Duration::from_nanos(stat.st_mtime_nsec);
-    let modified = since.and_then(|since| UNIX_EPOCH.checked_add(since + nanos));
+
+    let modified = crate::metadata::mtime(&source.fingerprint.status());
     let preserved =
         PosixMetadata { permissions: u16::try_from(stat.st_mode & 0o777).ok(), modified };
     let target = WriteTarget {
@@ -254,7 +252,8 @@ pub(super) fn copy(
         key: to,
         source: Some((from, &stat)),
         attributes,
-        native,
+        native: &native::read(&source.file).map_err(failed_on)?,
+        names_owner,
         is_mode_exact,
         precondition,
     };
@@ -330,15 +329,6 @@ pub(super) fn times(modified: SystemTime) -> Timestamps {
     Timestamps { last_access: unchanged, last_modification: modified }
 }
 
-/// The owner, ACL and extended attributes for a new file.
-#[derive(Clone, Copy)]
-enum Native<'a> {
-    /// They take precedence over those of a file that it replaces.
-    Always(&'a Attributes),
-    /// A file that it replaces passes on its own instead.
-    IfNew(&'a Attributes),
-}
-
 /// A file that is about to be written.
 struct WriteTarget<'a> {
     root: &'a LocalRoot,
@@ -346,7 +336,10 @@ struct WriteTarget<'a> {
     /// The source, if this is a copy.
     source: Option<(&'a Key, &'a Stat)>,
     attributes: &'a Attributes,
-    native: Native<'a>,
+    /// The owner, ACL and extended attributes for a new file.
+    native: &'a Attributes,
+    /// Whether those take precedence over those of a file that it replaces.
+    names_owner: bool,
     is_mode_exact: bool,
     precondition: WritePrecondition<'a>,
 }
@@ -404,21 +397,12 @@ impl WriteTarget<'_> {
         replaced: Option<ReplacedFile>,
     ) -> Result<FileStatus> {
         let failed_on = |errno| errno_to_error(errno, &self.root.uri(self.key.as_str()));
-        set_time(&new.file, posix.modified)
-            .and_then(|()| xattr::write(&new.file, self.attributes))
-            .map_err(failed_on)?;
         // Look the old file up again, because its permissions may have changed during the write.
-        let (file, mode) = (&new.file, posix.permissions);
         let replaced = destination.existing_file()?.or(replaced);
-        let applied = match &replaced {
-            Some(replaced) => replaced.apply_to(file, mode, self.is_mode_exact),
-            None => set_permissions(file, mode),
-        };
-        let applied = applied.and_then(|()| match self.native {
-            Native::IfNew(_) if replaced.is_some() => Ok(()),
-            Native::Always(own) | Native::IfNew(own) => native::apply(file, own),
-        });
-        applied.and_then(|()| fsync(&new.file)).map_err(failed_on)?;
+        set_time(&new.file, posix.modified)
+            .and_then(|()| self.set_attributes(&new.file, posix.permissions, replaced))
+            .and_then(|()| fsync(&new.file))
+            .map_err(failed_on)?;
         if let WritePrecondition::IfVersion(version) = self.precondition
             && !destination.existing_file()?.is_some_and(|existing| {
                 Fingerprint::from_stat(&existing.stat).matches_version(version)
@@ -439,6 +423,33 @@ impl WriteTarget<'_> {
         }
         let synced = sync_directory(&destination.directory).and_then(|()| fstat(&new.file));
         Ok(xattr::status(&new.file, &Fingerprint::from_stat(&synced.map_err(failed_on)?)))
+    }
+
+    fn set_attributes(
+        &self,
+        file: &std::fs::File,
+        mode: Option<u16>,
+        replaced: Option<ReplacedFile>,
+    ) -> rustix::io::Result<()> {
+        let Self { native: own, names_owner, is_mode_exact, .. } = *self;
+        let mut attributes = self.attributes.clone();
+
+        if let Some(replaced) = replaced.as_ref().filter(|_| !is_mode_exact && !names_owner) {
+            replaced.pass_on_owners(&mut attributes);
+        }
+        xattr::write(file, &attributes)?;
+        let Some(replaced) = replaced else {
+            return set_permissions(file, mode).and_then(|()| native::apply(file, own));
+        };
+        if is_mode_exact && mode.is_some_and(|it| replaced.would_admit_group(it)) {
+            // That mode was meant for the new file's own group and ACL.
+            let own = if self.source.is_some() { own } else { &native::read(file)? };
+            replaced.apply_to(file, mode, true).and_then(|()| native::apply(file, own))?;
+            // Only root can keep the owner.
+            return fchown(file, Some(Uid::from_raw(replaced.stat.st_uid)), None).or(Ok(()));
+        }
+        replaced.apply_to(file, mode, is_mode_exact)?;
+        if names_owner { native::apply(file, own) } else { Ok(()) }
     }
 
     /// Resolves the destination, and rejects a copy onto the source itself. A move is a copy

@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use larder_client::{Caller, message::StatRequest};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
-use larder_staging::{Lineage, Succession};
+use larder_staging::{Lineage, Succession, has_same_content};
 
 use crate::{
     handles::{DraftHold, has_small_base},
@@ -205,6 +205,11 @@ impl Vfs {
             None => Succession::Overwritten,
         };
         if succession < least {
+            let kind = self.namespace.filesystem.kind(&path.mount);
+            let base = base.filter(|it| has_same_content(kind, it, found));
+            if let (Inode::Draft(_), Some(base)) = (&*inode, base) {
+                self.follow_metadata((number, &inode), base, found);
+            }
             return Ok(());
         }
         let draft = match &*inode {

@@ -125,7 +125,6 @@ impl AttributeDefaults {
     /// permissions are stored with it, the file is world-readable and has the execute bits that the
     /// store reports.
     pub(crate) fn stat(&self, status: &FileStatus, posix: UsePosixMetadata) -> StatFields {
-        let bits = (0..3).map(|who| u16::from(status.execute_bits >> who & 1) << (3 * who));
         let default_mode = if self.is_writable() { 0o644 } else { 0o444 };
         let stored = status
             .attributes
@@ -135,7 +134,7 @@ impl AttributeDefaults {
         let stored = stored.unwrap_or_default();
         StatFields {
             length: status.length,
-            permissions: stored.permissions.unwrap_or(default_mode | bits.sum::<u16>()),
+            permissions: stored.permissions.unwrap_or(default_mode | status.execute_permissions()),
             modified: stored.modified.unwrap_or(status.modified.to_system_time()),
         }
     }
