@@ -1,6 +1,6 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# Azure Blob Storage without a hierarchical namespace. usage: azurite.sh DATA_DIR PORT [start|stop]
+# Azure Blob Storage without a hierarchical namespace. usage: azurite.sh DATA_DIR PORT [start|stop|install]
 set -euo pipefail
 . "$(dirname "$0")/server.sh"
 begin

@@ -1,6 +1,6 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# Google Cloud Storage in memory; it checks no credentials. usage: fake-gcs.sh DATA_DIR PORT [start|stop]
+# Google Cloud Storage in memory; it checks no credentials. usage: fake-gcs.sh DATA_DIR PORT [start|stop|install]
 set -euo pipefail
 . "$(dirname "$0")/server.sh"
 begin

@@ -40,6 +40,7 @@ stop() {
 }
 # launch CMD...: run it detached, write the PID file, wait until the port answers.
 launch() {
+    [ "$op" != install ] || exit 0
     setsid "$@" </dev/null >>"$log" 2>&1 & echo "$! $(born $!)" >"$pid_file"
     for _ in $(seq 300); do
         alive "$pid_file" || { tail -n 20 "$log" >&2; rm -f "$pid_file"; die "server ended at start, see $log"; }
@@ -50,6 +51,7 @@ launch() {
 # Already running: say so and leave. Running but deaf (or on another port): end it by its PID.
 # Port taken by someone else: refuse.
 begin() {
+    [ "$op" != install ] || return 0
     if [ "$op" = stop ]; then stop "$pid_file"; echo stopped; exit 0; fi
     if alive "$pid_file" && answers && [ "$(cat "$dir/port" 2>/dev/null)" = "$port" ]; then say; exit 0; fi
     stop "$pid_file"; if answers; then die "port $port is taken by another program"; fi
