@@ -6,6 +6,7 @@
 //! network I/O, and does not depend on errno values, HTTP status codes or storage SDKs.
 
 pub mod attribute;
+pub mod body;
 pub mod checksum;
 pub mod clock;
 pub mod credentials;

@@ -13,18 +13,13 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use bytes::Bytes;
-use futures::stream::BoxStream;
 use larder_async_trait::async_trait;
+pub use larder_core::body::ByteStream;
 pub use larder_core::listing::{ListEntry, ListPage, ListStart};
 use larder_core::{
     Attributes, ByteRange, Error, ErrorKind, FileStatus, Key, RangeSpec, Result, UnixMillis,
     Version,
 };
-
-/// A streaming body. A truncated stream yields an error instead of ending silently, and a stream
-/// never yields more than its declared length. Dropping it cancels the transfer immediately.
-pub type ByteStream = BoxStream<'static, Result<Bytes>>;
 
 /// The precondition of a read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

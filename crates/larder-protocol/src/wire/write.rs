@@ -3,17 +3,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures::{future::BoxFuture, stream::BoxStream};
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use larder_async_trait::async_trait;
+pub use larder_core::body::{ByteStream, FilePart, ReadPart, Trailer};
 use larder_core::{
     Attribute, Attributes, ByteRange, FileStatus, Key, MountName, Path, RangeSpec,
     RemovalCondition, Result, Version,
 };
-
-/// A stream of bytes to or from a store. An error ends the stream and aborts the write.
-pub type ByteStream = BoxStream<'static, Result<Bytes>>;
 
 /// A request to write an entire file to its store.
 #[derive(derive_more::Debug)]
@@ -34,8 +31,6 @@ pub struct WriteRequest {
     pub is_bulk: bool,
 }
 
-/// Reads a range of one fixed version of a file. Fails with `Stale` if the file has changed.
-pub type ReadPart = Arc<dyn Fn(ByteRange) -> BoxFuture<'static, Result<ByteStream>> + Send + Sync>;
 /// Persists the id of a new upload before any of its parts are sent.
 pub type RecordUploadId = Arc<dyn Fn(String) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
@@ -73,19 +68,6 @@ pub trait OpenUpload: Send + Sync {
         length: u64,
         only_if: Option<Precondition>,
     ) -> Result<FileStatus>;
-}
-
-/// One part of an [`OpenUpload`].
-pub struct FilePart {
-    /// The part number, starting at 1.
-    pub number: u32,
-    /// The part's position in the file.
-    pub range: ByteRange,
-    /// Reads the bytes that are sent.
-    pub read: ReadPart,
-    /// Reads the same bytes, if the store needs their checksum before the body. They are neither
-    /// cached nor rate-limited.
-    pub read_for_checksum: ReadPart,
 }
 
 /// A precondition for a write. The store checks it atomically if it can. Otherwise Larder checks
@@ -207,14 +189,6 @@ pub struct ForwardRequest {
     pub effect: Effect,
     /// Credentials to sign with instead of the mount's.
     pub signer: Option<larder_core::Credentials>,
-}
-
-/// A trailing checksum, whose value is known only after the body has been received.
-pub struct Trailer {
-    /// The trailer's header name.
-    pub name: String,
-    /// Returns the value once the body has ended.
-    pub value: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 /// What a forwarded request changes.

@@ -24,10 +24,9 @@ pub use self::{
 pub use crate::{
     limits::DEFAULT_MAX_CONCURRENT_REQUESTS,
     s3::{
-        BucketInfo, ChecksumTrailer, LocalPart, OpenS3Upload, PassthroughRequest,
-        PassthroughResponse, PreconditionKind, ReadPart, ReadyUpload, ResumableFile,
-        SaveUploadToken, list_buckets, needs_multipart, parse_completion, parse_copy,
-        requests_to_write,
+        BucketInfo, OpenS3Upload, PassthroughRequest, PassthroughResponse, PreconditionKind,
+        ReadyUpload, ResumableFile, SaveUploadToken, list_buckets, needs_multipart,
+        parse_completion, parse_copy, requests_to_write,
     },
     settings::{Addressing, S3Config, StoreConfig},
 };

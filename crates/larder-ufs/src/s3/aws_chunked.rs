@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_ENCODING};
-use larder_core::{Error, Result};
+use larder_core::{Error, Result, body::Trailer};
 
 use crate::{ByteStream, http::UploadSource};
 
@@ -15,14 +15,6 @@ use super::client::{BucketClient, ServerKind};
 
 /// Payload size of a frame, in bytes.
 const FRAME: u64 = 1 << 20;
-
-/// A trailing checksum, whose value is known once the body has been read.
-pub struct ChecksumTrailer {
-    /// The header name, e.g. `x-amz-checksum-crc32`.
-    pub name: String,
-    /// Returns the checksum after the body has ended.
-    pub value: Box<dyn Fn() -> Option<String> + Send + Sync>,
-}
 
 /// Returns the base64-encoded length of the checksum that the header `name` carries.
 fn checksum_length(name: &str) -> Option<u64> {
@@ -74,7 +66,7 @@ pub(super) fn framed_length(length: u64, name: &str) -> Option<u64> {
 }
 
 /// Encodes a body of `length` bytes as `aws-chunked`.
-pub(super) fn framed(body: ByteStream, length: u64, trailer: ChecksumTrailer) -> ByteStream {
+pub(super) fn framed(body: ByteStream, length: u64, trailer: Trailer) -> ByteStream {
     let frames = ChunkedEncoder {
         source: UploadSource::new(body, length),
         left: length,
@@ -104,7 +96,7 @@ struct ChunkedEncoder {
     left: u64,
     /// Payload bytes remaining in the current frame.
     in_frame: u64,
-    trailer: ChecksumTrailer,
+    trailer: Trailer,
     is_started: bool,
 }
 
@@ -141,7 +133,7 @@ mod tests {
         for length in [0, 1, 15, 16, FRAME - 1, FRAME, FRAME + 1, 3 * FRAME + 4_096] {
             let name = "x-amz-checksum-crc32";
             let trailer =
-                ChecksumTrailer { name: name.into(), value: Box::new(|| Some("AAAAAA==".into())) };
+                Trailer { name: name.into(), value: Box::new(|| Some("AAAAAA==".into())) };
             let chunks = vec![7_u8; length as usize]
                 .chunks(50_000)
                 .map(Bytes::copy_from_slice)

@@ -21,7 +21,10 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header::CONTENT_LENGTH,
 };
 use hyper::body::Incoming;
-use larder_core::{Error, Lease, Result, TransferProgress};
+use larder_core::{
+    Error, Lease, Result, TransferProgress,
+    body::{FilePart, Trailer},
+};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 
@@ -30,9 +33,8 @@ use crate::{
 };
 
 use super::{
-    aws_chunked::{ChecksumTrailer, framed, framed_length, set_chunked_headers},
+    aws_chunked::{framed, framed_length, set_chunked_headers},
     client::S3Call,
-    part_reader::LocalPart,
     store::S3Store,
     write::UploadTarget,
 };
@@ -56,7 +58,7 @@ pub(super) enum UploadPayload<'a> {
     /// The given number of bytes, streamed from a source.
     Streamed(&'a UploadSource, u64),
     /// A part that is read twice: for its checksum, and then as it is sent.
-    Rereadable(&'a LocalPart),
+    Rereadable(&'a FilePart),
 }
 
 impl UploadPayload<'_> {
@@ -318,14 +320,14 @@ fn base64_header(value: String) -> HeaderValue {
 
 /// Wraps a body to compute its CRC-32 while streaming. The returned trailer yields the checksum at
 /// the end.
-fn with_crc32_trailer(body: ByteStream) -> (ByteStream, ChecksumTrailer) {
+fn with_crc32_trailer(body: ByteStream) -> (ByteStream, Trailer) {
     let checksum = Arc::new(Mutex::new(Digest::new(CrcAlgorithm::Crc32IsoHdlc)));
     let shared = Arc::clone(&checksum);
     let body = body.inspect_ok(move |chunk| {
         checksum.lock().update(chunk);
     });
     let value = move || Some(encode_crc32(&shared.lock()));
-    (body.boxed(), ChecksumTrailer { name: CRC32.to_string(), value: Box::new(value) })
+    (body.boxed(), Trailer { name: CRC32.to_string(), value: Box::new(value) })
 }
 
 fn encode_crc32(checksum: &Digest) -> String {

@@ -11,7 +11,7 @@ use http::{
 };
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use larder_core::{Clock, Error, Result, Version};
+use larder_core::{Clock, Error, Result, Version, body::Trailer};
 use larder_xml::XmlWriter;
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 use super::{
-    aws_chunked::{ChecksumTrailer, framed, framed_length, set_chunked_headers},
+    aws_chunked::{framed, framed_length, set_chunked_headers},
     client::S3Call,
     error_response::S3ErrorResponse,
     store::S3Store,
@@ -48,7 +48,7 @@ pub struct PassthroughRequest {
     /// The request body.
     pub body: ByteStream,
     /// The client's trailing checksum, which Larder has verified.
-    pub trailer: Option<ChecksumTrailer>,
+    pub trailer: Option<Trailer>,
     /// Credentials to sign with instead of the mount's.
     pub signer: Option<larder_core::Credentials>,
 }

@@ -12,8 +12,7 @@
 //! - `step`: retries the single requests of an operation
 //! - `read`, `list`, `write`, `buckets`, `copy`: the S3 operations
 //! - `upload`, `parts`: multipart uploads; `window`: how many parts are in flight; `resumable`:
-//!   uploads that survive a restart; `open_upload`: uploads of a file that is still growing;
-//!   `part_reader`: the sources of those two
+//!   uploads that survive a restart; `open_upload`: uploads of a file that is still growing
 //! - `head`: parses response headers into metadata; `transcoding`: objects that the store would
 //!   decompress
 //! - `checksums`: upload checksums; `aws_chunked`: the encoding for trailing checksums
@@ -45,7 +44,6 @@ mod list;
 mod marker;
 mod open_upload;
 mod order;
-mod part_reader;
 mod parts;
 mod precondition_check;
 mod preconditions;
@@ -66,7 +64,6 @@ mod write;
 mod write_headers;
 mod xml;
 
-pub use aws_chunked::ChecksumTrailer;
 pub use buckets::{BucketInfo, list_buckets};
 pub use copy::COPY_PART_SIZE;
 pub(crate) use copy::CopySource;
@@ -76,7 +73,6 @@ pub use journal::journaled_uploads;
 #[cfg(any(test, fuzzing))]
 pub(crate) use list::{ListContext, parse_page};
 pub use open_upload::OpenS3Upload;
-pub use part_reader::{LocalPart, ReadPart};
 pub use preconditions::PreconditionKind;
 pub use resumable::{ReadyUpload, ResumableFile, SaveUploadToken};
 pub use sqs::{SqsMessage, SqsQueue};

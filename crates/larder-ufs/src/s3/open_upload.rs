@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use larder_core::{Attributes, ByteRange, Error, FileStatus, Key, Result};
+use larder_core::{Attributes, ByteRange, Error, FileStatus, Key, Result, body::FilePart};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -20,7 +20,6 @@ use crate::{
 
 use super::{
     checksums::UploadPayload,
-    part_reader::LocalPart,
     parts::{ActiveUpload, PartFlow, UploadedPart},
     store::S3Store,
     upload::UnfinishedUpload,
@@ -85,7 +84,7 @@ impl OpenS3Upload {
     ///
     /// # Errors
     /// Any error from the store or the file. Transient errors are retried a few times first.
-    pub async fn send(&self, part: &LocalPart) -> Result<()> {
+    pub async fn send(&self, part: &FilePart) -> Result<()> {
         self.sent.lock().remove(&part.number);
         let (store, target) = (&*self.store, target(&self.name, &self.uri));
         let to = ActiveUpload { target: &target, id: self.id(), flow: &self.flow };

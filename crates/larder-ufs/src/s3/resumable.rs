@@ -8,7 +8,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use http::{Method, StatusCode};
-use larder_core::{Attributes, ByteRange, FileStatus, Key, Result, TransferProgress};
+use larder_core::{
+    Attributes, ByteRange, FileStatus, Key, Result, TransferProgress, body::ReadPart,
+};
 use larder_xml::Element;
 
 use crate::{WritePrecondition, http::UploadSource, http::headers};
@@ -16,7 +18,6 @@ use crate::{WritePrecondition, http::UploadSource, http::headers};
 use super::{
     checksums::UploadPayload,
     client::S3Call,
-    part_reader::ReadPart,
     parts::{ActiveUpload, PART_SIZE, PartFlow, PartLayout, UploadedPart},
     store::S3Store,
     upload::CONFLICT,

@@ -7,7 +7,7 @@ use larder_core::{ErrorKind, RangeSpec};
 use larder_ufs::{
     Condition,
     environment::Environment,
-    mount::{self, ChecksumTrailer, MountedStore, PassthroughRequest},
+    mount::{self, MountedStore, PassthroughRequest},
 };
 
 use crate::{
@@ -60,7 +60,10 @@ async fn put(store: &MountedStore) -> Result<StatusCode, ErrorKind> {
         headers,
         length: 5,
         body: stream::iter([Ok("hello".into())]).boxed(),
-        trailer: Some(ChecksumTrailer { name: "x-amz-checksum-crc32".to_owned(), value }),
+        trailer: Some(larder_core::body::Trailer {
+            name: "x-amz-checksum-crc32".to_owned(),
+            value,
+        }),
     };
     store.forward(request).await.map(|reply| reply.status).map_err(|error| error.kind())
 }

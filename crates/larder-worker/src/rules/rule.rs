@@ -102,7 +102,8 @@ impl fmt::Display for RulePath {
 }
 
 /// The format of the tables under a path, which decides how fresh their files must be.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum TableFormat {
     /// Files are recognized by the names that common table writers generate.
     #[default]

@@ -18,8 +18,8 @@ use larder_core::{
     Clock, Error, Key, Path, Result, UnixMillis, Version,
     request::{Wait, inherit, waiting},
 };
-use larder_protocol::wire::write::{ByteStream, Effect, ForwardReply, ForwardRequest, Trailer};
-use larder_ufs::mount::{ChecksumTrailer, PassthroughRequest, PassthroughResponse, parse_copy};
+use larder_protocol::wire::write::{ByteStream, Effect, ForwardReply, ForwardRequest};
+use larder_ufs::mount::{PassthroughRequest, PassthroughResponse, parse_copy};
 use tokio::sync::mpsc;
 
 use super::{
@@ -124,7 +124,6 @@ impl Forwarder {
             false => (BodyCaching::Nothing, body),
         };
         let source = cacheable.then(|| self.cached_source(&effect, &headers)).flatten();
-        let trailer = trailer.map(|Trailer { name, value }| ChecksumTrailer { name, value });
         let request =
             PassthroughRequest { name, method, query, headers, length, body, trailer, signer };
         let response = match mount.record_result(mount.storage.forward(request).await) {

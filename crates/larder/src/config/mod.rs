@@ -20,4 +20,4 @@ pub(crate) use file::resolve_paths;
 pub(crate) use layers::{ConfigLayers, ConfigSource, ConfigTable, EffectiveSetting};
 pub(crate) use reference::{reference, setting_docs};
 pub(crate) use settings::{Cache, Cluster, Config, Notifications, ScheduledLoad, ScheduledSync};
-pub(crate) use value::{LogFormat, TableSetting};
+pub(crate) use value::LogFormat;

@@ -7,10 +7,11 @@ use larder_core::{ByteSize, Owners, Priority};
 use larder_fuse::Passthrough;
 use larder_mounts::Mount;
 use larder_settings::{HumanDuration, Section, SettingType, Shape, settings};
+use larder_worker::TableFormat;
 
 use super::{
     ConfigLayers,
-    value::{Listen, LogFormat, LogLevel, Prefix, TableSetting},
+    value::{Listen, LogFormat, LogLevel, Prefix},
 };
 
 /// Declares the complete configuration from its sections.
@@ -167,6 +168,10 @@ settings! {
     }
 }
 
+impl SettingType<PathRule> for TableFormat {
+    const WORD: &'static str = "`auto`, `iceberg`, `delta` or `none`";
+}
+
 impl SettingType<Fuse> for Owners {
     const WORD: &'static str = "`larder`, `all` or `off`";
 }
@@ -265,7 +270,7 @@ settings! {
         /// How [the files of tables](tables.md#freshness) are recognized. `auto` knows the names
         /// that common writers generate. With `iceberg` or `delta`, every name with a UUID counts
         /// as written once. With `none`, all files have the mount's freshness.
-        table: TableSetting = "auto",
+        table: TableFormat = "auto",
     }
 }
 

@@ -6,7 +6,6 @@ use std::{net::SocketAddr, str::FromStr};
 use larder_core::Error;
 use larder_settings::{parsed_setting_types, setting_types};
 use larder_worker::RulePath;
-use serde::Deserialize;
 
 /// A listen address: an IP address and a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,16 +56,6 @@ impl FromStr for LogLevel {
     }
 }
 
-/// How the files of tables are recognized under a rule's path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum TableSetting {
-    Auto,
-    Iceberg,
-    Delta,
-    None,
-}
-
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {
@@ -89,7 +78,6 @@ impl FromStr for LogFormat {
 }
 
 setting_types! {
-    TableSetting => "`auto`, `iceberg`, `delta` or `none`",
     crate::max_delete::MaxDelete => "percentage or count",
 }
 

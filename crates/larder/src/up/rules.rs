@@ -3,10 +3,10 @@
 
 use larder_core::{ByteSize, Error, Result};
 use larder_mounts::{Mount, MountSelector};
-use larder_worker::{Rule, TableFormat, check_rules};
+use larder_worker::{Rule, check_rules};
 
 use super::mounts::may_exist;
-use crate::config::{Config, TableSetting};
+use crate::config::Config;
 
 /// Converts the configured rules into the worker's representation.
 pub(super) fn from_config(config: &Config) -> Vec<Rule> {
@@ -20,12 +20,7 @@ pub(super) fn from_config(config: &Config) -> Vec<Rule> {
         ttl: rule.ttl.map(|ttl| ttl.0),
         quota: rule.quota,
         quota_files: rule.quota_files,
-        table: match rule.table {
-            TableSetting::Auto => TableFormat::Auto,
-            TableSetting::Iceberg => TableFormat::Iceberg,
-            TableSetting::Delta => TableFormat::Delta,
-            TableSetting::None => TableFormat::None,
-        },
+        table: rule.table,
     });
     rules.collect()
 }

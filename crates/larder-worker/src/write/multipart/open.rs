@@ -12,7 +12,7 @@ use larder_async_trait::async_trait;
 use larder_core::{Attributes, Error, FileStatus, Path, Result};
 use larder_protocol::wire::write::{FilePart, OpenUpload, Precondition};
 use larder_ufs::{
-    mount::{LocalPart, OpenS3Upload, PreconditionKind},
+    mount::{OpenS3Upload, PreconditionKind},
     priority::Urgency,
 };
 use parking_lot::Mutex;
@@ -79,7 +79,7 @@ impl OpenUpload for WorkerUpload {
                 uncached(range).map_ok(cache).boxed()
             });
         }
-        self.upload.send(&LocalPart { number, range, read, read_for_checksum }).await?;
+        self.upload.send(&FilePart { number, range, read, read_for_checksum }).await?;
         self.last_number.fetch_max(number, Ordering::Relaxed);
         if let Some(part) = attempt.lock().take() {
             part.set_etag(LATEST);
