@@ -274,6 +274,8 @@ def test_s3fs_writes_unequal_parts_and_renames(node):
 def test_a_checkpoint_in_parts_is_renamed_on_the_mount(node):
     lake = node.start(fuse=node.fuse).fuse / "lake"
     write_tree(lake, {"tmp/a.tmp": noise(70 * MIB + 1)})
+    # Larder hashes the file while the store copies it, and an unoptimized build is far slower than the store.
+    node.proxy.faults({"match": {"method": "PUT", "path_contains": "a.pt"}, "action": {"delay": {"ms": 8_000}}})
     (lake / "tmp/a.tmp").rename(lake / "tmp/a.pt")
     (lake / "tmp").rename(lake / "done")
     assert node.fetched("done/a.pt") < NO_DATA
