@@ -6,7 +6,7 @@
 
 use std::{io, ops::Range, sync::Arc, time::SystemTime};
 
-use larder_core::{Error, Owners, Ownership, Result, StoreKind};
+use larder_core::{Error, Owners, Ownership, Result, StoreKind, attribute::field};
 use rustix::{
     fs::{FallocateFlags, fallocate},
     io::Errno,
@@ -132,7 +132,7 @@ impl Draft {
     /// Sets the permissions and modification time, where given.
     pub fn set_metadata(&self, permissions: Option<u16>, modified: Option<SystemTime>) {
         if permissions.is_some() {
-            self.make_mode_exact();
+            self.set_local_flag(field::EXACT_MODE);
         }
         let mut state = self.lock();
         let before = state.stat;
@@ -146,10 +146,10 @@ impl Draft {
         }
     }
 
-    /// Keeps the draft from inheriting the mode of the local file that it replaces.
-    pub fn make_mode_exact(&self) {
+    /// Adds a field to the next save, if the store is a directory.
+    pub fn set_local_flag(&self, name: &str) {
         if self.staging.filesystem.kind(&self.path().mount) == StoreKind::Directory {
-            self.lock().attributes.make_mode_exact();
+            self.lock().attributes.set_flag(name);
         }
     }
 

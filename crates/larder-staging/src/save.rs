@@ -202,7 +202,8 @@ impl Draft {
         state.is_stored_uncertain = false;
         state.edits.unsaved = state.edits.unsent.clone();
         if state.metadata.are_saved() {
-            state.attributes.passed_on.retain(|it| it.0 != field::EXACT_MODE);
+            let fields = &mut state.attributes.passed_on;
+            fields.retain(|it| !matches!(&*it.0, field::EXACT_MODE | field::RENAMED));
         }
         let is_saved = state.is_saved();
         match &state.source {

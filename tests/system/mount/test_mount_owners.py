@@ -210,9 +210,10 @@ def test_a_writer_in_a_shared_directory_does_not_undo_a_chmod_on_another_node(ma
 
 def test_a_replacement_in_a_directory_neither_admits_nor_locks_out(top, larder_on, minio):
     (store := top / "store").mkdir()
-    trace([(0, "touch private team; chown 5:7 *; chmod 600 private; chmod 640 team")], store)
+    trace([(0, "touch private team edited; chown 5:7 *; chmod 600 private edited; chmod 640 team")], store)
     node = mount_directory(larder_on, minio, top, store, "")
     script = "for f in private team; do echo > n; chmod 640 n; touch -d @-1000 n; mv n $f; done; echo > put; chown 8:9 put"
-    trace([(0, script)], node.fuse / "lake"), node.s3.put_object(Bucket="lake", Key="put", Body=b"new")
-    assert trace([(0, "stat -c '%a %u:%g %Y' private team")], store)[0][2] == ["640 5:0 -1000", "640 5:7 -1000"]
+    trace([(0, script), (0, "exec 3>edited; echo >&3; chmod 640 edited; touch -d @7 edited")], node.fuse / "lake")
+    node.s3.put_object(Bucket="lake", Key="put", Body=b"new")
+    assert trace([(0, "stat -c '%a %u:%g %Y' private team edited")], store)[0][2] == ["640 5:0 -1000", "640 5:7 -1000", "640 5:7 7"]
     assert trace([(0, "stat -c '%s %u:%g' put")], node.fuse / "lake")[0][2] == ["3 8:9"]

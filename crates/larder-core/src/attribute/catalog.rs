@@ -41,8 +41,10 @@ pub mod field {
     pub const OWNER: &str = "posix-owner";
     /// The mode of a local directory, in octal.
     pub const DIRECTORY_MODE: &str = "posix-directory-mode";
-    /// Present in a write or copy whose mode must owe nothing to the local file that it replaces.
+    /// Present in a write if a program has set the mode, which a local file then does not inherit.
     pub const EXACT_MODE: &str = "posix-exact-mode";
+    /// Like [`EXACT_MODE`], in the write or copy by which the FUSE mount renames a file.
+    pub const RENAMED: &str = "posix-renamed";
     /// The prefix of an extended attribute that holds an ACL. The value is in Base64.
     pub const ACL: &str = "posix-acl:";
     /// The prefix of any other extended attribute. The value is in Base64.
@@ -198,10 +200,10 @@ impl Attributes {
         self.passed_on.iter().find(|it| it.0 == name).map(|it| it.1.as_str())
     }
 
-    /// Sets [`field::EXACT_MODE`].
-    pub fn make_mode_exact(&mut self) {
-        if self.field(field::EXACT_MODE).is_none() {
-            self.passed_on.push((field::EXACT_MODE.to_owned(), String::new()));
+    /// Adds a store-specific field that has no value.
+    pub fn set_flag(&mut self, name: &str) {
+        if self.field(name).is_none() {
+            self.passed_on.push((name.to_owned(), String::new()));
         }
     }
 

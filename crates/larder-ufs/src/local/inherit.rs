@@ -88,9 +88,9 @@ impl ReplacedFile {
         fchmod(new, Mode::from_raw_mode(permissions))
     }
 
-    /// Returns whether `mode` would admit the file's group, which can't read it now.
+    /// Returns whether `mode` would give the file's group a new right that not everybody gets.
     pub(super) fn would_admit_group(&self, mode: u16) -> bool {
-        self.stat.st_mode & 0o040 == 0 && mode >> 3 & !mode & 0o6 != 0
+        (u32::from(mode) & !self.stat.st_mode) >> 3 & u32::from(!mode) & 0o6 != 0
     }
 
     /// Adds the owners that the FUSE mount has recorded to `attributes`, unless those name some.

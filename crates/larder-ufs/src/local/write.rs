@@ -94,7 +94,7 @@ pub(super) async fn write(store: &LocalStore, key: &Key, file: NewFile<'_>) -> R
             attributes: &attributes,
             native: &attributes,
             names_owner: attributes.has(Attribute::Owner),
-            is_mode_exact: attributes.field(field::EXACT_MODE).is_some(),
+            is_rename: attributes.field(field::RENAMED).is_some(),
             precondition,
         };
         target.replace(posix, |file| drain(receiver, file, length))
@@ -217,10 +217,10 @@ pub(super) fn copy(
     precondition: WritePrecondition<'_>,
 ) -> Result<FileStatus> {
     let source = root.open_file(from)?;
-    // A caller that names an owner or an exact mode wants those of the source.
+    // A rename, or a caller that names an owner, wants the source as it is.
     let names_owner = attributes.is_some_and(|it| it.has(Attribute::Owner));
-    let is_mode_exact = attributes.is_some_and(|it| it.field(field::EXACT_MODE).is_some());
-    let attributes = attributes.filter(|_| from == to || !(names_owner || is_mode_exact));
+    let is_rename = attributes.is_some_and(|it| it.field(field::RENAMED).is_some());
+    let attributes = attributes.filter(|_| from == to || !(names_owner || is_rename));
     let (posix, stored) = (
         attributes.map(PosixMetadata::from_attributes),
         xattr::read(&source.file, &source.fingerprint),
@@ -254,7 +254,7 @@ pub(super) fn copy(
         attributes,
         native: &native::read(&source.file).map_err(failed_on)?,
         names_owner,
-        is_mode_exact,
+        is_rename,
         precondition,
     };
     target.replace(posix.unwrap_or(preserved), |file| {
@@ -340,7 +340,7 @@ struct WriteTarget<'a> {
     native: &'a Attributes,
     /// Whether those take precedence over those of a file that it replaces.
     names_owner: bool,
-    is_mode_exact: bool,
+    is_rename: bool,
     precondition: WritePrecondition<'a>,
 }
 
@@ -431,23 +431,24 @@ impl WriteTarget<'_> {
         mode: Option<u16>,
         replaced: Option<ReplacedFile>,
     ) -> rustix::io::Result<()> {
-        let Self { native: own, names_owner, is_mode_exact, .. } = *self;
+        let Self { native: own, names_owner, is_rename, .. } = *self;
         let mut attributes = self.attributes.clone();
 
-        if let Some(replaced) = replaced.as_ref().filter(|_| !is_mode_exact && !names_owner) {
+        if let Some(replaced) = replaced.as_ref().filter(|_| !is_rename && !names_owner) {
             replaced.pass_on_owners(&mut attributes);
         }
         xattr::write(file, &attributes)?;
         let Some(replaced) = replaced else {
             return set_permissions(file, mode).and_then(|()| native::apply(file, own));
         };
-        if is_mode_exact && mode.is_some_and(|it| replaced.would_admit_group(it)) {
+        if is_rename && mode.is_some_and(|it| replaced.would_admit_group(it)) {
             // That mode was meant for the new file's own group and ACL.
             let own = if self.source.is_some() { own } else { &native::read(file)? };
             replaced.apply_to(file, mode, true).and_then(|()| native::apply(file, own))?;
             // Only root can keep the owner.
             return fchown(file, Some(Uid::from_raw(replaced.stat.st_uid)), None).or(Ok(()));
         }
+        let is_mode_exact = is_rename || attributes.field(field::EXACT_MODE).is_some();
         replaced.apply_to(file, mode, is_mode_exact)?;
         if names_owner { native::apply(file, own) } else { Ok(()) }
     }

@@ -10,7 +10,8 @@ use larder_client::{
     write::{CopyRequest, Precondition, Receipt},
 };
 use larder_core::{
-    Attributes, Error, ErrorKind, FileStatus, Path, Result, StoreKind, link::EntryOperation,
+    Attributes, Error, ErrorKind, FileStatus, Path, Result, StoreKind, attribute::field,
+    link::EntryOperation,
 };
 use larder_staging::{ClaimState, Draft, name_conflict};
 
@@ -267,7 +268,7 @@ impl Vfs {
             from.drafts.displace(draft);
             return Err(Error::stale(format!("{} was replaced by another writer", from.file)));
         }
-        draft.make_mode_exact();
+        draft.set_local_flag(field::RENAMED);
         let inherits = self.attributes_at(to).await.is_some_and(|it| draft.inherit_encryption(&it));
         if Box::pin(self.publish(draft, (from, to), only_if.clone(), renamer)).await? {
             return Ok(());
@@ -325,7 +326,7 @@ impl Vfs {
         let request = CopyRequest { source: Some(status.clone()), ..request };
         if self.namespace.filesystem.kind(&from.file.mount) == StoreKind::Directory {
             let mut stored = *status.attributes.clone().unwrap_or_default();
-            stored.make_mode_exact();
+            stored.set_flag(field::RENAMED);
             return CopyRequest { attributes: Some(stored), ..request };
         }
         let Some(mut attributes) =
