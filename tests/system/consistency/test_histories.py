@@ -149,6 +149,8 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
     (None, [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 5, 6, {"saw": 1})]),
     ("rule 1, 2", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 7, 8, {"saw": 1})]),
     ("rule 6", [(0, 1, 2, {"wrote": 1}), (None, 3, 4, {"wrote": 2}), (0, 5, 6, {"saw": 1, "is_precondition": True})]),
+    ("503", [(1, 2, 9, {"error": "503"}), *((None, it, it, {"wrote": it}) for it in (1, 4, 5))]),
+    (None, [(1, 2, 9, {"error": "503"}), *((None, it, it, {"wrote": it}) for it in (3, 4, 5))]),
     ("412", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"error": "412"})]),
     (None, [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1, 2]})]),
     ("lost", [(0, 1, 2, {"wrote": 1}), (1, 3, 4, {"wrote": 2}), (None, 5, 5, {"kept": [1]})]),
@@ -158,5 +160,5 @@ def test_no_fault_makes_a_client_see_what_the_rules_forbid(site, seed):
 ])
 def test_the_checker_tells_right_histories_from_wrong_ones(rule, events):
     history = History(FRESHNESS_S)
-    history.events = [Event(node, "", "quick/a", begin, end, **fields) for node, begin, end, fields in events]
+    history.events = [Event(node, "GET", "quick/a", begin, end, **fields) for node, begin, end, fields in events]
     assert [reason[:len(rule or "")] for reason, _ in history.violations()] == ([rule] if rule else [])

@@ -21,6 +21,8 @@ ABSENT = "absent"
 CATCH_UP_S = 6
 # How long after a freeze a node may take to tell its kernel.
 WAKE_UP_S = 1.5
+# How often a GET starts again because its object was overwritten before the first byte.
+RESTARTS = 3
 
 
 @dataclasses.dataclass
@@ -121,6 +123,9 @@ class History:
             return any(event.begin < it.end and it.begin < event.end for it in crashes)
         if event.error == "disconnected":
             return any(event.begin < it.end and it.begin < event.begin + 60 for it in crashes)
+        if event.error == "503":
+            overwrites = [it for it in writes if it.node is None and event.begin < it.end and it.begin < event.end]
+            return event.name == "GET" and len(overwrites) >= RESTARTS
         # A GET is refused if a cached listing has shown a version that is gone unnoticed.
         is_unnoticed = any(it.begin < event.end and self.due(it, event.node) > it.end for it in writes)
         return event.error == "412" and is_unnoticed
