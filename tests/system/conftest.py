@@ -45,8 +45,15 @@ def server_directory(name):
 
 
 @pytest.fixture(scope="session")
-def origin():
+def radosgw():
     return Origin(server_directory("origin"))
+
+
+@pytest.fixture(scope="session")
+def origin(request):
+    """radosgw, but MinIO in the plain `./check`, except for the tests that are marked `ON_RADOSGW`."""
+    default = "minio" if request.config.getoption("guarantees") == "only" else "radosgw"
+    return request.getfixturevalue(getattr(request, "param", default))
 
 
 @pytest.fixture(scope="session")
@@ -86,7 +93,7 @@ def garage(tmp_path_factory):
 )
 def server(request):
     """Each S3 server in turn: MinIO, and with `./check --full` the other three."""
-    return request.getfixturevalue("origin" if request.param == "radosgw" else request.param)
+    return request.getfixturevalue(request.param)
 
 
 @pytest.fixture(scope="session")

@@ -98,7 +98,7 @@ STORES = {
     "minio": ("minio", as_it_is, {"DELETE"}),
     "all conditions": ("minio", with_all_conditions, set()),
     "no copies": ("minio", without_copies, {"DELETE"}),
-    "radosgw": ("origin", as_it_is, {"DELETE"}),
+    "radosgw": ("radosgw", as_it_is, {"DELETE"}),
     "seaweedfs": ("seaweedfs", as_it_is, set()),
     "garage": ("garage", as_it_is, {"DELETE", "PUT"}),
 }

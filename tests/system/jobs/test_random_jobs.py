@@ -76,7 +76,7 @@ def scratch():
 def lanes(request, scratch):
     """The layout, places and driver of each lane, with one Larder for all."""
     assert len(SERVERS) == 2 and set(SERVERS) <= set(IS_FLAT), f"name two of {list(IS_FLAT)}"
-    servers = [request.getfixturevalue("origin" if it == "radosgw" else it) for it in SERVERS]
+    servers = [request.getfixturevalue(it) for it in SERVERS]
     flat = frozenset(store for store, name in zip(BUCKETS, SERVERS) if IS_FLAT[name])
     (scratch / "credentials").write_text("".join(
         f"[{store}]\naws_access_key_id = {it.access}\naws_secret_access_key = {it.secret}\n"

@@ -17,6 +17,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
+from support.harness import ON_RADOSGW
 
 ODD_KEYS = [
     "a//b", "a/", "/a", "a+b %25 ü?#", "x", "x/y", "k/../e", "k/./e", "..", "tab\tnew\nline",
@@ -77,6 +78,7 @@ def test_objects_are_what_they_are_at_the_store(sides):
     assert same(sides, "get_object", Key="big")[2] == BIG
 
 
+@ON_RADOSGW
 @pytest.mark.parametrize("key", ODD_KEYS, ids=range(len(ODD_KEYS)))
 def test_odd_keys_are_different_reachable_objects(sides, key):
     client, bucket = sides[0]

@@ -111,7 +111,7 @@ def sites(request, tmp_path_factory):
                     store = kind(directory)
                     store.serve_at(stack.enter_context(serving(store.service)))
                 else:
-                    store = kind(request.getfixturevalue("origin" if kind is stores.CephBucket else "minio"), directory)
+                    store = kind(request.getfixturevalue("radosgw" if kind is stores.CephBucket else "minio"), directory)
                 larder = stack.enter_context(daemon(tmp_path_factory.mktemp("larder"), store.config, store.environment, fuse=True))
                 larder.start()
                 started[kind] = Site(store, larder)

@@ -23,7 +23,7 @@ from support.servers import Lake
 from support.stores import started
 from support.trees import read_tree, write_tree
 
-S3_SERVERS = {"minio": "minio", "seaweedfs": "seaweedfs", "garage": "garage", "radosgw": "origin"}
+S3_SERVERS = ("minio", "seaweedfs", "garage", "radosgw")
 NUMBERS = itertools.count()
 
 
@@ -167,7 +167,7 @@ def store(request, tmp_path):
     elif kind == "azure":
         made = Azure(fixture("azurite"))
     elif kind in S3_SERVERS:
-        made = S3(fixture(S3_SERVERS[kind]))
+        made = S3(fixture(kind))
     else:
         made = Hdfs(kind, *fixture("minicluster"))
     yield made
