@@ -2,12 +2,14 @@
 """A job changes a store only under a lease: once it is stopped or has ended, nothing follows."""
 
 import json
+import os
 import shutil
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.harness import FULL, Proxy
+from support.harness import FULL, ROOT, Proxy
 from support.machines import Machines
 from support.nodes import Cluster, until
 from support.nodes import report as members
@@ -81,12 +83,21 @@ def test_a_stop_waits_for_the_requests_in_flight(make_nodes, remote):
     assert "stopped" in first.cli("jobs", "stop", job).stdout, "a stop can be repeated"
 
 
-def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio):
+@pytest.mark.parametrize("moment", ["any", pytest.param("before a write", marks=FULL)])
+def test_a_frozen_node_sends_nothing_after_the_end(make_nodes, remote, minio, tmp_path, moment):
     frozen, other, _ = make_nodes(3)
+    if moment != "any":
+        source, library = ROOT / "tests/system/programs/freeze_before_a_write.c", tmp_path / "freeze.so"
+        subprocess.run(["gcc", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, source], check=True)
+        frozen.stop()
+        frozen.environment["LD_PRELOAD"] = str(library)
+        frozen.start()
     remote.delay(delay_ms=300)
     job = frozen.cli("sync", "--detach", "/disk/d", "/remote/copy").stdout.strip()
-    until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.stored()))
-    frozen.process.send_signal(signal.SIGSTOP)
+    if moment == "any":
+        until(lambda: report(other, job) and any(key.startswith("copy/") for key in remote.stored()))
+        frozen.process.send_signal(signal.SIGSTOP)
+    until(lambda: report(other, job) and os.waitid(os.P_PID, frozen.process.pid, os.WSTOPPED | os.WNOHANG))
     try:
         assert len(remote.stored()) < FILES
         remote.delay(delay_ms=0)

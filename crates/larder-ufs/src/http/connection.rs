@@ -79,10 +79,11 @@ impl StoreConnection {
                 self.write_error = None;
                 return Poll::Ready(Err(error));
             }
+            self.set_delivery_timeout(Some(DELIVERY_TIMEOUT))?;
+            // No system call may lie between this check and the write: a freeze often begins there.
             if self.fence.as_ref().is_some_and(|it| !it.upgrade().is_some_and(|it| it.is_valid())) {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
             }
-            self.set_delivery_timeout(Some(DELIVERY_TIMEOUT))?;
             let Poll::Ready(written) = write(Pin::new(&mut self.stream), context) else {
                 self.set_delivery_timeout(None)?;
                 return Poll::Pending;
