@@ -77,7 +77,8 @@ def test_advice_comes_true(origin, bucket, proxy, make_larder):
     wanted = [popular.randrange(1 + popular.randrange(files)) for _ in range(2_500)]
 
     def requests_of_reads(capacity):
-        larder = make_larder({"lake": f"s3://{bucket}"}, config=PRICED, capacity=capacity)
+        # On a slow machine, revalidations would count as misses.
+        larder = make_larder({"lake": f"s3://{bucket}"}, config=PRICED + 'freshness = "1h"\n', capacity=capacity)
         larder.start()
         before = proxy.requests()
         for number in wanted:

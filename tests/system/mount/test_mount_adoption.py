@@ -113,8 +113,9 @@ def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_
             assert program.stdout.readline() == "ready\n", name
         proxy.delay(delay_ms=10)
         kills, passed = rounds(20, 200), 0
-        for _ in range(kills):
-            time.sleep(random.uniform(0, 0.5))
+        for kill in range(kills):
+            # A rename first probes the store. If no process lives that long, Larder sees a crash loop.
+            time.sleep(3 if kill % 24 == 23 else random.uniform(0, 0.5))
             passed += mounted.metric("larder_face_requests_total", operation="passthrough")
             crash_and_adopt(mounted)
             assert not [name for name, it in programs.items() if it.poll() is not None]

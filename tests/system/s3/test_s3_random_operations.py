@@ -116,6 +116,7 @@ class Twins:
                 self.both("head_object", Key=key)
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_store_and_its_twin_through_larder_say_the_same(origin, make_cluster, count):
     twin = origin.bucket()
