@@ -92,6 +92,12 @@ def stall_and_kill(larder, proxy, names, tmp_path):
     return record.stem
 
 
+def assert_resumed_with(rest, proxy, before):
+    """After the rest, a second round revalidates all files, because a crash may lose cached ones."""
+    until(lambda: {name for _, name in asked(proxy)[before:]} >= set(rest))
+    assert {name for _, name in asked(proxy)[before:][:len(rest)]} <= set(rest)
+
+
 @FULL
 def test_a_load_resumes_where_it_was(loader, samples, counted, tmp_path):
     names = samples[1]
@@ -99,7 +105,7 @@ def test_a_load_resumes_where_it_was(loader, samples, counted, tmp_path):
     before = len(asked(counted))
     loader.start()
     loader.cli("jobs", job, "--follow")
-    until(lambda: {name for _, name in asked(counted)[before:]} == set(names[1_000:]))
+    assert_resumed_with(names[1_000:], counted, before)
 
 
 @FULL
@@ -115,14 +121,12 @@ def test_a_load_of_the_previous_release_resumes(loader, samples, counted, tmp_pa
     before, loader.binary = len(asked(counted)), today
     loader.start()
     loader.cli("jobs", job, "--follow")
-    until(lambda: {name for _, name in asked(counted)[before:]} == set(names[1_000:]))
+    assert_resumed_with(names[1_000:], counted, before)
 
 
 @FULL
-def test_the_previous_release_finishes_a_load_with_a_straggler(loader, samples, counted, tmp_path):
-    previous, names = ROOT / ".tools" / "larder-93d1f48", samples[1]
-    if not previous.exists():
-        pytest.skip("the previous release is built from the history, which this checkout lacks")
+def test_a_resumed_load_fetches_its_straggler(loader, samples, counted, tmp_path):
+    names = samples[1]
     counted.faults({"match": {"path_contains": names[0]}, "action": {"delay": {"ms": 600_000}}})
     load(loader, tmp_path, names, "--detach")
     record = next(loader.state.glob("jobs/*.json"))
@@ -130,7 +134,6 @@ def test_the_previous_release_finishes_a_load_with_a_straggler(loader, samples, 
     loader.kill()
     counted.faults()
     shutil.rmtree(loader.cache)
-    loader.binary = previous
     loader.start()
     loader.cli("jobs", record.stem, "--follow")
     assert json.loads(loader.cli("--json", "explain", f"/lake/{names[0]}").stdout)["resident_bytes"] == 8

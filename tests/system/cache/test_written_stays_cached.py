@@ -293,7 +293,8 @@ def test_renames_and_attributes_in_every_kind_of_store(store, new_larder, tmp_pa
     for name in files:
         (lake / "old" / name).rename(lake / "new" / name)
         larder.cli("mv", f"/lake/moved/{name}", f"/lake/by-command/{name}")
-        (lake / "modes" / name).chmod(0o600)
+        with pytest.raises(PermissionError) if "hdfs://" in store.uri else contextlib.nullcontext():
+            (lake / "modes" / name).chmod(0o600)
     # Attributes are saved a moment later, unless the file is synced.
     for name in files:
         with (lake / "modes" / name).open("rb") as file:

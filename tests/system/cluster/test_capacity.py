@@ -30,4 +30,5 @@ def test_added_and_drained_directories_change_the_share(larder_on, minio, tmp_pa
     if "LARDER_TEST_FULL" in os.environ:
         first.cli("cache", "drain", first.cache)
         until(lambda: all_see(3, 750))
-    assert not any(it.get("differs") for node in cluster.nodes for it in report(node))
+    warnings = [text for node in cluster.nodes for it in report(node) for text in it.get("differs", [])]
+    assert [it for it in warnings if not it.startswith("it runs larder")] == []

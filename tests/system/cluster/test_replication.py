@@ -55,7 +55,7 @@ def unconfirmed(node, *arguments):
 
 
 def loads(node):
-    """The loads. The old release declines the copy jobs of the new one, which have more rounds."""
+    """The state of each load that the node knows."""
     return {job["id"]: job["state"] for job in listed(node, "jobs") if "load" in job["work"]}
 
 
@@ -145,7 +145,7 @@ def test_keys_purges_and_jobs_flow_both_ways_between_releases(mixed, origin, buc
         here.cli("cp", "--recursive", "/lake/d", f"/lake/copy{number}/d")
         assert len(stored(f"copy{number}/")) == len(bodies)
         here.cli("load", "/lake/d")
-        until(lambda: loads(old) == loads(new))
+        until(lambda: loads(old).items() <= loads(new).items())
 
         # What a node has missed reaches it by anti-entropy.
         there.stop()
@@ -153,9 +153,10 @@ def test_keys_purges_and_jobs_flow_both_ways_between_releases(mixed, origin, buc
         here.cli("load", "/lake/d")
         there.start()
         assert f"missed{number}" in keys(there)
-        until(lambda: loads(old) == loads(new))
+        until(lambda: loads(old).items() <= loads(new).items())
         mixed.agree()
-    assert list(loads(old).values()) == ["done"] * 4
+    # The old node rejects the loads of the new one, because it would end them early.
+    assert [list(loads(it).values()) for it in (old, new)] == [["done"] * 2, ["done"] * 4]
 
 
 @FULL

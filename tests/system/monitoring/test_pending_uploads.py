@@ -9,6 +9,7 @@ import time
 from io import FileIO
 
 from support.harness import WAIT_S, call
+from support.uploads import waiting
 
 MIB = 1 << 20
 QUIET = {"AWS_EC2_METADATA_DISABLED": "true"}
@@ -19,10 +20,6 @@ def until(is_so):
     while not is_so():
         assert time.monotonic() < end, "it never came"
         time.sleep(0.05)
-
-
-def waiting(larder):
-    return json.loads(larder.cli("--json", "status").stdout)["waiting"]
 
 
 def files(larder):

@@ -2,7 +2,6 @@
 """A write on the mount that fails replaces nothing, and its program is told."""
 
 import errno
-import json
 import mmap
 import os
 import pathlib
@@ -15,6 +14,7 @@ from support.clouds import AZURE_KEY, Azure, Blob, daemon, mounted
 from support.harness import FULL, WAIT_S, Proxy, until
 from support.servers import Lake
 from support.stores import mount
+from support.uploads import waiting
 
 MIB = 1 << 20
 OLD, FAILED, NEWER = b"step 1", b"step 2", b"step 3"
@@ -61,10 +61,6 @@ def error_of(call, *arguments):
     except OSError as error:
         return errno.errorcode[error.errno]
     return None
-
-
-def waiting(larder):
-    return json.loads(larder.cli("--json", "status").stdout)["waiting"]
 
 
 def settled(larder):

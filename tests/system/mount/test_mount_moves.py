@@ -9,6 +9,7 @@ import time
 
 import pytest
 from support.harness import FULL, WAIT_S, until
+from support.uploads import waiting
 
 BUSY = {"status": {"code": 503, "body": ""}}
 
@@ -44,7 +45,7 @@ def test_attributes_that_waited_for_the_store_hide_no_newer_file(origin, bucket,
         time.sleep(0.5)
     origin.s3.put_object(Bucket=bucket, Key="a", Body=b"theirs")
     proxy.faults()
-    until(lambda: "failed to store a file's permissions" in mounted.log.read_text())
+    until(lambda: waiting(mounted)["files"]["count"] == 0)
     until(lambda: (lake / "a").read_text() == "theirs")
     assert origin.s3.head_object(Bucket=bucket, Key="a")["Metadata"] == {}
 

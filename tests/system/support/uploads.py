@@ -1,12 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Multipart uploads in steps."""
+"""Multipart uploads in steps, and the uploads that a node has pending."""
 
 import hashlib
+import json
 
 from support.named_keys import code
 from support.trees import MIB, noise
 
 LARGE = noise(5 * MIB)
+
+
+def waiting(larder):
+    return json.loads(larder.cli("--json", "status").stdout)["waiting"]
 
 
 def begin(s3, key, **options):
