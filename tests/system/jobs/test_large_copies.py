@@ -23,20 +23,16 @@ def apart(origin, bucket, proxy, make_cluster):
     cluster.mounts = {"lake": at(bucket, origin.url), "pond": at(other, proxy.url)}
     cluster.other = other
     yield cluster
-    for left in uploads(origin, other):
+    for left in origin.uploads(other):
         origin.s3.abort_multipart_upload(Bucket=other, Key=left["Key"], UploadId=left["UploadId"])
     origin.empty(other)
-
-
-def uploads(origin, bucket):
-    return origin.s3.list_multipart_uploads(Bucket=bucket).get("Uploads", [])
 
 
 def parts(origin, bucket):
     """The parts that the store has of the one upload that is under way."""
     return {
         part["PartNumber"]
-        for upload in uploads(origin, bucket)
+        for upload in origin.uploads(bucket)
         for part in origin.s3.list_parts(
             Bucket=bucket, Key=upload["Key"], UploadId=upload["UploadId"]
         ).get("Parts", [])
@@ -73,7 +69,7 @@ def test_after_a_crash_only_missing_parts_are_sent(origin, bucket, proxy, apart)
     node.cli("jobs", job, "--follow")
     assert body_of(origin, apart.other, "d/large") == body
     assert all(sent(proxy).count(number) == 1 for number in there), (there, sent(proxy))
-    assert not uploads(origin, apart.other)
+    assert not origin.uploads(apart.other)
 
 
 def test_a_node_whose_lease_has_expired_goes_on_with_its_upload(origin, bucket, proxy, apart):
@@ -101,7 +97,7 @@ def test_another_node_goes_on_with_the_same_upload(origin, bucket, proxy, apart)
     rest.cli("jobs", job, "--follow")
     assert body_of(origin, apart.other, "d/large") == body
     assert all(sent(proxy).count(number) == 1 for number in there), (there, sent(proxy))
-    assert not uploads(origin, apart.other)
+    assert not origin.uploads(apart.other)
 
 
 def test_what_nobody_completes_is_given_back(origin, bucket, apart):
@@ -113,8 +109,8 @@ def test_what_nobody_completes_is_given_back(origin, bucket, apart):
     node.start()
     node.cli("jobs", job, "--follow")
     assert body_of(origin, apart.other, "d/large") == b"short"
-    until(lambda: not uploads(origin, apart.other))
+    until(lambda: not origin.uploads(apart.other))
     origin.s3.delete_object(Bucket=apart.other, Key="d/large")
     job, _ = begin(origin, bucket, apart, node)
     node.cli("jobs", "stop", job)
-    until(lambda: not uploads(origin, apart.other))
+    until(lambda: not origin.uploads(apart.other))

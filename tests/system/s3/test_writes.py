@@ -92,7 +92,7 @@ def test_an_upload_in_parts(writable, origin, bucket, proxy):
     assert body_of(s3, "lake", "left") == b"x" * 5 * MIB + body[:10]
     upload = s3.create_multipart_upload(Bucket="lake", Key="gone")
     s3.abort_multipart_upload(Bucket="lake", Key="gone", UploadId=upload["UploadId"])
-    assert "Uploads" not in origin.s3.list_multipart_uploads(Bucket=bucket)
+    assert origin.uploads(bucket) == []
 
 
 def test_a_mount_below_a_prefix_keeps_its_names(make_larder, origin, bucket):
@@ -343,9 +343,7 @@ def test_an_upload_of_its_own_that_was_cut_off_is_aborted(writable, origin, buck
         file.truncate(130 * MIB)
     proxy.delay(bytes_per_s=30 * MIB)
     command = [writable.binary, "--state", writable.state, "put", tmp_path / "big", "/lake/big"]
-    uploads = lambda: {
-        upload["Key"] for upload in origin.s3.list_multipart_uploads(Bucket=bucket).get("Uploads", [])
-    }
+    uploads = lambda: {upload["Key"] for upload in origin.uploads(bucket)}
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as put:
         # Larder can record an upload only once the store has answered, and sends parts after that.
         until(lambda: proxy.stats()["request_bytes"] > MIB)

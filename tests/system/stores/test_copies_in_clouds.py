@@ -88,4 +88,4 @@ def test_a_kms_key_goes_only_where_it_belongs(minio, larder_on, region, default,
         assert named == {outcome}
     else:
         assert outcome in done.stdout + done.stderr and not named
-    assert "Uploads" not in minio.s3.list_multipart_uploads(Bucket=backup)
+    assert minio.uploads(backup) == []
