@@ -139,8 +139,7 @@ impl Draft {
                 let state = self.lock();
                 // The one change is the creation, or else the edit of a file that was then removed.
                 let is_unwritten = state.bytes.made == 1 && state.stat.length == 0;
-                let is_empty = is_unwritten
-                    && (self.claim.get() == ClaimState::OpenOrCreate || state.edits.is_lock_file);
+                let is_empty = is_unwritten && self.claim.get() == ClaimState::OpenOrCreate;
                 self.claim.set(if is_empty { ClaimState::LostEmpty } else { ClaimState::Lost });
             }
             Err(_) => {}

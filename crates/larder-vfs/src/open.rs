@@ -13,7 +13,6 @@ use rustix::fs::OFlags;
 
 use crate::{
     authorization::EntryAction,
-    changes::IfExists,
     handles::{
         ChangeCount, DRAFT_HANDLE_BASE, DraftHandle, DraftHold, PendingOpen, has_small_base,
     },
@@ -68,16 +67,11 @@ impl Vfs {
             let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&handle.draft)));
             return Ok((entry, opened_draft(&handle, false)));
         }
-        let if_exists = match flags {
-            flags if flags.contains(OFlags::EXCL) => IfExists::Fail,
-            flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
-            _ => IfExists::Open,
-        };
         let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let create = pin!(async {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {
-                let draft = self.create_file(name, mode, if_exists).await?;
+                let draft = self.create_file(name, mode, flags).await?;
                 Ok((
                     self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone())?,
                     draft,

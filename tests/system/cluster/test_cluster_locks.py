@@ -150,8 +150,17 @@ def test_counters_in_adjacent_locked_ranges_lose_no_update(lakes):
 def test_two_nodes_create_one_lock_file(lakes):
     with open(lakes[0] / "index.lock", "x"), pytest.raises(FileExistsError):
         os.open(lakes[1] / "index.lock", os.O_CREAT | os.O_EXCL)
-    with open(lakes[0] / "guard", "x") as one, open(lakes[1] / "guard", "x") as two:
-        fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
+    like_filelock = os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_NONBLOCK
+    with open(os.open(lakes[0] / "guard", like_filelock)), pytest.raises(FileExistsError):
+        os.open(lakes[1] / "guard", like_filelock)
+
+
+def test_the_second_creator_of_a_locked_file_gets_an_error(lakes):
+    one, two = (os.open(it / "guard", os.O_CREAT | os.O_EXCL | os.O_WRONLY) for it in lakes[:2])
+    fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
+    os.close(one)
+    with pytest.raises(FileExistsError):
+        os.close(two)
 
 
 def test_a_resent_create_does_not_take_the_lock_file_of_another_node(nodes, lakes, proxy, spawn):

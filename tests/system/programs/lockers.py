@@ -49,7 +49,7 @@ def filelock(directory):
 
     counter = directory / "counter"
     while True:
-        with FileLock(directory / "counter.lock"):
+        with FileLock(directory / "guard"):
             value = int(counter.read_text()) + 1 if counter.exists() else 1
             (new := directory / f"new-{os.getpid()}").write_text(str(value))
             new.rename(counter)

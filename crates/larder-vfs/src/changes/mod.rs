@@ -31,6 +31,5 @@ mod takeover;
 mod writing;
 
 pub(crate) use bulk::BulkChanges;
-pub(crate) use names::IfExists;
 pub use setattr::AttributeChanges;
 pub use writing::WriteArgs;

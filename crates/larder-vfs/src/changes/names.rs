@@ -14,6 +14,7 @@ use larder_core::{
 use larder_staging::{
     ClaimState, DataSource, Draft, Drafts, SaveTrigger, StatFields, name_conflict,
 };
+use rustix::fs::OFlags;
 
 use crate::{
     authorization::EntryAction,
@@ -216,14 +217,16 @@ impl Vfs {
         self: &Arc<Self>,
         name: &EntryName,
         mode: u16,
-        if_exists: IfExists,
+        flags: OFlags,
     ) -> Result<DraftHold> {
-        let text = name.name.to_string_lossy().to_ascii_lowercase();
-        let is_lock = matches!(
-            text.rsplit(['.', '-', '_']).next(),
-            Some("lock" | "lockfile" | "lck" | "pid")
-        );
-        if !(self.is_shared && is_lock && if_exists == IfExists::Fail) {
+        let if_exists = match flags {
+            flags if flags.contains(OFlags::EXCL) => IfExists::Fail,
+            flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
+            _ => IfExists::Open,
+        };
+        if !(self.is_shared && if_exists == IfExists::Fail && is_lock_file(name, flags))
+            || self.needs_placeholder(&self.locate(name)?.file)
+        {
             return self.create_draft(name, mode, if_exists).await;
         }
         let begun = self.requests.repeated(current_request());
@@ -406,4 +409,11 @@ fn is_temporary_name(name: &str, permissions: u16) -> bool {
     let has = |is_such: fn(&u8) -> bool| end.as_bytes().iter().filter(|c| is_such(c)).count();
     let is_mixed = (1..6).contains(&has(u8::is_ascii_uppercase));
     permissions == 0o600 && end.len() == 6 && has(u8::is_ascii_alphanumeric) == 6 && is_mixed
+}
+
+/// Returns whether a new file has a lock file's name, or is opened as Python's `filelock` does.
+fn is_lock_file(name: &EntryName, flags: OFlags) -> bool {
+    let name = name.name.to_string_lossy().to_ascii_lowercase();
+    matches!(name.rsplit(['.', '-', '_']).next(), Some("lock" | "lockfile" | "lck" | "pid"))
+        || flags.contains(OFlags::RDWR | OFlags::NONBLOCK)
 }
