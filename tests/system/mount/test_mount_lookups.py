@@ -80,3 +80,15 @@ def test_a_cached_page_answers_while_others_are_slow(start, proxy):
     proxy.reset()
     assert not any((lake / f"train/1/none-{at}").exists() for at in range(20))
     assert proxy.requests() <= 2, "but for a repetition of the page that hangs"
+
+
+def test_saving_by_a_rename_does_not_list_the_directory_again(either):
+    lake = either.fuse / "lake"
+    (lake / "file").write_text("old")
+    listings = lambda: either.metric("larder_store_requests_total", operation="list")
+    before = listings()
+    for at in range(30):
+        (lake / f"file.{at}").write_text(str(at))
+        os.rename(lake / f"file.{at}", lake / "file")
+    assert (lake / "file").read_text() == "29"
+    assert listings() - before < 15

@@ -228,6 +228,8 @@ impl Vfs {
         let filesystem = &self.namespace.filesystem;
         if filesystem.kind(&from.file.mount) != StoreKind::Directory
             || to.drafts.get(&to.file).is_some()
+            // A rename that the store refuses would invalidate the directory's listing.
+            || self.namespace.replaced_version(&to.file).await?.is_some()
         {
             return Ok(false);
         }
