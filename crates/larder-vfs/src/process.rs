@@ -16,7 +16,7 @@
 
 use std::{
     fs,
-    io::{self, BufRead, BufReader, ErrorKind},
+    io::{self, BufRead, BufReader, ErrorKind, Read},
     time::Duration,
 };
 
@@ -196,8 +196,11 @@ impl ProcessTask {
     /// lossy, because a command name need not be UTF-8.
     fn try_read(self, name: &str) -> io::Result<String> {
         let hidden = [Errno::NOENT, Errno::SRCH, Errno::ACCESS, Errno::PERM];
-        match fs::read(format!("/proc/{}/{name}", self.0)) {
-            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        // These files report no length, so `fs::read` would begin with reads of 32 bytes.
+        let mut bytes = Vec::with_capacity(4096);
+        let file = fs::File::open(format!("/proc/{}/{name}", self.0));
+        match file.and_then(|it| it.take(u64::MAX).read_to_end(&mut bytes)) {
+            Ok(_) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) if Errno::from_io_error(&error).is_some_and(|it| hidden.contains(&it)) => {
                 Ok(String::new())
             }
