@@ -5,8 +5,8 @@
 //! answered. Only a request with such a record may take `EEXIST` or `ENOENT` for its own success.
 //!
 //! A request that crashes the process would be resent forever. So a resent request is marked while
-//! it executes, and fails at the third adoption if it was executing at both crashes since the
-//! first. One that was merely waiting for a store is not to blame, and has a much higher limit.
+//! it executes, and fails if it was executing at two crashes in a row. One that was merely waiting
+//! for a store is not to blame, and has a much higher limit.
 //!
 //! Locking: one mutex guards the table, and is held only for a single lookup or update.
 
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 /// `FUSE_UNIQUE_RESEND` in the kernel's `linux/fuse.h`.
 const RESENT: u64 = 1 << 63;
-/// A request fails once this many processes died while executing it after a resend.
+/// A request fails once this many processes in a row died while executing it after a resend.
 const CRASHES_MAX: u64 = 2;
 /// A request fails after this many resends, in case it crashes a task that works on its behalf.
 const RESENDS_MAX: u64 = 32;
@@ -173,7 +173,8 @@ impl PendingRequests {
         let mut pending = self.pending.lock();
         let request = pending.entry(id.number()).or_default();
         let before = request.slot.counter();
-        let counter = (before & !EXECUTING) + (before & EXECUTING) * CRASH + RESEND;
+        let crashes = if before & EXECUTING == 0 { 0 } else { before % RESEND / CRASH + 1 };
+        let counter = (before / RESEND + 1) * RESEND + crashes * CRASH;
         request.is_unclaimed = false;
         self.write(id, request);
         request.slot.set_counter(counter);
@@ -268,6 +269,18 @@ mod tests {
             process = next.unwrap().unwrap();
         }
         assert!(process.supervise(AGAIN, async { Ok(()) }).now_or_never().unwrap().is_err());
+    }
+
+    #[test]
+    fn kills_that_only_sometimes_meet_a_request_are_not_its_fault() {
+        let mut process = successor(&first_process());
+        for _ in 0..5 {
+            let killed = process.supervise(AGAIN, async { Ok(successor(&process)) });
+            let next = killed.now_or_never().unwrap().unwrap();
+            let mut waiting = pin!(next.supervise(AGAIN, pending::<Result<()>>()));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            process = successor(&next);
+        }
     }
 
     #[test]

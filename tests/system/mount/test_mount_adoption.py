@@ -114,8 +114,11 @@ def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_
         proxy.delay(delay_ms=10)
         kills, passed = rounds(20, 200), 0
         for kill in range(kills):
-            # A rename first probes the store. If no process lives that long, Larder sees a crash loop.
-            time.sleep(3 if kill % 24 == 23 else random.uniform(0, 0.5))
+            # A call survives 32 restarts, and a directory's rename takes longer than these processes live.
+            if kill % 30 == 29:
+                (tmp_path / "tar.progress").unlink(missing_ok=True)
+                until((tmp_path / "tar.progress").exists)
+            time.sleep(random.uniform(0, 0.5))
             passed += mounted.metric("larder_face_requests_total", operation="passthrough")
             crash_and_adopt(mounted)
             assert not [name for name, it in programs.items() if it.poll() is not None]

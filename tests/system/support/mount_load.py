@@ -203,6 +203,7 @@ def main() -> None:
     while not stop.exists():
         time.sleep(0.01)
         left, rounds = next(program), rounds + 1
+        stop.with_name(f"{name}.progress").touch()
     print(json.dumps({"rounds": rounds, "left": {key: checksum(it) for key, it in left.items()}}))
 
 
