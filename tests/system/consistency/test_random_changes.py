@@ -13,6 +13,7 @@ import time
 from io import FileIO
 
 import botocore.exceptions
+import pytest
 from support.harness import WAIT_S, rounds
 
 ROUNDS = int(os.environ.get("LARDER_TEST_ROUNDS", rounds(20, 100)))
@@ -233,6 +234,7 @@ def read(node):
     return files
 
 
+@pytest.mark.timeout(240 + ROUNDS)
 def test_what_was_acknowledged_stays_and_nothing_else_replaces_it(make_cluster, origin, bucket):
     print("seed", SEED)
     cluster = make_cluster(3, writable=["lake"], mounted=True)

@@ -51,6 +51,7 @@ def test_a_python_environment(either):
 
 
 @FULL
+@pytest.mark.timeout(600)
 def test_pip_and_npm(either, tmp_path):
     assert "lake/env" in sh("/usr/bin/python3 -m venv env; env/bin/pip --version", either.fuse / "lake")
     (tmp_path / "package").mkdir()
