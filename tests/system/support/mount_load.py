@@ -2,8 +2,9 @@
 """Programs that use a mount until a file appears, and verify every byte that they read.
 
 `mount_load.py NAME MOUNT SOURCE STOP` runs one of them. MOUNT has the files of `fill_source` in
-`data`. It prints `ready` after its first round. At the end it prints its rounds and the checksums
-of the files that it leaves, by key. Any error ends it.
+`data`. It prints `ready` after its first round, and touches `NAME.progress` beside STOP after each
+later one. At the end it prints its rounds and the checksums of the files that it leaves, by key.
+Any error ends it.
 """
 
 import hashlib
