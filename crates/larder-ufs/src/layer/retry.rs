@@ -3,7 +3,7 @@
 //!
 //! A call is retried only if all of these hold:
 //! - It is idempotent. The layer never retries a write, because the first attempt consumes the
-//!   body; the S3 adapter retries its single requests, with the same [`Retrier`].
+//!   body; the S3 adapter retries its single requests, with the same `Retrier`.
 //! - Its response body has not started.
 //! - It failed with `Unavailable` or `Exhausted`.
 //!
