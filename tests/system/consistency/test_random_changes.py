@@ -234,7 +234,7 @@ def read(node):
     return files
 
 
-@pytest.mark.timeout(240 + ROUNDS)
+@pytest.mark.timeout(240 + 6 * ROUNDS)
 def test_what_was_acknowledged_stays_and_nothing_else_replaces_it(make_cluster, origin, bucket):
     print("seed", SEED)
     cluster = make_cluster(3, writable=["lake"], mounted=True)

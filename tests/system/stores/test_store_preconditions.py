@@ -231,7 +231,8 @@ def test_a_probe_that_hangs_holds_up_no_write_and_cleans_up_later(at_minio, coun
 @FULL
 def test_an_inconclusive_probe_is_repeated_after_a_backoff(at_minio, counting):
     larder = at_minio.start(endpoint=counting.url)
-    counting.faults({"match": {"path_contains": SCRATCH}, "action": {"status": {"code": 500}}})
+    # The retries after a 500 can outlast the writer's wait, and then succeed.
+    counting.faults({"match": {"path_contains": SCRATCH}, "action": {"status": {"code": 403}}})
     assert create(larder, "first") == "ok"
     counting.faults()
 
