@@ -99,8 +99,8 @@ impl MountLocks {
         found
     }
 
-    /// Returns whether another mount has an exclusive lock on one of `names`. That needs no
-    /// session, but waits for the eviction of a lost one. Fails if no answer comes for 50 seconds.
+    /// Returns whether another mount has a lock on one of `names`. That needs no session, but
+    /// waits for the eviction of a lost one. Fails if no answer comes for 50 seconds.
     pub async fn is_locked_elsewhere(&self, domain: Domain, names: Vec<u64>) -> Result<bool> {
         let Some(environment) = self.service.environment.get() else { return Ok(false) };
         let known = self.observers.lock().iter().find(|it| it.domain == domain).cloned();
@@ -128,7 +128,7 @@ impl MountLocks {
         let own = self.sessions.lock().iter().rfind(|it| it.domain() == domain).map(|it| it.id);
         let from = Member { session: own.unwrap_or(LOCAL), ..observer.own };
         let test = |name, is_flock| {
-            let span = Span { is_flock, is_exclusive: false, ..Span::WHOLE };
+            let span = Span { is_flock, ..Span::WHOLE };
             observer.claim(ClaimRequest { from, name, span, ticket: None })
         };
         for names in names.chunks(TESTS_MAX) {

@@ -60,9 +60,9 @@ def is_free(path, mode=fcntl.LOCK_EX):
     return False
 
 
-def hold(spawn, directory, then=""):
+def hold(spawn, directory, then="", mode="--exclusive"):
     """A shell that locks `lock`, and goes on when it gets a line."""
-    shell = spawn("sh", "-c", f"touch lock; exec 9<lock; flock 9; echo held; read line; {then}", cwd=directory)
+    shell = spawn("sh", "-c", f"touch lock; exec 9<lock; flock {mode} 9; echo held; read line; {then}", cwd=directory)
     assert shell.stdout.readline() == "held\n"
     return shell
 
@@ -264,10 +264,10 @@ def test_a_lock_follows_a_rename_and_leaves_the_name_of_a_removed_file(lakes, sp
         assert is_free(lakes[0] / "new")
 
 
-@pytest.mark.parametrize("name", ["d/lock", "d"])
-def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name):
+@pytest.mark.parametrize(("name", "mode"), [("d/lock", "--exclusive"), ("d/lock", "--shared"), ("d", "--exclusive")])
+def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name, mode):
     (lakes[0] / "d").mkdir()
-    holder = hold(spawn, lakes[0] / "d", "flock -u 9")
+    holder = hold(spawn, lakes[0] / "d", "flock -u 9", mode)
     with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
         (lakes[1] / name).rename(lakes[1] / "new")
     assert os.listdir(lakes[2]) == ["d"]

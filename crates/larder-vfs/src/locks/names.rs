@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which locks belong to which file.
 //!
-//! Nodes agree on names and not on inodes, so a shared lock is that of the file's URI. It follows a
-//! rename on its own mount, and an exclusive one prevents a rename on another.
+//! Nodes agree on names and not on inodes, so a cluster's lock is that of the file's URI. It
+//! follows a rename on its own mount, and prevents a rename on another.
 
 use std::{future::ready, sync::Arc};
 
