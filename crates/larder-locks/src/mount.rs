@@ -83,18 +83,23 @@ impl MountLocks {
         }))
     }
 
-    /// Returns the locks that `selects` accepts, each with its session and the name of its file.
+    /// Like [`Self::find_all`], without shadows.
     pub fn find(&self, selects: impl Fn(&Lock) -> bool) -> Vec<(Arc<Session>, u64, Lock)> {
+        self.find_all(|it| it.process != u32::MAX && selects(it))
+    }
+
+    /// Releases the range of `lock` for its owner, under all names.
+    pub fn release(&self, lock: &Lock) {
+        self.find_all(|it| it.is_changed_by(lock)).iter().for_each(|it| it.0.unlock(it.1, lock));
+    }
+
+    /// Returns the locks that `selects` accepts, each with its session and the name of its file.
+    pub fn find_all(&self, selects: impl Fn(&Lock) -> bool) -> Vec<(Arc<Session>, u64, Lock)> {
         let mut found = Vec::new();
         for session in self.sessions.lock().iter() {
-            found.extend(
-                session
-                    .table
-                    .lock()
-                    .all()
-                    .filter(|it| selects(&it.1))
-                    .map(|(name, it)| (Arc::clone(session), name, it)),
-            );
+            let table = session.table.lock();
+            let selected = table.all().filter(|it| selects(&it.1));
+            found.extend(selected.map(|(name, it)| (Arc::clone(session), name, it)));
         }
         found
     }

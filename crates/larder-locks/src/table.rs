@@ -81,6 +81,11 @@ impl Lock {
         }
     }
 
+    /// Returns a copy that only keeps other nodes from a name, and is released with this lock.
+    pub fn shadow(self) -> Self {
+        Self { process: u32::MAX, opener: u32::MAX, is_unlinked: true, is_monopoly: false, ..self }
+    }
+
     /// Returns whether setting or releasing `other` changes this lock.
     pub fn is_changed_by(&self, other: &Self) -> bool {
         (self.owner, self.inode) == (other.owner, other.inode) && self.span.overlaps(other.span)
@@ -107,9 +112,8 @@ impl LockTable {
 
     /// Returns a lock of another owner that prevents `lock`.
     pub(crate) fn conflict(&self, name: Name, lock: &Lock) -> Option<Lock> {
-        let mut others = self
-            .of(name)
-            .filter(|it| it.owner != lock.owner && (it.inode == lock.inode || !it.is_unlinked));
+        let is_same = |it: &Lock| it.inode == lock.inode || !(it.is_unlinked || lock.is_unlinked);
+        let mut others = self.of(name).filter(|it| it.owner != lock.owner && is_same(it));
         others.find(|it| it.span.conflicts_with(lock.span)).copied()
     }
 

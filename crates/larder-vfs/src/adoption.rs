@@ -103,7 +103,7 @@ impl Vfs {
         }
         lingering.into_iter().for_each(|number| self.release_draft(number));
         self.locks.restore(&records.take(RecordKind::Locks))?;
-        for (.., lock) in self.locks.find(|it| self.inode_of(it.handle).is_err()) {
+        for (.., lock) in self.locks.find_all(|it| self.inode_of(it.handle).is_err()) {
             self.unlock_handle(lock.handle);
         }
         let vfs = Arc::clone(self);

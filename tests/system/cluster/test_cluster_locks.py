@@ -156,7 +156,8 @@ def test_two_nodes_create_one_lock_file(lakes):
 
 
 def test_the_second_creator_of_a_locked_file_gets_an_error(lakes):
-    one, two = (os.open(it / "guard", os.O_CREAT | os.O_EXCL | os.O_WRONLY) for it in lakes[:2])
+    one = os.open(lakes[0] / "guard", os.O_CREAT | os.O_WRONLY)
+    two = os.open(lakes[1] / "guard", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
     fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
     os.close(one)
     with pytest.raises(FileExistsError):
@@ -259,7 +260,7 @@ def test_a_lock_follows_a_rename_and_leaves_the_name_of_a_removed_file(lakes, sp
         waiter = spawn("sh", "-c", "exec 9<old; echo; exec flock 9", cwd=lakes[0])
         waiter.stdout.readline(), time.sleep(0.3)
         (lakes[0] / "old").rename(lakes[0] / "new")
-        assert is_free(lakes[1] / "old") and not is_free(lakes[1] / "new") and waiter.poll() is None
+        assert is_free(lakes[0] / "old") and not is_free(lakes[1] / "new") and waiter.poll() is None
         (lakes[0] / "new").unlink()
         assert is_free(lakes[0] / "new")
 
@@ -273,6 +274,39 @@ def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name
     assert os.listdir(lakes[2]) == ["d"]
     holder.communicate("\n")
     (lakes[1] / name).rename(lakes[1] / "new")
+
+
+def test_a_renamed_file_stays_locked_for_a_node_that_has_it_open(lakes):
+    (lakes[0] / "job").write_text("work")
+    with open(lakes[0] / "job") as one, open(lakes[1] / "job") as two:
+        fcntl.flock(one, fcntl.LOCK_EX)
+        (lakes[0] / "job").rename(lakes[0] / "taken")
+        with pytest.raises(BlockingIOError):
+            fcntl.flock(two, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(one, fcntl.LOCK_UN)
+        assert is_free(lakes[2] / "job")
+
+
+def test_a_locked_file_replaces_none_that_another_node_has_locked(lakes):
+    (lakes[0] / "f").write_text("old"), (lakes[1] / "new").write_text("new")
+    with open(lakes[0] / "f") as remote, open(lakes[1] / "f") as local, open(lakes[1] / "new") as new:
+        fcntl.flock(remote, fcntl.LOCK_SH), fcntl.flock(local, fcntl.LOCK_SH), fcntl.flock(new, fcntl.LOCK_EX)
+        with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+            (lakes[1] / "new").rename(lakes[1] / "f")
+        fcntl.flock(remote, fcntl.LOCK_UN)
+        (lakes[1] / "new").rename(lakes[1] / "f")
+        assert not is_free(lakes[2] / "f", fcntl.LOCK_SH)
+    until(lambda: is_free(lakes[2] / "f"))
+
+
+def test_a_locked_file_that_is_not_saved_yet_keeps_its_directory(lakes):
+    (lakes[0] / "d/e").mkdir(parents=True)
+    with open(lakes[0] / "d/e/guard", "w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+            (lakes[1] / "d").rename(lakes[1] / "new")
+        fcntl.flock(file, fcntl.LOCK_UN)
+    (lakes[1] / "d").rename(lakes[1] / "new")
 
 
 def test_a_rename_waits_for_a_holder_that_does_not_respond(nodes, lakes, spawn):

@@ -108,7 +108,8 @@ impl Vfs {
     async fn copy_and_remove(self: &Arc<Self>, rename: &mut DirectoryRename) -> Result<()> {
         let (staging, grant) = (&self.drafts_of(&rename.from)?.staging, &current_grant());
         let journal = &staging.journal_rename(rename)?;
-        let check = |files: Vec<Path>| async move { self.check_not_locked(&files).await };
+        let from = &rename.from.clone();
+        let check = |files: Vec<Path>| async move { self.check_not_locked(from, &files).await };
         // After an early reply the kernel keeps the old name, so the originals stay. So do the
         // copies, which the user may rely on by now.
         let cancellation = current_cancellation();

@@ -42,9 +42,9 @@ impl Vfs {
             let grant = self.authorize_rename(old, new).await?;
             with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await
         });
-        self.serve_change(request, None, rename).await?;
-        Box::pin(self.rename_locks_of_files()).await;
-        Ok(())
+        let renamed = self.serve_change(request, None, rename).await;
+        Box::pin(self.rename_locks_of_files(request.id.number())).await;
+        renamed
     }
 
     /// Moves a file or directory. With `only_if`, the new name must not exist, or have the copy
@@ -75,7 +75,8 @@ impl Vfs {
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
         let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
-        self.check_not_locked(inode.file_path().as_slice()).await?;
+        self.check_not_locked(&from.file, inode.file_path().as_slice()).await?;
+        Box::pin(self.reserve_locks(number, &to.file, current_request().number())).await?;
         match &inode {
             Inode::Directory(path) => {
                 // Fail if the destination is a file, because the renamed directory would hide it.

@@ -44,11 +44,9 @@ impl Vfs {
                 .map_err(|error| Error::internal("save task failed").with_source(error))??;
         }
         // As in the kernel, so that two programs can both upgrade.
-        for (session, name, held) in changed
-            .iter()
-            .filter(|it| lock.span.is_flock && lock.span.is_exclusive && !it.2.span.is_exclusive)
-        {
-            session.unlock(*name, held);
+        let is_upgrade = lock.span.is_exclusive && changed.iter().any(|it| !it.2.span.is_exclusive);
+        if is_upgrade && lock.span.is_flock {
+            self.locks.release(&lock);
         }
         self.update_locked_ranges(lock.inode);
         let conflict = self.acquire(lock, blocking).await;
@@ -76,11 +74,7 @@ impl Vfs {
                 result = Err(error);
             }
         }
-        // A rename may have moved them meanwhile.
-        self.locks
-            .find(|it| it.is_changed_by(&lock))
-            .iter()
-            .for_each(|it| it.0.unlock(it.1, &lock));
+        self.locks.release(&lock);
         self.update_locked_ranges(lock.inode);
         result
     }
@@ -100,14 +94,9 @@ impl Vfs {
 
     /// Releases the locks that were taken through a handle that is gone.
     pub(crate) fn unlock_handle(self: &Arc<Self>, handle: u64) {
-        let Some((session, _, lock)) = self
-            .locks
-            .find(|it| it.handle == handle)
-            .into_iter()
-            .max_by_key(|it| it.2.span.is_exclusive)
-        else {
-            return;
-        };
+        let held = self.locks.find_all(|it| it.handle == handle).into_iter();
+        let strongest = held.max_by_key(|it| (it.2.span.is_exclusive, !it.2.is_unlinked));
+        let Some((session, _, lock)) = strongest else { return };
         let vfs = Arc::clone(self);
         let mut release = Box::pin(async move {
             if lock.span.is_exclusive && session.domain().is_some() {
@@ -121,7 +110,7 @@ impl Vfs {
                     tracing::warn!(%error, "failed to save a file before its lock was released");
                 }
             }
-            for (session, name, _) in vfs.locks.find(|it| it.handle == handle) {
+            for (session, name, _) in vfs.locks.find_all(|it| it.handle == handle) {
                 session.update(name, |locks| locks.retain(|it| it.handle != handle));
             }
             vfs.update_locked_ranges(lock.inode);
@@ -142,12 +131,7 @@ impl Vfs {
         if let Some((session, name, _)) =
             ranges.iter().find(|it| !it.0.has_ended() && draft.has_own_data())
         {
-            let turn = Lock {
-                owner: current_request().number(),
-                process: u32::MAX,
-                opener: u32::MAX,
-                ..Lock::of(Span::WHOLE)
-            };
+            let turn = Lock { owner: current_request().number(), ..Lock::of(Span::WHOLE) }.shadow();
             Box::pin(session.lock(!name, turn, Blocking::Wait, || ready(Ok(())))).await?;
             _turn.0 = Some((session, !name, turn));
         }
@@ -191,7 +175,8 @@ impl Vfs {
             };
 
             lock.is_unlinked = own.iter().any(|it| it.2.is_unlinked);
-            match session.lock(name, lock, blocking, || self.revalidate_locked(lock.inode)).await {
+            let revalidate = || self.revalidate_locked(self.path_of(lock.inode));
+            match session.lock(name, lock, blocking, revalidate).await {
                 Err(_) if session.has_ended() && own.is_empty() => continue,
                 Ok(None) if blocking != Blocking::Test && session.domain().is_some() => {}
                 decided => return decided,
@@ -206,6 +191,7 @@ impl Vfs {
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
             self.drop_outdated_pages(lock.inode).await;
+            self.guard_directory(&session, lock).await?;
             undo.0.take();
             return Ok(None);
         }
@@ -228,8 +214,8 @@ impl Vfs {
     }
 
     /// Asks the store for the version of a file, in case the news of its last change was lost.
-    async fn revalidate_locked(&self, number: u64) -> Result<()> {
-        let Some(path) = self.inode(number)?.file_path() else { return Ok(()) };
+    pub(super) async fn revalidate_locked(&self, path: Option<Path>) -> Result<()> {
+        let Some(path) = path else { return Ok(()) };
         let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path) };
         match self.namespace.filesystem.stat(&Caller::larder(), request).await {
             Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {

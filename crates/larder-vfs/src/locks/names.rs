@@ -2,14 +2,18 @@
 //! Which locks belong to which file.
 //!
 //! Nodes agree on names and not on inodes, so a cluster's lock is that of the file's URI. It
-//! follows a rename on its own mount, and prevents a rename on another.
+//! follows a rename on its own mount, and prevents a rename on another. Its shadows cover the other
+//! names by which a node can reach the file: an earlier one, the next one, or a directory.
 
-use std::{future::ready, sync::Arc};
+use std::{collections::BTreeSet, future::ready, iter::successors, sync::Arc};
 
 use larder_core::{Error, FileId, Path, Result};
-use larder_locks::{Blocking, Domain, Lock, Session};
+use larder_locks::{Blocking, Domain, Lock, Session, Span};
 
-use crate::{inodes::Inode, vfs::Vfs};
+use crate::{
+    inodes::{Inode, parent_directory},
+    vfs::Vfs,
+};
 
 /// The suffix of the index of SQLite's write-ahead log, which its processes share as memory.
 const SHARED_MEMORY: &str = "-shm";
@@ -58,18 +62,43 @@ impl Vfs {
     }
 
     /// Fails if another mount has locked one of `files`, because its new name would be free.
-    pub(crate) async fn check_not_locked(&self, files: &[Path]) -> Result<()> {
+    pub(crate) async fn check_not_locked(&self, renamed: &Path, files: &[Path]) -> Result<()> {
         let first = files.first().filter(|it| self.is_shared && self.namespace.is_object_store(it));
         let Some(domain) = first.and_then(|it| self.domain_of(it)) else { return Ok(()) };
-        let names = files.iter().map(|it| self.name_of(it)).collect();
-        match Box::pin(self.locks.is_locked_elsewhere(domain, names)).await? {
-            true => Err(Error::exhausted("cannot rename a file that is locked on another node")),
+        let parents = files.iter().flat_map(|it| successors(Some(it.clone()), parent_directory));
+        let moved = parents.filter(|it| it.key.as_str().starts_with(renamed.key.as_str()));
+        let names: BTreeSet<_> = moved.map(|it| self.name_of(&it)).collect();
+        match Box::pin(self.locks.is_locked_elsewhere(domain, Vec::from_iter(names))).await? {
+            true => Err(locked_elsewhere(renamed)),
             false => Ok(()),
         }
     }
 
-    /// Moves the locks of renamed files to their new names, unless another node has locked those.
-    pub(crate) async fn rename_locks_of_files(&self) {
+    /// Keeps other nodes from renaming the directory of a locked file that they can't list yet.
+    pub(super) async fn guard_directory(&self, session: &Session, lock: Lock) -> Result<()> {
+        if let Some(Inode::Draft(draft)) = self.inodes.get(lock.inode).as_deref()
+            && let (None, Some(parent)) = (draft.stored(), parent_directory(&draft.path()))
+        {
+            let shadow = Lock { span: Span { is_exclusive: false, ..lock.span }, ..lock.shadow() };
+            session.lock(self.name_of(&parent), shadow, Blocking::Fail, || ready(Ok(()))).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the locks of `inode` can follow it to `to`, in the rename request `owner`.
+    pub(crate) async fn reserve_locks(&self, inode: u64, to: &Path, owner: u64) -> Result<()> {
+        for (session, _, lock) in self.locks.find(|it| it.inode == inode) {
+            let shadow = Lock { owner, ..Lock::of(lock.span) }.shadow();
+            let revalidate = || self.revalidate_locked(Some(to.clone()));
+            if session.lock(self.name_of(to), shadow, Blocking::Fail, revalidate).await?.is_some() {
+                return Err(locked_elsewhere(to));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the locks of renamed files to their new names, and ends the reservations of `request`.
+    pub(crate) async fn rename_locks_of_files(&self, request: u64) {
         let _turn = self.lock_renaming.lock().await;
         for (session, old, lock) in self.locks.find(|it| !it.is_unlinked) {
             let new = self.path_of(lock.inode).map_or(old, |it| self.name_of(&it));
@@ -77,14 +106,25 @@ impl Vfs {
                 continue;
             }
             match session.lock(new, lock, Blocking::Fail, || ready(Ok(()))).await {
-                // Its program may have released it meanwhile.
                 Ok(None) => {
-                    let is_held = self.locks.find(|it| *it == lock).iter().any(|it| it.1 == old);
-                    session.unlock(if is_held { old } else { new }, &lock);
+                    _ = self.guard_directory(&session, lock).await;
+                    // Its program may have released it meanwhile.
+                    if !self.locks.find(|it| *it == lock).iter().any(|it| it.1 == old) {
+                        let taken = self.locks.find_all(|it| it.is_changed_by(&lock));
+                        taken
+                            .iter()
+                            .filter(|it| it.1 != old)
+                            .for_each(|it| it.0.unlock(it.1, &lock));
+                    }
+                    session.update(old, |all| {
+                        all.iter_mut().filter(|it| **it == lock).for_each(|it| *it = lock.shadow())
+                    });
                 }
                 _ => tracing::warn!("a renamed file keeps the lock of its old name"),
             }
         }
+        let reserved = self.locks.find_all(|it| (it.owner, it.inode) == (request, 0));
+        reserved.iter().for_each(|it| it.0.unlock(it.1, &it.2));
     }
 
     async fn current_lock_name(&self, number: u64) -> Result<(Arc<Session>, u64)> {
@@ -120,13 +160,17 @@ impl Vfs {
         self.locks.find(|it| !it.span.is_flock).into_iter().filter(|it| it.1 == name).collect()
     }
 
-    fn path_of(&self, number: u64) -> Option<Path> {
+    pub(super) fn path_of(&self, number: u64) -> Option<Path> {
         self.inodes.get(number).as_deref().and_then(Inode::file_path)
     }
 
     fn name_of(&self, path: &Path) -> u64 {
         hash(&self.uri_of(path))
     }
+}
+
+fn locked_elsewhere(path: &Path) -> Error {
+    Error::exhausted(format!("cannot rename while a program on another node has a lock on {path}"))
 }
 
 fn hash(uri: &str) -> u64 {
