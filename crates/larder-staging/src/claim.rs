@@ -12,11 +12,10 @@
 //! object notifications would fire twice. s3fs and gcsfuse abandoned placeholders for these
 //! reasons.
 //!
-//! `mkdir` does work as an immediate lock, because a directory marker has no data and is written at
-//! once.
+//! The nodes of a cluster lock the name at its owner instead, so the second fails at open. `mkdir`
+//! is an immediate lock everywhere, because a directory marker has no data and is written at once.
 
-use larder_client::Caller;
-use larder_client::write::Precondition;
+use larder_client::{Caller, move_lock::MoveGuard, write::Precondition};
 use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
 use parking_lot::Mutex;
 
@@ -94,6 +93,11 @@ impl Claim {
 }
 
 impl Draft {
+    /// Holds the lock of the file's creation until the file is saved, renamed or removed.
+    pub fn hold_name(&self, lock: Option<MoveGuard>) {
+        self.lock().creation = lock.map(|it| (self.path(), it));
+    }
+
     /// Keeps the data of a draft that has lost its claim aside, even if it is still open.
     pub fn keep_lost_data(&self, reason: &str) {
         let state = self.lock();

@@ -12,7 +12,7 @@
 
 use std::{ops::Range, sync::Arc, time::SystemTime};
 
-use larder_client::{FileHandle, Grant, LinkRequest};
+use larder_client::{FileHandle, Grant, LinkRequest, move_lock::MoveGuard};
 use larder_core::{Attributes, Error, FileStatus, Path, Result, Version};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -115,6 +115,8 @@ impl ChangeCounter {
 #[derive(Debug)]
 pub(crate) struct DraftState {
     pub(crate) path: Path,
+    /// Keeps other nodes from creating that path, for as long as only this draft has it.
+    pub(crate) creation: Option<(Path, MoveGuard)>,
     pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,
@@ -216,6 +218,7 @@ impl Draft {
         let state = DraftState {
             edits: staging.edit_log(&path),
             path,
+            creation: None,
             phase: Phase::Linked,
             source,
             stat,

@@ -22,6 +22,8 @@ pub enum MoveKind {
     Directory,
     /// The check and the removal that end the move of a file. Excludes writes to that file.
     Removal,
+    /// A new file with `O_EXCL`, until it is saved. Other nodes' creations of its name fail.
+    Creation,
 }
 
 /// A lock, as its holder sends it to a peer.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use larder_client::{message::ListRequest, write::Precondition};
+use larder_client::{message::ListRequest, move_lock::MoveKind, write::Precondition};
 use larder_core::{
     Attributes, Error, ErrorKind, Ownership, Path, PosixMetadata, Result, UnixMillis,
 };
@@ -38,6 +38,8 @@ pub(crate) enum IfExists {
     Open,
     /// Keep the existing file and fail with `EEXIST` (`O_EXCL`).
     Fail,
+    /// Also fail if another node is creating it. For a file that is not saved at once.
+    Exclude,
 }
 
 /// The location of a name on a writable mount.
@@ -156,26 +158,26 @@ impl Vfs {
         if_exists: IfExists,
     ) -> Result<DraftHold> {
         let location = self.locate(name)?;
-        let reserves = if_exists == IfExists::Fail && self.needs_placeholder(&location.file);
+        let is_exclusive = matches!(if_exists, IfExists::Fail | IfExists::Exclude);
+        let (reserves, mut lock) = (is_exclusive && self.needs_placeholder(&location.file), None);
         let claim = match if_exists {
-            IfExists::Fail if reserves => ClaimState::Overwrite,
+            _ if reserves => ClaimState::Overwrite,
             IfExists::Replace => ClaimState::Overwrite,
             IfExists::Open => match self.begin_writing(&location.file).await {
                 Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
                 opened => return opened,
             },
-            IfExists::Fail
-                if is_temporary_name(&location.name, permissions)
-                    || self.bulk.record_file(
-                        current_caller(),
-                        &location.directory,
-                        self.elapsed(),
-                    ) =>
+            _ if is_temporary_name(&location.name, permissions)
+                || self.bulk.record_file(current_caller(), &location.directory, self.elapsed()) =>
             {
                 ClaimState::RandomName
             }
-            IfExists::Fail => {
-                self.namespace.check_absent(&location.file).await?;
+            IfExists::Fail | IfExists::Exclude => {
+                let (filesystem, file) = (&self.namespace.filesystem, &location.file);
+                if if_exists == IfExists::Exclude && self.is_shared {
+                    lock = Some(filesystem.lock_move(MoveKind::Creation, file, file).await?);
+                }
+                self.namespace.check_absent(file).await?;
                 ClaimState::Exclusive
             }
         };
@@ -184,6 +186,7 @@ impl Vfs {
         let draft =
             Draft::create(&location.drafts.staging, &current_grant(), location.file.clone(), stat)?;
         draft.claim.set(claim);
+        draft.hold_name(lock);
         draft.set_ownership(self.new_ownership(&location.directory, InodeKind::File, permissions));
         if reserves {
             Box::pin(self.reserve_name(&draft)).await?;
@@ -196,7 +199,7 @@ impl Vfs {
             if reserves {
                 self.remove_placeholder(&location.file, duplicate.id).await;
             }
-            if if_exists == IfExists::Fail {
+            if is_exclusive {
                 return Err(name_conflict(&location.file));
             }
         } else if self.locate(name).is_ok_and(|now| now.file != draft.path()) {
@@ -220,18 +223,18 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<DraftHold> {
         let if_exists = match flags {
-            flags if flags.contains(OFlags::EXCL) => IfExists::Fail,
+            flags if flags.contains(OFlags::EXCL) => IfExists::Exclude,
             flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
             _ => IfExists::Open,
         };
-        if !(self.is_shared && if_exists == IfExists::Fail && is_lock_file(name, flags))
+        if !(self.is_shared && if_exists == IfExists::Exclude && is_lock_file(name, flags))
             || self.needs_placeholder(&self.locate(name)?.file)
         {
             return self.create_draft(name, mode, if_exists).await;
         }
         let begun = self.requests.repeated(current_request());
         let draft =
-            self.create_draft(name, mode, begun.map_or(if_exists, |_| IfExists::Open)).await?;
+            self.create_draft(name, mode, begun.map_or(IfExists::Fail, |_| IfExists::Open)).await?;
         // The time tells a repeat whether the file is its own.
         let time = UnixMillis::from_system_time(draft.stat().modified).0.cast_unsigned();
         if draft.stored().is_none() {

@@ -102,6 +102,8 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
         (MoveKind::File, MoveKind::File) => {
             held.from == new.from || held.from == new.to || held.to == new.from
         }
+        (MoveKind::Creation, MoveKind::Creation) => held.to == new.to && held.node != new.node,
+        (MoveKind::Creation, _) | (_, MoveKind::Creation) => false,
         (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
         (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
         // The directory's lock is draining until the file has moved.

@@ -45,6 +45,8 @@ const LEASE: Duration = Duration::from_secs(10);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a change or a move waits for the lock of another move.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(600);
+/// How long a creation waits for another, whose release may be on its way.
+const CREATION_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a rename waits for the changes in progress, during which new ones wait too.
 const DRAIN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a move keeps asking a peer that counts as reachable and does not answer.
@@ -145,6 +147,9 @@ impl MoveLocks {
             lock.id = self.random.next();
             if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes)).await? {
                 return Ok(MoveGuard::new(attempt));
+            } else if kind == MoveKind::Creation && self.clock.elapsed() > began + CREATION_WAIT_MAX
+            {
+                return Err(Error::already_exists(format!("another node is creating {to}")));
             }
             self.pause(began).await;
         }
