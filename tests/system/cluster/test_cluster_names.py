@@ -3,6 +3,7 @@
 
 import os
 import subprocess
+import time
 
 import pytest
 from filelock import SoftFileLock, Timeout
@@ -29,3 +30,10 @@ def test_an_open_exclusive_file_gives_up_its_name(lakes, stored):
         for name in "removed", "renamed":
             (lakes[1] / name).touch(exist_ok=False)
     assert stored("re") == {"removed": b"", "renamed": b""}
+
+
+def test_a_directory_that_another_node_has_emptied_stays_removed(lakes, stored):
+    (lakes[0] / "d").mkdir(), (lakes[0] / "d/f").touch()
+    (lakes[0] / "d/f").unlink(), (lakes[1] / "d").rmdir()
+    time.sleep(2)  # A marker is saved after a second.
+    assert stored("d") == {} and os.listdir(lakes[0]) == []

@@ -131,10 +131,10 @@ impl Directories {
     }
 
     /// Records that an entry was removed from `directory`, which must not vanish if it was the
-    /// last.
+    /// last. One with a marker vanishes only if another client removes it, and must not return.
     pub(crate) fn on_removed(self: &Arc<Self>, directory: &Path) {
         self.on_added(directory);
-        if !directory.key.is_root() {
+        if !directory.key.is_root() && !self.has_marker(directory) {
             self.emptied.insert(directory);
         }
     }

@@ -85,6 +85,8 @@ struct CachedTime {
     expires: Duration,
     /// Whether the time came from a listing that had no marker.
     is_unmarked: bool,
+    /// Whether the time came from a marker.
+    is_marked: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
     /// Counts the changes of the marker, so that a refresh notices one that has overtaken it.
@@ -143,6 +145,10 @@ impl Directories {
 
     pub(super) fn known_ownership(&self, directory: &Path) -> Option<Ownership> {
         self.cached(directory).ownership
+    }
+
+    pub(super) fn has_marker(&self, directory: &Path) -> bool {
+        matches!(self.cached(directory), CachedTime { is_marked: true, is_checked: true, .. })
     }
 
     /// Returns whether the mode of `directory` decides about the access of other users.
@@ -314,7 +320,8 @@ impl Directories {
         let time =
             PosixMetadata::from_attributes(marker).modified.filter(|_| !directory.key.is_root());
         let ownership = Some(Ownership::of(marker, self.namespace.owners(directory)));
-        CachedTime { time, ownership, is_checked: true, ..CachedTime::default() }
+        let is_marked = time.is_some();
+        CachedTime { time, ownership, is_marked, is_checked: true, ..CachedTime::default() }
     }
 
     /// Caches a marker that was just written.
