@@ -88,11 +88,6 @@ impl MountLocks {
         self.find_all(|it| it.process != u32::MAX && selects(it))
     }
 
-    /// Releases the range of `lock` for its owner, under all names.
-    pub fn release(&self, lock: &Lock) {
-        self.find_all(|it| it.is_changed_by(lock)).iter().for_each(|it| it.0.unlock(it.1, lock));
-    }
-
     /// Returns the locks that `selects` accepts, each with its session and the name of its file.
     pub fn find_all(&self, selects: impl Fn(&Lock) -> bool) -> Vec<(Arc<Session>, u64, Lock)> {
         let mut found = Vec::new();

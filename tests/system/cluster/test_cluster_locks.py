@@ -279,8 +279,9 @@ def test_a_file_that_is_locked_on_another_node_keeps_its_name(lakes, spawn, name
 def test_a_renamed_file_stays_locked_for_a_node_that_has_it_open(lakes):
     (lakes[0] / "job").write_text("work")
     with open(lakes[0] / "job") as one, open(lakes[1] / "job") as two:
-        fcntl.flock(one, fcntl.LOCK_EX)
+        fcntl.flock(one, fcntl.LOCK_SH)
         (lakes[0] / "job").rename(lakes[0] / "taken")
+        fcntl.flock(one, fcntl.LOCK_EX)
         with pytest.raises(BlockingIOError):
             fcntl.flock(two, fcntl.LOCK_EX | fcntl.LOCK_NB)
         fcntl.flock(one, fcntl.LOCK_UN)

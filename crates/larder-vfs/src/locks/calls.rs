@@ -46,7 +46,7 @@ impl Vfs {
         // As in the kernel, so that two programs can both upgrade.
         let is_upgrade = lock.span.is_exclusive && changed.iter().any(|it| !it.2.span.is_exclusive);
         if is_upgrade && lock.span.is_flock {
-            self.locks.release(&lock);
+            changed.iter().for_each(|it| it.0.unlock(it.1, &lock));
         }
         self.update_locked_ranges(lock.inode);
         let conflict = self.acquire(lock, blocking).await;
@@ -74,7 +74,9 @@ impl Vfs {
                 result = Err(error);
             }
         }
-        self.locks.release(&lock);
+        // A rename may have moved them meanwhile.
+        let all = self.locks.find_all(|it| it.is_changed_by(&lock));
+        all.iter().for_each(|it| it.0.unlock(it.1, &lock));
         self.update_locked_ranges(lock.inode);
         result
     }
