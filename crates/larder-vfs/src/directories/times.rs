@@ -85,7 +85,7 @@ struct CachedTime {
     expires: Duration,
     /// Whether the time came from a listing that had no marker.
     is_unmarked: bool,
-    /// Whether the time came from a marker.
+    /// Whether a marker was found.
     is_marked: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
@@ -264,7 +264,8 @@ impl Directories {
             marked = self.read_marker(directory).await.ok()?;
         }
         let listed = page.entries.iter().map(|it| it.status.modified.to_system_time()).max();
-        Some(CachedTime { time: marked.time.or(listed), is_unmarked, ..marked })
+        let is_marked = !is_unmarked && self.namespace.is_object_store(directory);
+        Some(CachedTime { time: marked.time.or(listed), is_marked, is_unmarked, ..marked })
     }
 
     /// Caches a directory of a `file://` mount that was just changed.
@@ -320,7 +321,7 @@ impl Directories {
         let time =
             PosixMetadata::from_attributes(marker).modified.filter(|_| !directory.key.is_root());
         let ownership = Some(Ownership::of(marker, self.namespace.owners(directory)));
-        let is_marked = time.is_some();
+        let is_marked = time.is_some() && self.namespace.is_object_store(directory);
         CachedTime { time, ownership, is_marked, is_checked: true, ..CachedTime::default() }
     }
 
