@@ -24,6 +24,14 @@ def test_a_new_exclusive_file_has_its_name_before_it_is_saved(lakes, stored):
         assert os.listdir(lakes[1]) == ["leader"]
 
 
+def test_a_program_that_fills_a_new_directory_has_its_names_too(lakes):
+    (lakes[0] / "claims").mkdir()
+    for number in range(12):
+        (lakes[0] / f"claims/{number}").touch(exist_ok=False)
+    with open(lakes[0] / "claims/last", "x"), pytest.raises(FileExistsError):
+        os.open(lakes[1] / "claims/last", os.O_CREAT | os.O_EXCL)
+
+
 def test_an_open_exclusive_file_gives_up_its_name(lakes, stored):
     with open(lakes[0] / "removed", "x"), open(lakes[0] / "renamed", "x"):
         (lakes[0] / "removed").unlink(), (lakes[0] / "renamed").rename(lakes[0] / "new")
@@ -32,8 +40,10 @@ def test_an_open_exclusive_file_gives_up_its_name(lakes, stored):
     assert stored("re") == {"removed": b"", "renamed": b""}
 
 
-def test_a_directory_that_another_node_has_emptied_stays_removed(lakes, stored):
-    (lakes[0] / "d").mkdir(), (lakes[0] / "d/f").touch()
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_a_directory_that_another_node_has_emptied_stays_removed(lakes, stored, origin, bucket, is_foreign):
+    origin.s3.put_object(Bucket=bucket, Key="d/") if is_foreign else (lakes[0] / "d").mkdir()
+    (lakes[0] / "d/f").touch()
     (lakes[0] / "d/f").unlink(), (lakes[1] / "d").rmdir()
     time.sleep(2)  # A marker is saved after a second.
     assert stored("d") == {} and os.listdir(lakes[0]) == []

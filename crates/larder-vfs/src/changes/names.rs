@@ -159,7 +159,12 @@ impl Vfs {
     ) -> Result<DraftHold> {
         let location = self.locate(name)?;
         let is_exclusive = matches!(if_exists, IfExists::Fail | IfExists::Exclude);
-        let (reserves, mut lock) = (is_exclusive && self.needs_placeholder(&location.file), None);
+        let reserves = is_exclusive && self.needs_placeholder(&location.file);
+        let is_random = is_temporary_name(&location.name, permissions);
+        let (file, mut lock) = (&location.file, None);
+        if if_exists == IfExists::Exclude && self.is_shared && !reserves && !is_random {
+            lock = Some(self.namespace.filesystem.lock_move(MoveKind::Creation, file, file).await?);
+        }
         let claim = match if_exists {
             _ if reserves => ClaimState::Overwrite,
             IfExists::Replace => ClaimState::Overwrite,
@@ -167,16 +172,14 @@ impl Vfs {
                 Err(error) if error.kind() == ErrorKind::NotFound => ClaimState::OpenOrCreate,
                 opened => return opened,
             },
-            _ if is_temporary_name(&location.name, permissions)
-                || self.bulk.record_file(current_caller(), &location.directory, self.elapsed()) =>
+            _ if is_random => ClaimState::RandomName,
+            // The lock's previous holder may have announced the file since its lookup.
+            _ if self.bulk.record_file(current_caller(), &location.directory, self.elapsed())
+                && (lock.is_none() || Box::pin(self.resolve_stored(&location)).await.is_err()) =>
             {
                 ClaimState::RandomName
             }
             IfExists::Fail | IfExists::Exclude => {
-                let (filesystem, file) = (&self.namespace.filesystem, &location.file);
-                if if_exists == IfExists::Exclude && self.is_shared {
-                    lock = Some(filesystem.lock_move(MoveKind::Creation, file, file).await?);
-                }
                 self.namespace.check_absent(file).await?;
                 ClaimState::Exclusive
             }
