@@ -122,6 +122,11 @@ impl JobRunner {
     /// Processes ranges until the job is over, or until this node's lease has expired. In that
     /// case the supervisor starts a new run, as it does after a restart.
     pub(crate) async fn run(self) {
+        // After a stall, the job arrives in an old push, whose ranges may have been claimed since.
+        let Self { scheduler, job, lease, .. } = &self;
+        if lease.is_none() && scheduler.clock().now().since(job.began) > TURN_MIN {
+            scheduler.exchange_state(std::slice::from_ref(&job.id), &[job.node]).await;
+        }
         let run = Arc::new(self);
         let Some(lease) = &run.lease else { return Self::process_ranges(&run).await };
         tokio::select! {
