@@ -15,7 +15,7 @@ use larder_core::{ByteSize, Metrics, PAGE_SIZE};
 use larder_pages::{DirectoryOptions, PageStore, PageStoreOptions, PutOutcome, PutRejection};
 use tempfile::tempdir;
 
-use super::{CACHED, FAULT, MIB, SMALL, bench, put_four};
+use super::{CACHED, FAULT, MIB, SMALL, bench, put_four, with_empty_queue};
 use bench::{MemoryIndex, content, eventually, new_page, options, put, put_all, read_all};
 
 /// Twice the length that [`put_four`] writes.
@@ -55,11 +55,14 @@ fn put_async(store: &PageStore, pages: impl Iterator<Item = (u64, u32)>) -> Rece
 fn stuck_disk_does_not_affect_other_disks() {
     let scenario = FailScenario::setup();
     let (stuck, healthy) = (tempdir().unwrap(), tempdir().unwrap());
-    let store = open(with_queue(&[stuck.path(), healthy.path()]));
+    let (both, index) = (with_queue(&[stuck.path(), healthy.path()]), Arc::new(MemoryIndex::new()));
+    let open = || PageStore::open(both.clone(), index.clone(), Arc::new(Metrics::new())).unwrap();
+    let store = open();
     let half = |name| (0..4).map(move |page| new_page(name, page, LENGTH)).collect();
     for name in 0..100 {
         assert_eq!(put_all(&store, half(name)), [CACHED; 4]);
     }
+    let store = with_empty_queue(store, open);
     let (on_stuck, on_healthy): (Vec<u64>, Vec<u64>) =
         (0..100).partition(|n| is_stored_in(stuck.path(), *n));
     assert!(on_stuck.len() > 20 && on_healthy.len() > 20);

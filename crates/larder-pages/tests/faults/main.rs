@@ -62,6 +62,15 @@ fn put_four(store: &PageStore, name: u64) -> Vec<PutOutcome> {
     put_all(store, (0..4).map(|page| new_page(name, page, LENGTH)).collect())
 }
 
+/// Reopens a store, because pages count against its queue for a moment after their outcome.
+fn with_empty_queue(store: Arc<PageStore>, open: impl Fn() -> Arc<PageStore>) -> Arc<PageStore> {
+    store.close().unwrap();
+    drop(store);
+    let store = open();
+    store.wait_until_loaded().unwrap();
+    store
+}
+
 #[test]
 fn stuck_disk_blocks_no_caller() {
     let scenario = FailScenario::setup();
@@ -69,8 +78,10 @@ fn stuck_disk_blocks_no_caller() {
     let mut small = options(&[(directory.path(), 64 * MIB)]);
     small.fill_queue_bytes_max = larder_core::ByteSize(8 * PAGE_SIZE);
     let index = Arc::new(MemoryIndex::new());
-    let store = PageStore::open(small, index, Arc::new(Metrics::new())).unwrap();
-    assert_eq!(put_four(&store, 1), [CACHED; 4]);
+    let open = || PageStore::open(small.clone(), index.clone(), Arc::new(Metrics::new())).unwrap();
+    let earlier = open();
+    assert_eq!(put_four(&earlier, 1), [CACHED; 4]);
+    let store = with_empty_queue(earlier, open);
     fail::cfg("pages::fill", "pause").unwrap();
     let (sender, outcomes) = mpsc::channel();
     let clock = Clock::system();
