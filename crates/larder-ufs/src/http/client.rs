@@ -127,8 +127,8 @@ impl StoreHttpClient {
             request.headers_mut().insert(PROXY_AUTHORIZATION, authorization);
         }
         let gate = self.expect_continue(&mut request);
-        let connection =
-            (request.method() == Method::PUT).then(|| capture_connection(&mut request));
+        let is_upload = matches!(*request.method(), Method::PUT | Method::POST);
+        let connection = is_upload.then(|| capture_connection(&mut request));
         // Other requests take as long as their work in the store.
         let is_lookup = request.method().is_safe() && uri.query().is_none();
         let timer = uri.host().filter(|_| is_lookup).and_then(|host| {
@@ -141,7 +141,7 @@ impl StoreHttpClient {
         let mut reply = reply.inspect_ok(move |reply| {
             timer.into_iter().for_each(|mut timer| timer.is_answered = true);
             // Do not reuse the connection after a 4xx response, because MinIO silently closes it
-            // after rejecting an upload.
+            // after rejecting an upload or its completion.
             if let Some(connection) = connection.filter(|_| reply.status().is_client_error()) {
                 connection.connection_metadata().iter().for_each(|it| it.poison());
             }

@@ -40,16 +40,19 @@ fn respond(head: &str) -> Reply {
     }
 }
 
+fn large_file(attributes: &Attributes) -> NewFile<'_> {
+    let chunk = Bytes::from(vec![7; MIB as usize]);
+    let body = stream::iter((0..LENGTH / MIB).map(move |_| Ok(chunk.clone()))).boxed();
+    NewFile::new(LENGTH, body, attributes)
+}
+
 /// Writes a large object and returns the number of throttled requests.
 async fn write(config: StoreConfig) -> u64 {
     let context = store_context();
     let metrics = Arc::clone(&context.metrics);
     let opened = mount::open_in(&Environment::default(), &config, &lake(), context);
     let store = opened.expect("a store").foreground();
-    let chunk = Bytes::from(vec![7; MIB as usize]);
-    let body = stream::iter((0..LENGTH / MIB).map(move |_| Ok(chunk.clone()))).boxed();
-    let written =
-        store.write(&key("long"), NewFile::new(LENGTH, body, &Attributes::default())).await;
+    let written = store.write(&key("long"), large_file(&Attributes::default())).await;
     assert_eq!(written.expect("written").length, LENGTH);
     metrics.store_throttled.get_or_create(&MountLabels { mount: "lake".into() }).get()
 }
@@ -84,4 +87,21 @@ async fn throttled_part_is_retried_and_slows_the_budget() {
     assert_eq!(write(long_timeout_config(&server)).await, 1);
     let sent = server.heads().iter().filter(|head| head.contains("partNumber=2&")).count();
     assert_eq!(sent, 2);
+}
+
+#[tokio::test]
+async fn connection_is_not_reused_after_a_refused_completion() {
+    let server = Server::with_responder(|head| match head.lines().next() {
+        Some(line) if line.starts_with("POST") && line.contains("uploadId=") => {
+            Reply::new("412 Precondition Failed", "", "")
+        }
+        _ => respond(head),
+    })
+    .await;
+    let config = StoreConfig { max_concurrent_requests: Some(1), ..long_timeout_config(&server) };
+    let opened = mount::open_in(&Environment::default(), &config, &lake(), store_context());
+    let store = opened.expect("a store").foreground();
+    assert!(store.write(&key("long"), large_file(&Attributes::default())).await.is_err());
+    store.stat(&key("long")).await.expect("the server answers");
+    assert!(server.connections() > 1, "MinIO would have closed the first");
 }
