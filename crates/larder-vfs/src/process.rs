@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use larder_core::Clock;
 use rustix::{fs::OFlags, io::Errno};
 
 /// Timeout for inspecting /proc, which blocks while the process is in execve(2).
@@ -207,6 +208,14 @@ impl ProcessTask {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Runs a check that reads /proc, or returns `None` if it takes too long.
+pub(crate) async fn inspect(
+    clock: &Clock,
+    check: impl Fn() -> bool + Send + 'static,
+) -> Option<bool> {
+    clock.timeout(INSPECTION_TIMEOUT, tokio::task::spawn_blocking(check)).await?.ok()
 }
 
 /// Returns whether any visible process has such a mapping of the file with this inode and device.

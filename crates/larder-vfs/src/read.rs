@@ -116,12 +116,8 @@ impl StoredRead {
 
     /// Reads the range if all of it is cached, and returns the byte count. Poll this only once.
     pub async fn read_cached(&self, into: &mut [u8]) -> Option<usize> {
-        self.vfs
-            .namespace
-            .filesystem
-            .handles()
-            .read_resident(&self.file.handle, self.offset, into)
-            .await
+        let handles = self.vfs.namespace.filesystem.handles();
+        handles.read_resident(&self.file.handle, self.offset, into).await
     }
 
     /// Reads the range and returns the byte count, or `None` if it is declined as the read-around

@@ -44,7 +44,7 @@ impl Vfs {
         let (window, listing) = self.serve(request, read).await.map_err(|error| {
             if error.kind() == ErrorKind::NotFound { Error::stale(error.message()) } else { error }
         })?;
-        let age = window.age(self.namespace.filesystem.clock());
+        let age = window.age(self.clock());
         let directory = listing.directory().cloned();
         let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);
         let is_wide = directories.count() > SUBDIRECTORIES_MAX;

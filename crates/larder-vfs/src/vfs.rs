@@ -10,7 +10,7 @@ use std::{
 };
 
 use larder_client::Filesystem;
-use larder_core::{Error, Owners, Path, Result};
+use larder_core::{Clock, Error, Owners, Path, Result};
 use larder_locks::{LockService, MountLocks};
 use larder_staging::{Draft, Drafts, Staging, mount_journal::MountJournal};
 use parking_lot::Mutex;
@@ -261,7 +261,11 @@ impl Vfs {
 
     /// Returns the monotonic time.
     pub(crate) fn elapsed(&self) -> Duration {
-        self.namespace.filesystem.clock().elapsed()
+        self.clock().elapsed()
+    }
+
+    pub(crate) fn clock(&self) -> &Clock {
+        self.namespace.filesystem.clock()
     }
 
     /// Asks the kernel to evict these inodes, unless they are in use.

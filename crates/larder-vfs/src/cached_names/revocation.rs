@@ -116,7 +116,7 @@ impl Vfs {
         number: u64,
         state: LeaseState,
     ) -> Result<()> {
-        match SystemCall::of(request.task(), self.namespace.filesystem.clock()).await {
+        match SystemCall::of(request.task(), self.clock()).await {
             Some(SystemCall::Open(flags)) => {
                 Err(self.retry_if_stale(self.turn_away(request, number), request, (number, flags)))
             }
@@ -199,7 +199,7 @@ impl ChangeListener for Vfs {
         let pending: HashSet<u64> = self.name_leases.lock().unconfirmed.iter().copied().collect();
         Some(Box::pin(async move {
             for _ in (0..CONFIRMATIONS_MAX).take_while(|_| !vfs.confirm_revocations()) {
-                vfs.namespace.filesystem.clock().sleep(CONFIRMATION_PAUSE).await;
+                vfs.clock().sleep(CONFIRMATION_PAUSE).await;
             }
             // After a crash the table can hold inodes that the kernel never forgets.
             vfs.name_leases.lock().unconfirmed.retain(|it| !pending.contains(it));

@@ -23,11 +23,10 @@ use larder_client::{
 };
 use larder_core::{Error, ErrorKind, Result};
 use larder_staging::{Draft, OpenMode};
-use tokio::task::spawn_blocking;
 
 use crate::{
     handles::{DraftHandle, DraftHold},
-    process::{INSPECTION_TIMEOUT, ProcessTask},
+    process::{ProcessTask, inspect},
     request::{Request, with_grant},
     vfs::Vfs,
 };
@@ -151,15 +150,7 @@ impl Vfs {
             return Ok(false);
         }
         let (inspected, device) = (Arc::clone(handle), self.device.clone());
-        let inspection = spawn_blocking(move || inspected.is_held(request.task(), &device));
-        let is_held = self
-            .namespace
-            .filesystem
-            .clock()
-            .timeout(INSPECTION_TIMEOUT, inspection)
-            .await
-            .and_then(Result::ok);
-        match is_held {
+        match inspect(self.clock(), move || inspected.is_held(request.task(), &device)).await {
             None if handle.draft.is_rewrite() => Err(Error::unavailable(
                 "cannot tell whether the file is still open; it is uploaded at its last close",
             )),

@@ -67,12 +67,8 @@ impl Vfs {
             _ => return Err(Error::invalid("not a symbolic link")),
         };
         if !self.namespace.is_object_store(path) {
-            let grant = self
-                .namespace
-                .filesystem
-                .visibility()
-                .authorize_known(&current_grant(), path)
-                .await?;
+            let visibility = self.namespace.filesystem.visibility();
+            let grant = visibility.authorize_known(&current_grant(), path).await?;
             let link =
                 with_grant(grant, self.namespace.entry_operation(path, EntryOperation::ReadLink))
                     .await?;

@@ -12,12 +12,11 @@ use std::{
 
 use larder_core::RetryPolicy;
 use larder_staging::Draft;
-use tokio::task::spawn_blocking;
 
 use crate::{
     Vfs,
     handles::{DraftHandle, DraftHold},
-    process::{self, INSPECTION_TIMEOUT, Mappings},
+    process::{self, Mappings},
 };
 
 /// The pauses between two searches. An unmount waits longer than that for a release.
@@ -80,15 +79,7 @@ impl Vfs {
     /// Returns whether any program has such a mapping of an inode, unless that takes too long.
     pub(super) async fn is_mapped(&self, inode: u64, kind: Mappings) -> Option<bool> {
         let device = self.device.clone();
-        self.namespace
-            .filesystem
-            .clock()
-            .timeout(
-                INSPECTION_TIMEOUT,
-                spawn_blocking(move || process::is_mapped(inode, &device, kind)),
-            )
-            .await
-            .and_then(Result::ok)
+        process::inspect(self.clock(), move || process::is_mapped(inode, &device, kind)).await
     }
 }
 

@@ -273,7 +273,7 @@ impl Vfs {
     /// changes.
     pub(super) async fn save_metadata(&self, draft: &Arc<Draft>) {
         if draft.has_only_metadata_changes() && self.may_batch(draft.number, &draft.path()) {
-            self.namespace.filesystem.clock().sleep(BATCH_WINDOW).await;
+            self.clock().sleep(BATCH_WINDOW).await;
         }
         self.at_fixed_path(draft, self.save_metadata_now(draft)).await;
     }

@@ -41,7 +41,7 @@ pub struct WriteArgs {
 impl Vfs {
     /// Returns the current time, for file timestamps.
     pub fn now(&self) -> SystemTime {
-        self.namespace.filesystem.clock().now().to_system_time()
+        self.clock().now().to_system_time()
     }
 
     /// Opens a draft and returns the handle.

@@ -99,9 +99,7 @@ impl Vfs {
         if self.followed_path(&*self.inodes.get(number)?).is_none() {
             return Some(true);
         }
-        self.namespace
-            .filesystem
-            .clock()
+        self.clock()
             .timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited))
             .await
             .and_then(Result::ok)
@@ -174,11 +172,8 @@ impl Vfs {
     }
 
     pub(crate) fn uri_of(&self, path: &Path) -> String {
-        self.namespace
-            .filesystem
-            .mount(&path.mount)
-            .map(|it| it.store_uri(&path.key))
-            .unwrap_or_default()
+        let mount = self.namespace.filesystem.mount(&path.mount);
+        mount.map(|it| it.store_uri(&path.key)).unwrap_or_default()
     }
 
     async fn advance(

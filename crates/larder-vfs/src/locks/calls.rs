@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     inodes::Inode,
-    process::{INSPECTION_TIMEOUT, Mappings, ProcessTask},
+    process::{Mappings, ProcessTask, inspect},
     refusal::Refusal,
     request::{Request, current_request, with_grant},
     vfs::Vfs,
@@ -253,11 +253,8 @@ impl Vfs {
     /// Has the kernel write back the pages of a file that the lock's process has mapped.
     async fn write_back(&self, lock: &Lock) {
         let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.kernel));
-        let inspect = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
-        let clock = self.namespace.filesystem.clock();
-        let is_mapped =
-            clock.timeout(INSPECTION_TIMEOUT, spawn_blocking(inspect)).await.and_then(|it| it.ok());
-        if is_mapped == Some(true) {
+        let is_mapped = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
+        if inspect(self.clock(), is_mapped).await == Some(true) {
             _ = spawn_blocking(move || kernel.drop_pages(inode)).await;
         }
     }

@@ -137,7 +137,7 @@ impl Vfs {
             {
                 return;
             }
-            self.namespace.filesystem.clock().sleep(KILLED_POLL).await;
+            self.clock().sleep(KILLED_POLL).await;
         }
     }
 }
