@@ -25,11 +25,12 @@ use larder_staging::{
 };
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
-use tokio::runtime;
 
 use crate::{
+    cached_names::SystemCall,
     handles::{DraftHold, PendingOpen},
     inodes::{Inode, InodeReference, RestoredDrafts},
+    process::ProcessTask,
     request::{Request, current_grant, with_grant},
     store::ResolvedEntry,
     vfs::{EntryName, Vfs},
@@ -38,15 +39,14 @@ use crate::{
 /// How long a retry is expected. Its open never comes if the program is killed.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a retry is expected after its lookup has failed. The kernel follows a failed dentry
-/// revalidation with a second lookup at once.
+/// revalidation with a second lookup.
 const FAILED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often an open is attempted. The pause between attempts grows by a millisecond each time.
 const ATTEMPTS_MAX: u64 = 64;
 
 /// The opens that the kernel is expected to retry.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OpenRetries {
-    runtime: runtime::Handle,
     retries: Mutex<Vec<Retry>>,
     /// Whether there are any, so that other requests need no lock. It changes only under the lock.
     is_any: AtomicBool,
@@ -97,10 +97,6 @@ impl Retry {
 }
 
 impl OpenRetries {
-    pub(crate) fn new(runtime: runtime::Handle) -> Self {
-        Self { runtime, retries: Mutex::default(), is_any: AtomicBool::new(false) }
-    }
-
     /// Returns whether `request` may be retrying an open.
     pub(crate) fn includes(&self, request: Request) -> bool {
         self.is_any.load(Ordering::Acquire)
@@ -175,14 +171,23 @@ impl Vfs {
         self.expire_retry(RETRY_TIMEOUT, move |it| it.number == number);
     }
 
+    /// Ends a retry after `timeout`, but not while its thread is in open(2). A lookup waits in the
+    /// kernel for as long as any change to its directory takes.
     fn expire_retry(
         self: &Arc<Self>,
         timeout: Duration,
-        is_it: impl Fn(&Retry) -> bool + Send + 'static,
+        is_it: impl Fn(&Retry) -> bool + Send + Sync + 'static,
     ) {
         let vfs = Arc::clone(self);
-        self.open_retries.runtime.spawn(async move {
-            vfs.namespace.filesystem.clock().sleep(timeout).await;
+        self.runtime.spawn(async move {
+            let clock = vfs.clock();
+            let find = |all: &mut Vec<Retry>| Some(all.iter().find(|it| is_it(it))?.open.thread);
+            clock.sleep(timeout).await;
+            while let Some(thread) = vfs.open_retries.update(find)
+                && let Some(SystemCall::Open(_)) = SystemCall::of(ProcessTask(thread), clock).await
+            {
+                clock.sleep(FAILED_LOOKUP_TIMEOUT).await;
+            }
             drop(vfs.open_retries.remove(is_it));
         });
     }
@@ -262,7 +267,7 @@ impl Vfs {
                 Err(error) if error.kind() == ErrorKind::Stale => {}
                 result => return result,
             }
-            self.namespace.filesystem.clock().sleep(pause).await;
+            self.clock().sleep(pause).await;
         }
         attempt().await
     }

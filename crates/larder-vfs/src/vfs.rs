@@ -195,7 +195,7 @@ impl Vfs {
             inodes,
             cached_mounts: Default::default(),
             files: Arc::new(files),
-            open_retries: OpenRetries::new(runtime.clone()),
+            open_retries: OpenRetries::default(),
             listings: Default::default(),
             drafts,
             draft_handles: Default::default(),

@@ -3,10 +3,12 @@
 signals, the kernel's caches, and `larder explain`."""
 
 import contextlib
+import errno
 import os
 import signal
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.harness import FULL, ROOT
@@ -86,6 +88,32 @@ def test_an_open_that_finds_its_file_removed_leaves_nothing_behind(mounted, orig
     mounted.s3.put_object(Bucket="lake", Key="file", Body=b"newer")
     os.truncate(lake / "file", 3)
     assert (lake / "file").read_bytes() == b"new"
+
+
+def test_an_open_outlasts_changes_to_its_file_while_its_directory_is_busy(mounted, origin, bucket, lake, proxy):
+    for key in "busy/file", "file":
+        origin.s3.put_object(Bucket=bucket, Key=key, Body=b"old")
+    assert os.listdir(lake) == ["busy", "file"]
+    mounted.s3.head_object(Bucket="lake", Key="file")
+    # The descriptor keeps the name in the kernel, so that only the open's last lookup has to wait.
+    name = os.open(lake / "file", os.O_PATH)
+    origin.s3.delete_object(Bucket=bucket, Key="file")
+    proxy.faults({"match": {"path_contains": "max-keys=2&"}, "action": {"delay": {"ms": 4_000}}})
+    with ThreadPoolExecutor() as pool:
+        busy = pool.submit(os.rmdir, lake / "busy")
+        time.sleep(1)
+        read = pool.submit((lake / "file").read_bytes)
+        time.sleep(1)
+        mounted.s3.put_object(Bucket="lake", Key="file", Body=b"known")
+        mounted.cli("free", "/lake/file")
+        mounted.s3.list_objects_v2(Bucket="lake", Delimiter="/")
+        mounted.s3.head_object(Bucket="lake", Key="file")
+        origin.s3.put_object(Bucket=bucket, Key="file", Body=b"latest")
+        assert busy.exception().errno == errno.ENOTEMPTY
+        os.close(name)
+        # On a slow machine the open may end before the last change.
+        with contextlib.suppress(FileNotFoundError):
+            assert read.result() in (b"known", b"latest")
 
 
 def test_the_kernel_caches_a_log_entry_if_a_rule_says_that_it_is_none(make_larder, origin, bucket, tmp_path):
