@@ -96,10 +96,10 @@ impl Vfs {
         let copied = recovery.iter().flat_map(Recovery::copied_renames);
         *self.adopted_renames.lock() =
             copied.map(|(_, rename)| self.rename_locks.begin(rename, Intent::Read)).collect();
-        for draft in drafts.into_iter().filter(|draft| !draft.is_retired()) {
-            if draft.has_no_writer() {
-                runtime.spawn(Arc::clone(self).finalize(draft));
-            }
+        let named = drafts.iter().map(|it| (it.path(), Arc::clone(it))).collect();
+        runtime.spawn(Arc::clone(self).relock_creations(named));
+        for draft in drafts.into_iter().filter(|it| !it.is_retired() && it.has_no_writer()) {
+            runtime.spawn(Arc::clone(self).finalize(draft));
         }
         lingering.into_iter().for_each(|number| self.release_draft(number));
         self.locks.restore(&records.take(RecordKind::Locks))?;
@@ -108,7 +108,7 @@ impl Vfs {
         }
         let vfs = Arc::clone(self);
         runtime.spawn(async move {
-            vfs.namespace.filesystem.clock().sleep(RESEND_WAIT).await;
+            vfs.clock().sleep(RESEND_WAIT).await;
             vfs.requests.drop_unclaimed();
         });
         Ok(recovery)

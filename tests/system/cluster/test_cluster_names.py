@@ -3,7 +3,9 @@
 
 import os
 import subprocess
+import sys
 import time
+from subprocess import PIPE
 
 import pytest
 from filelock import SoftFileLock, Timeout
@@ -38,6 +40,26 @@ def test_an_open_exclusive_file_gives_up_its_name(lakes, stored):
         for name in "removed", "renamed":
             (lakes[1] / name).touch(exist_ok=False)
     assert stored("re") == {"removed": b"", "renamed": b""}
+
+
+@pytest.mark.parametrize("event", ["restart", "rename"])
+def test_an_open_exclusive_file_keeps_its_name(make_cluster, event):
+    cluster = make_cluster(2, mounted=True, writable=["lake"])
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    (directory := one / "d").mkdir()
+    # Each node owns some of the names.
+    program = "files = [open(it, 'x') for it in 'abcdef']; print(flush=True); input()"
+    with subprocess.Popen([sys.executable, "-c", program], cwd=directory, stdin=PIPE, stdout=PIPE) as holder:
+        holder.stdout.readline()
+        if event == "rename":
+            directory = directory.rename(one / "new")
+        else:
+            cluster.nodes[0].crash(), cluster.nodes[0].start(), cluster.agree()
+            time.sleep(11)  # The leases of the previous process expire.
+        for name in "abcdef":
+            with pytest.raises(FileExistsError):
+                (two / directory.name / name).touch(exist_ok=False)
+        holder.communicate(b"\n")
 
 
 @pytest.mark.parametrize("is_foreign", [False, True])

@@ -128,7 +128,7 @@ impl Vfs {
     /// Returns whether `inode` is looked up only to be removed, and is no link as far as a listing
     /// can tell.
     async fn is_about_to_be_removed(&self, inode: &Inode) -> bool {
-        let (request, clock) = (current_caller(), self.namespace.filesystem.clock());
+        let (request, clock) = (current_caller(), self.clock());
         let Inode::File(_, status) = inode else { return false };
         status.attributes.is_none()
             && status.length > LISTED_TARGET_MAX
@@ -215,6 +215,15 @@ impl Vfs {
             self.set_length(&draft, 0).await?;
         }
         Ok(draft)
+    }
+
+    /// Locks the names of unsaved `O_EXCL` files again, after a restart or a directory's rename.
+    pub(crate) async fn relock_creations(self: Arc<Self>, drafts: Vec<(Path, Arc<Draft>)>) {
+        for (path, draft) in drafts.iter().filter(|it| self.is_shared && it.1.claim.is_exclusive())
+        {
+            let lock = self.namespace.filesystem.lock_move(MoveKind::Creation, path, path).await;
+            draft.hold_name(lock.ok().filter(|_| draft.path() == *path));
+        }
     }
 
     /// Creates a file for open(2). In a cluster, a lock file with `O_EXCL` is saved at once, so

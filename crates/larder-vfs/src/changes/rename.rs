@@ -82,6 +82,7 @@ impl Vfs {
                 // Fail if the destination is a file, because the renamed directory would hide it.
                 self.namespace.check_absent(&to.file).await?;
                 self.move_directory(path, &to.as_directory()?, only_if).await?;
+                Arc::clone(self).relock_creations(to.drafts.below(&to.as_directory()?)).await;
             }
             Inode::File(_, status)
                 if status.is_link() && !self.namespace.is_object_store(&from.file) =>

@@ -145,7 +145,8 @@ impl MoveLocks {
             nodes.dedup();
             // The release of an earlier attempt may still be on its way.
             lock.id = self.random.next();
-            if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes)).await? {
+            let new = (kind == MoveKind::Creation).then(|| to.clone());
+            if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes, new)).await? {
                 return Ok(MoveGuard::new(attempt));
             } else if kind == MoveKind::Creation && self.clock.elapsed() > began + CREATION_WAIT_MAX
             {
@@ -164,7 +165,7 @@ impl MoveLocks {
     ) -> Result<MoveGuard> {
         let (id, kind) = (self.random.next(), MoveKind::Removal);
         let lock = MoveLock { node: self.id, id, kind, from: uri.clone(), to: uri };
-        waiting(Wait::Peer, self.try_lock(&lock, nodes)).await.map(MoveGuard::new)
+        waiting(Wait::Peer, self.try_lock(&lock, nodes, None)).await.map(MoveGuard::new)
     }
 
     /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the
@@ -185,15 +186,16 @@ impl MoveLocks {
         self: &Arc<Self>,
         lock: &MoveLock,
         mut nodes: Vec<WorkerId>,
+        new_file: Option<Path>,
     ) -> Result<Option<Attempt>> {
         let lock_here =
             || self.table.lock().lock(lock, (self.clock.elapsed(), Duration::MAX), |_| false);
         if lock_here() == LockReply::Refused {
             return Ok(None);
         }
-        let renewal = (!nodes.is_empty()).then(|| {
+        let renewal = (!nodes.is_empty() || new_file.is_some()).then(|| {
             let (sender, ended) = oneshot::channel();
-            tokio::spawn(Arc::clone(self).renew(lock.clone(), nodes.clone(), ended));
+            tokio::spawn(Arc::clone(self).renew(lock.clone(), nodes.clone(), new_file, ended));
             sender
         });
         let attempt = Attempt { locks: Arc::clone(self), lock: lock.clone(), _renewal: renewal };
@@ -232,17 +234,22 @@ impl MoveLocks {
     }
 
     /// Renews a lock until it has `ended`, and then releases it. A directory's lock also goes to
-    /// the nodes that have joined or restarted since it was taken.
+    /// the nodes that have joined or restarted since it was taken, and a new file's to its owner.
     async fn renew(
         self: Arc<Self>,
         lock: MoveLock,
         mut nodes: Vec<WorkerId>,
+        new_file: Option<Path>,
         mut ended: oneshot::Receiver<()>,
     ) {
         loop {
             let has_ended = self.clock.timeout(RENEWAL_INTERVAL, &mut ended).await.is_some();
             if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
                 nodes = peers.reachable();
+            } else if let (Some(file), false) = (&new_file, has_ended) {
+                let owner = |mount: Arc<Mount>| self.router.owner_of(&mount, &file.key);
+                nodes = Vec::from_iter(self.mounts.get(&file.mount).map(owner));
+                nodes.retain(|node| *node != self.id);
             }
             let operation =
                 if has_ended { PeerOperation::UnlockMove } else { PeerOperation::LockMove };
