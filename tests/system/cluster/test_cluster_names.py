@@ -62,6 +62,15 @@ def test_an_open_exclusive_file_keeps_its_name(make_cluster, event):
         holder.communicate(b"\n")
 
 
+def test_an_emptied_directory_without_a_marker_stays_removed(origin, bucket, make_cluster, stored):
+    origin.s3.put_object(Bucket=bucket, Key="d/f")
+    one, two = make_cluster(2, mounted=True, writable=["lake"]).nodes
+    two.s3.head_object(Bucket="lake", Key="d/f")
+    (one.fuse / "lake/d/f").unlink(), two.s3.delete_object(Bucket="lake", Key="d/")
+    time.sleep(2)  # A marker is saved after a second.
+    assert stored("d") == {} and os.listdir(one.fuse / "lake") == []
+
+
 @pytest.mark.parametrize("is_foreign", [False, True])
 def test_a_directory_that_another_node_has_emptied_stays_removed(lakes, stored, origin, bucket, is_foreign):
     origin.s3.put_object(Bucket=bucket, Key="d/") if is_foreign else (lakes[0] / "d").mkdir()

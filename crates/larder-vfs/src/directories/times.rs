@@ -175,6 +175,11 @@ impl Directories {
             }
             _ => return None,
         };
+        // Another client has written or removed the marker, which must then not return.
+        let is_own = self.marker_locks.lock().get(path).is_some_and(|it| Arc::strong_count(it) > 1);
+        if !is_own && self.namespace.is_object_store(path) {
+            self.emptied.remove(path);
+        }
         // The kernel may have attributes that this cache has dropped, as after a rename.
         if let Some(it) = self.cache.lock().times.get_mut(&directory) {
             (it.expires, it.is_checked, it.changes) = (Duration::ZERO, false, it.changes + 1);
