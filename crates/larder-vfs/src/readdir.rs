@@ -147,11 +147,8 @@ impl ReaddirPage {
         let position = self.position;
         let this =
             self.directory.as_ref().map_or(Inode::Root, |path| Inode::Directory(path.clone()));
-        let parent = self
-            .directory
-            .as_ref()
-            .and_then(parent_directory)
-            .map_or(Inode::Root, Inode::Directory);
+        let parent = self.directory.as_ref().and_then(parent_directory);
+        let parent = parent.map_or(Inode::Root, Inode::Directory);
         let dots = [(".", this), ("..", parent)].into_iter().zip(1..);
         let dots = dots.skip(usize::try_from(position).unwrap_or(usize::MAX));
         let dots = dots.map(|((name, inode), next_position)| ReaddirEntry {

@@ -92,11 +92,8 @@ impl Vfs {
             return Ok(());
         }
         let listed = self.namespace.filesystem.list(&Caller::larder(), first_two(&parent)).await?;
-        listed
-            .page
-            .first()
-            .map(drop)
-            .ok_or_else(|| Error::not_found(format!("{parent} no longer exists")))
+        let gone = || Error::not_found(format!("{parent} no longer exists"));
+        listed.page.first().map(drop).ok_or_else(gone)
     }
 
     /// Returns whether `directory` exists on this mount even if the store lists nothing in it.

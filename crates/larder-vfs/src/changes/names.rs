@@ -82,12 +82,8 @@ impl Vfs {
     /// If `name` is a per-user trash directory at the mount point (`.Trash-UID`, as specified by
     /// freedesktop.org), returns the directory that actually holds it.
     pub(crate) fn trash_of(&self, name: &EntryName) -> Option<Path> {
-        name.name
-            .to_str()
-            .filter(|_| name.parent == ROOT)?
-            .strip_prefix(".Trash-")?
-            .parse::<u32>()
-            .ok()?;
+        let in_root = name.name.to_str().filter(|_| name.parent == ROOT)?;
+        in_root.strip_prefix(".Trash-")?.parse::<u32>().ok()?;
         let mounts = self.namespace.filesystem.mounts();
         let is_candidate = |name: &str| self.trash.as_ref().is_none_or(|trash| trash == name);
         let mut candidates =

@@ -48,11 +48,8 @@ impl EmptiedDirectories {
 
     /// Returns whether `directory` or one of its descendants is tracked.
     pub(crate) fn contains_at_or_below(&self, directory: &Path) -> bool {
-        self.directories
-            .lock()
-            .range(directory..)
-            .next()
-            .is_some_and(|(first, _)| is_below(first, directory))
+        let known = self.directories.lock();
+        known.range(directory..).next().is_some_and(|(first, _)| is_below(first, directory))
     }
 
     pub(crate) fn contains(&self, directory: &Path) -> bool {

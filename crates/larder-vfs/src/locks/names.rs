@@ -21,12 +21,8 @@ const SHARED_MEMORY: &str = "-shm";
 impl Vfs {
     /// Returns the session and the name under which a new owner locks an inode.
     pub(super) async fn lock_name(&self, lock: &Lock) -> Result<(Arc<Session>, u64)> {
-        match self
-            .locks
-            .find(|it| it.inode == lock.inode && it.owner != lock.owner)
-            .into_iter()
-            .find(|it| !it.0.has_ended())
-        {
+        let others = self.locks.find(|it| it.inode == lock.inode && it.owner != lock.owner);
+        match others.into_iter().find(|it| !it.0.has_ended()) {
             Some((session, name, _)) => Ok((session, name)),
             None => self.current_lock_name(lock.inode).await,
         }
