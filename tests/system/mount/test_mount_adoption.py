@@ -114,10 +114,10 @@ def test_programs_do_not_notice_kills(store, origin, bucket, proxy, stored, tmp_
         proxy.delay(delay_ms=10)
         kills, passed = rounds(20, 200), 0
         for kill in range(kills):
-            # A call survives 32 restarts, and a directory's rename takes longer than these processes live.
-            if kill % 30 == 29:
-                (tmp_path / "tar.progress").unlink(missing_ok=True)
-                until((tmp_path / "tar.progress").exists)
+            # A call survives 32 restarts, and a rename can take longer than these processes live.
+            for name in ("tar", "renames", "writer") if kill % 30 == 29 else ():
+                (progress := tmp_path / f"{name}.progress").unlink(missing_ok=True)
+                until(progress.exists)
             time.sleep(random.uniform(0, 0.5))
             passed += mounted.metric("larder_face_requests_total", operation="passthrough")
             crash_and_adopt(mounted)
