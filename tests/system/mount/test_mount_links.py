@@ -281,6 +281,21 @@ def test_programs_that_link(site):
     assert output == b"a\n" * 9
 
 
+@pytest.mark.parametrize("is_removed", [False, pytest.param(True, marks=FULL)])
+def test_an_object_that_the_store_lists_as_a_prefix_is_no_directory(site, is_removed):
+    """MinIO does that while it removes one."""
+    node = site.node()
+    for key in "file", "directory/file":
+        node.s3.put_object(Bucket="lake", Key=key, Body=b"x")
+    prefixes = "".join(f"<CommonPrefixes><Prefix>{it}/</Prefix></CommonPrefixes>" for it in ("directory", "file"))
+    body = f"<ListBucketResult><IsTruncated>false</IsTruncated>{prefixes}</ListBucketResult>"
+    site.proxy.faults({"match": {"path_contains": "delimiter="}, "action": {"status": {"code": 200, "body": body}}})
+    with os.scandir(node.fuse / "lake") as entries:
+        if is_removed:
+            node.s3.delete_object(Bucket="lake", Key="file")
+        assert [it.name for it in entries] == ["directory"]
+
+
 @pytest.mark.parametrize(("kind", "is_cluster"), [
     ("delta", False), *(pytest.param(*it, marks=FULL) for it in [("delta", True), ("lance", False), ("lance", True)]),
 ])

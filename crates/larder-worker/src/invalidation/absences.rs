@@ -50,6 +50,13 @@ impl Invalidator {
         self.peer_writes.get(path).is_some() || self.metadata.cached_metadata(path).is_some()
     }
 
+    /// Returns whether a listing of that `age` may have overlapped a change to a file at `path`.
+    pub(crate) fn may_overlap(&self, mount: &Mount, path: &Path, age: Duration) -> bool {
+        let changed = mount.history.timeline.last_change(&path.key).millis();
+        self.clock.steady().since(changed).max(age) < SAME_WRITE_WITHIN
+            || self.metadata.last_status(path).is_some()
+    }
+
     /// Raises the watermark for a file version, unless it is known or old.
     pub(crate) fn observe_file(
         &self,

@@ -108,9 +108,8 @@ impl Lister {
         let is_empty = |page: &ListPage| page.first().is_none();
         let need = self.need_of_listing(&mount, &request);
         if !request.current {
-            return Ok(
-                self.list_reply(&self.checked_listing(&mount, request, need, is_empty).await?)
-            );
+            let listed = self.checked_listing(&mount, request, need, is_empty).await?;
+            return Ok(self.verified_reply(&mount, &listed, None).await);
         }
         let started = self.clock.timestamp();
         let mut listed = self.checked_listing(&mount, request.clone(), need, is_empty).await?;
@@ -147,19 +146,34 @@ impl Lister {
         let mount = self.mounts.get(&request.mount)?;
         let lacks_key = |page: &ListPage| lacks(page, key);
         let need = self.need_of_lookup(&mount, &request, key);
-        let mut reply =
-            self.list_reply(&self.checked_listing(&mount, request, need, lacks_key).await?);
-        // MinIO lists an object as a prefix while it creates or removes it, so look for keys below.
-        let prefix = reply.page.prefixes.iter().position(|it| it.strip_suffix('/') == Some(key));
-        if let Some(at) = prefix
-            && let path = Path::new(mount.record.name.clone(), Key::new(key)?)
-            && self.invalidator.was_file(&path)
-            && let Ok(below) = Box::pin(self.handle_list(ListRequest::probe_directory(&path))).await
-            && below.page.entries.is_empty()
-        {
-            Arc::make_mut(&mut reply.page).prefixes.remove(at);
+        let listed = self.checked_listing(&mount, request, need, lacks_key).await?;
+        Ok(self.verified_reply(&mount, &listed, Some(key)).await)
+    }
+
+    /// Returns the reply without the objects that MinIO lists as prefixes while it creates or
+    /// removes them. Looks for keys below `key`, or else below the names that were files lately.
+    async fn verified_reply(
+        self: &Arc<Self>,
+        mount: &Arc<Mount>,
+        listed: &CachedListing,
+        key: Option<&str>,
+    ) -> ListReply {
+        let (mut reply, is_empty) = (self.list_reply(listed), |it: &ListPage| it.first().is_none());
+        for prefix in listed.page.prefixes.iter() {
+            if let Some(name) = prefix.strip_suffix('/')
+                && key.map_or(mount.record.is_writable, |it| it == name)
+                && let Ok(path) = Key::new(name).map(|it| Path::new(mount.record.name.clone(), it))
+                && (key.is_none() || self.invalidator.was_file(&path))
+                && (key.is_some() || self.invalidator.may_overlap(mount, &path, reply.age))
+                && let probe = ListRequest::probe_directory(&path)
+                && let need = self.need_of_listing(mount, &probe)
+                && let below = Box::pin(self.checked_listing(mount, probe, need, is_empty))
+                && below.await.is_ok_and(|it| is_empty(&it.page))
+            {
+                Arc::make_mut(&mut reply.page).prefixes.retain(|it| it != prefix);
+            }
         }
-        Ok(reply)
+        reply
     }
 
     /// A listing that shows the commits of a table must be current.
