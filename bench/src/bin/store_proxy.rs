@@ -58,11 +58,12 @@ async fn main() -> Result<()> {
         "listen": proxy.listen.to_string(),
         "control": proxy.control.to_string(),
     });
+    // A signal that arrives while its handler is being installed can get lost.
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupted = signal(SignalKind::interrupt())?;
     let mut stdout = std::io::stdout();
     writeln!(stdout, "{addresses}")?;
     stdout.flush()?;
-    let mut terminated = signal(SignalKind::terminate())?;
-    let mut interrupted = signal(SignalKind::interrupt())?;
     tokio::select! {
         () = proxy.run() => {}
         _ = terminated.recv() => {}
