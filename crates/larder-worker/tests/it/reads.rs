@@ -336,10 +336,14 @@ async fn partly_cached_small_file_is_completed_by_its_revalidation() {
     let bytes = random_bytes(50_000, 4);
     fixture.put("half", &bytes);
     let start = RangeSpec::Range(ByteRange::new(0, 100));
-    while fixture.read("half", start).await.unwrap().0.outcome != CacheOutcome::Revalidated {
-        // The page is still being written to disk.
+    let runtime = tokio::runtime::Handle::current().metrics();
+    let idle = runtime.num_alive_tasks();
+    fixture.read("half", start).await.unwrap();
+    // The fetch outlives the read, and the next read would join it.
+    while runtime.num_alive_tasks() > idle {
         tokio::task::yield_now().await;
     }
+    assert_eq!(fixture.read("half", start).await.unwrap().0.outcome, CacheOutcome::Revalidated);
     let (requests, moved) = (fixture.store.requests(), fixture.store.bytes());
     assert!(fixture.read("half", RangeSpec::All).await.unwrap().1 == bytes);
     assert_eq!(fixture.store.requests() - requests, 1);
