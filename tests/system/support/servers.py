@@ -94,7 +94,13 @@ class SeaweedFS(Server):
     name = "seaweedfs"
     sockets = ()
 
+    @staticmethod
+    def retry_pause(response, attempts, **_):
+        """A PUT of several chunks can fail because SeaweedFS closes its own connection to the filer."""
+        return 0.1 if response and response[0].status_code == 500 and attempts < 4 else None
+
     def launch(self):
+        self.s3.meta.events.register_first("needs-retry.s3.PutObject", self.retry_pause)
         parts = ("master", "volume", "filer", "s3")
         http = {part: self.port if part == "s3" else free_port() for part in parts}
         grpc = {part: free_port() for part in parts}
