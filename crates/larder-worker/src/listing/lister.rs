@@ -150,8 +150,8 @@ impl Lister {
         Ok(self.verified_reply(&mount, &listed, Some(key)).await)
     }
 
-    /// Returns the reply without the objects that MinIO lists as prefixes while it creates or
-    /// removes them. Looks for keys below `key`, or else below the names that were files lately.
+    /// Drops empty common prefixes: MinIO lists an object as one while it creates or deletes it.
+    /// A lookup probes only its `key`, and a listing the prefixes that match a known file.
     async fn verified_reply(
         self: &Arc<Self>,
         mount: &Arc<Mount>,

@@ -234,7 +234,7 @@ impl MoveLocks {
     }
 
     /// Renews a lock until it has `ended`, and then releases it. A directory's lock also goes to
-    /// the nodes that have joined or restarted since it was taken, and a new file's to its owner.
+    /// nodes that join or restart. A creation lock goes to the current owner of `new_file`.
     async fn renew(
         self: Arc<Self>,
         lock: MoveLock,
