@@ -12,7 +12,7 @@ import sys
 import threading
 
 import pytest
-from support.harness import FULL, ROOT, WAIT_S, clean_environment, rounds
+from support.harness import FULL, ROOT, WAIT_S, Proxy, call, clean_environment, rounds
 from support.named_keys import allow, give
 from support.nodes import until
 from support.stores import serving
@@ -281,19 +281,36 @@ def test_programs_that_link(site):
     assert output == b"a\n" * 9
 
 
-@pytest.mark.parametrize("is_removed", [False, pytest.param(True, marks=FULL)])
-def test_an_object_that_the_store_lists_as_a_prefix_is_no_directory(site, is_removed):
-    """MinIO does that while it removes one."""
-    node = site.node()
+def list_file_as_prefix(site, writer):
+    """MinIO does that while it removes an object."""
     for key in "file", "directory/file":
-        node.s3.put_object(Bucket="lake", Key=key, Body=b"x")
+        writer.s3.put_object(Bucket="lake", Key=key, Body=b"x")
     prefixes = "".join(f"<CommonPrefixes><Prefix>{it}/</Prefix></CommonPrefixes>" for it in ("directory", "file"))
     body = f"<ListBucketResult><IsTruncated>false</IsTruncated>{prefixes}</ListBucketResult>"
     site.proxy.faults({"match": {"path_contains": "delimiter="}, "action": {"status": {"code": 200, "body": body}}})
-    with os.scandir(node.fuse / "lake") as entries:
-        if is_removed:
-            node.s3.delete_object(Bucket="lake", Key="file")
-        assert [it.name for it in entries] == ["directory"]
+
+
+@pytest.mark.parametrize("is_cluster", [False, pytest.param(True, marks=FULL)])
+def test_an_object_that_the_store_lists_as_a_prefix_is_no_directory(site, is_cluster):
+    nodes = site.cluster() if is_cluster else [site.node()]
+    assert os.listdir(nodes[-1].fuse / "lake") == []
+    list_file_as_prefix(site, nodes[0])
+    assert os.listdir(nodes[-1].fuse / "lake") == ["directory"]
+    assert nodes[-1].s3.list_objects_v2(Bucket="lake", Delimiter="/")["CommonPrefixes"] == [{"Prefix": "directory/"}]
+
+
+@FULL
+def test_an_object_that_is_removed_while_listed_as_a_prefix_is_no_directory(site, tmp_path):
+    slow = Proxy(site.proxy.url, tmp_path / "slow.log")
+    with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor() as pool:
+        stack.callback(slow.stop)
+        node = site.node(endpoint=slow.url)
+        list_file_as_prefix(site, node)
+        slow.faults({"match": {"path_contains": "delimiter=", "times": 1}, "action": {"stall_after": {"bytes": 1, "ms": 1000}}})
+        listing = pool.submit(node.s3.list_objects_v2, Bucket="lake", Delimiter="/")
+        until(lambda: json.loads(call(f"{slow.control}/faults"))[0]["fired"])
+        node.s3.delete_object(Bucket="lake", Key="file")
+        assert listing.result()["CommonPrefixes"] == [{"Prefix": "directory/"}]
 
 
 @pytest.mark.parametrize(("kind", "is_cluster"), [

@@ -50,11 +50,11 @@ impl Invalidator {
         self.peer_writes.get(path).is_some() || self.metadata.cached_metadata(path).is_some()
     }
 
-    /// Returns whether a listing of that `age` may have overlapped a change to a file at `path`.
-    pub(crate) fn may_overlap(&self, mount: &Mount, path: &Path, age: Duration) -> bool {
-        let changed = mount.history.timeline.last_change(&path.key).millis();
-        self.clock.steady().since(changed).max(age) < SAME_WRITE_WITHIN
-            || self.metadata.last_status(path).is_some()
+    /// Returns whether `path` is known as a file, or has changed since `time`.
+    pub(crate) fn may_be_file_at(&self, mount: &Mount, path: &Path, time: Timestamp) -> bool {
+        self.metadata.last_status(path).is_some()
+            || self.peer_writes.get(path).is_some()
+            || mount.history.timeline.last_change(&path.key) >= time
     }
 
     /// Raises the watermark for a file version, unless it is known or old.

@@ -109,7 +109,7 @@ impl Lister {
         let need = self.need_of_listing(&mount, &request);
         if !request.current {
             let listed = self.checked_listing(&mount, request, need, is_empty).await?;
-            return Ok(self.verified_reply(&mount, &listed, None).await);
+            return Ok(self.list_reply(&listed));
         }
         let started = self.clock.timestamp();
         let mut listed = self.checked_listing(&mount, request.clone(), need, is_empty).await?;
@@ -147,33 +147,18 @@ impl Lister {
         let lacks_key = |page: &ListPage| lacks(page, key);
         let need = self.need_of_lookup(&mount, &request, key);
         let listed = self.checked_listing(&mount, request, need, lacks_key).await?;
-        Ok(self.verified_reply(&mount, &listed, Some(key)).await)
-    }
-
-    /// Drops empty common prefixes: MinIO lists an object as one while it creates or deletes it.
-    /// A lookup probes only its `key`, and a listing the prefixes that match a known file.
-    async fn verified_reply(
-        self: &Arc<Self>,
-        mount: &Arc<Mount>,
-        listed: &CachedListing,
-        key: Option<&str>,
-    ) -> ListReply {
-        let (mut reply, is_empty) = (self.list_reply(listed), |it: &ListPage| it.first().is_none());
-        for prefix in listed.page.prefixes.iter() {
-            if let Some(name) = prefix.strip_suffix('/')
-                && key.map_or(mount.record.is_writable, |it| it == name)
-                && let Ok(path) = Key::new(name).map(|it| Path::new(mount.record.name.clone(), it))
-                && (key.is_none() || self.invalidator.was_file(&path))
-                && (key.is_some() || self.invalidator.may_overlap(mount, &path, reply.age))
-                && let probe = ListRequest::probe_directory(&path)
-                && let need = self.need_of_listing(mount, &probe)
-                && let below = Box::pin(self.checked_listing(mount, probe, need, is_empty))
-                && below.await.is_ok_and(|it| is_empty(&it.page))
-            {
-                Arc::make_mut(&mut reply.page).prefixes.retain(|it| it != prefix);
-            }
+        let mut reply = self.list_reply(&listed);
+        // The file may be new, and so have escaped `drop_false_prefixes`.
+        let prefix = reply.page.prefixes.iter().position(|it| it.strip_suffix('/') == Some(key));
+        if let Some(at) = prefix
+            && let path = Path::new(mount.record.name.clone(), Key::new(key)?)
+            && self.invalidator.was_file(&path)
+            && let Ok(below) = Box::pin(self.handle_list(ListRequest::probe_directory(&path))).await
+            && below.page.entries.is_empty()
+        {
+            Arc::make_mut(&mut reply.page).prefixes.remove(at);
         }
-        reply
+        Ok(reply)
     }
 
     /// A listing that shows the commits of a table must be current.
@@ -399,6 +384,7 @@ impl Lister {
         mut listed: CachedListing,
         (started, requester): (Timestamp, Requester),
     ) -> CachedListing {
+        self.drop_false_prefixes(mount, &mut listed.page, started).await;
         self.invalidator.interests.hold(&Need::page(mount, &key.1, &listed.page)).await;
         let (request, before, age) = (&key.1, self.listings.get(key), started.since(listed.sent));
         let rise =
@@ -416,6 +402,25 @@ impl Lister {
             self.rules.record_listing(mount, &request.prefix, listed.sent);
         }
         listed
+    }
+
+    /// MinIO lists an object as a common prefix while it creates or deletes it. Drops each prefix
+    /// that takes the place of a known file and has no key below it.
+    async fn drop_false_prefixes(&self, mount: &Mount, page: &mut Arc<ListPage>, at: Timestamp) {
+        let (listed, priority) = (Arc::clone(page), Priority::new(Urgency::Foreground));
+        // The last name stays, since the next page continues from it.
+        for prefix in listed.prefixes.iter().filter(|it| listed.reaches(it)) {
+            let Some(Ok(key)) = prefix.strip_suffix('/').map(Key::new) else { continue };
+            let path = Path::new(mount.record.name.clone(), key);
+            if self.invalidator.may_be_file_at(mount, &path, at)
+                && page.entries.binary_search_by(|it| it.key.cmp(&path.key)).is_err()
+                && let probe = ListRequest::probe_directory(&path)
+                && let Ok(below) = self.fetch_listing_from_store(mount, &probe, &priority).await
+                && below.page.is_leaf(path.key.as_str()) == Some(true)
+            {
+                Arc::make_mut(page).prefixes.retain(|it| it != prefix);
+            }
+        }
     }
 
     async fn fetch_listing_from_store(

@@ -106,11 +106,9 @@ impl CachedListing {
             // The removed file may have been the last one under this common prefix, so the page
             // cannot be updated in place.
             (ListingLookup::InPrefix(_), PathState::Absent) => return None,
-            (ListingLookup::File(_) | ListingLookup::Absent, _)
-                if common_prefix(request, name).is_some() =>
-            {
-                return None;
-            }
+            _ if common_prefix(request, name).is_some() => return None,
+            // MinIO lists an object as a common prefix while it creates or deletes it.
+            _ if self.page.prefixes.binary_search(&format!("{name}/")).is_ok() => return None,
             (ListingLookup::File(_) | ListingLookup::Absent, _) => {}
         }
         let mut page = ListPage::clone(&self.page);
@@ -553,6 +551,16 @@ mod tests {
         );
         change("t/d/any", None);
         assert!(listings.get(&key).is_none(), "the common prefix may now be empty");
+    }
+
+    #[test]
+    fn change_expires_a_page_that_lists_the_file_as_a_prefix() {
+        for now in [Some(status("1")), None] {
+            let (listings, key) = (ListingCache::new(), (0, request("t/", Some("/"))));
+            listings.insert(key.clone(), listed(&[], &["t/a/"], ("", None)));
+            change(&listings, "t/a", now);
+            assert!(listings.get(&key).is_none());
+        }
     }
 
     #[test]
