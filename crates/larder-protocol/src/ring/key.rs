@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Maps segments and directories to ring slots, using the top bits of the XXH3-64 hash of a fixed
-//! encoding.
+//! Maps segments to ring slots, using the top bits of the XXH3-64 hash of a fixed encoding.
 
-use larder_core::{FileId, MountName, SegmentIndex};
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use larder_core::{FileId, SegmentIndex};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::SLOT_BITS;
 
@@ -18,20 +17,6 @@ impl Slot {
         let mut key = [0; 20];
         key[..16].copy_from_slice(&file.0.to_be_bytes());
         key[16..].copy_from_slice(&segment.0.to_be_bytes());
-        Self::of_hash(xxh3_64(&key))
-    }
-
-    /// Returns the slot of a directory's listing. Hashes the mount name, a zero byte and the raw
-    /// key prefix, which is empty or ends with `/`.
-    pub fn of_directory(mount: &MountName, directory: &str) -> Self {
-        let mut hash = Xxh3::new();
-        hash.update(mount.as_str().as_bytes());
-        hash.update(&[0]);
-        hash.update(directory.as_bytes());
-        Self::of_hash(hash.digest())
-    }
-
-    fn of_hash(hash: u64) -> Self {
-        Self((hash >> (64 - SLOT_BITS)) as u16)
+        Self((xxh3_64(&key) >> (64 - SLOT_BITS)) as u16)
     }
 }

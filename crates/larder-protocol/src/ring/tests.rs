@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
 };
 
-use larder_core::{Clock, FileId, MountName, Random, SegmentIndex};
+use larder_core::{Clock, FileId, Random, SegmentIndex};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};
 use serde_json::{Value, json};
 
@@ -77,27 +77,12 @@ fn golden() -> Value {
                 "owners": names(ring.owners(Slot::of_segment(file, segment))),
             })
         });
-        // Lengths on both sides of each threshold at which XXH3 switches algorithms.
-        let long = |bytes: usize| format!("{}/", "d".repeat(bytes - 1));
-        let directories =
-            ["".to_owned(), "a/".to_owned(), "a//b/".to_owned(), "日本/ü?#/".to_owned()];
-        let long = [9, 12, 100, 123, 124, 200, 235, 236, 500, 1_019, 1_020, 1_024].map(long);
-        let directories = directories.into_iter().chain(long).map(|directory| {
-            let mount = MountName::new("lake").expect("a legal name");
-            json!({
-                "mount": "lake",
-                "directory": directory,
-                "slot": Slot::of_directory(&mount, &directory).0,
-                "owners": names(ring.owners(Slot::of_directory(&mount, &directory))),
-            })
-        });
         let members = membership.iter();
         let members = members.map(|m| json!({ "id": m.id.to_string(), "weight": m.weight }));
         json!({
             "name": name,
             "members": members.collect::<Vec<_>>(),
             "segments": segments.collect::<Vec<_>>(),
-            "directories": directories.collect::<Vec<_>>(),
         })
     });
     let cases: Vec<_> = cases.collect();
