@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! 128-bit XXH3 hashes that identify a file or one version of a file.
 
+use derive_more::{Debug, Display};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -8,17 +9,7 @@ use crate::Version;
 
 /// Identifies an object or file in a backing store by the hash of its canonical URI.
 #[derive(
-    derive_more::Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
 )]
 #[display("{:032x}", self.0)]
 #[debug("FileId({self})")]
@@ -34,17 +25,7 @@ impl FileId {
 /// Identifies one version of one file. Pages are keyed by this id. A new version gets a new id, so
 /// cached pages never need to be invalidated in place.
 #[derive(
-    derive_more::Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
 )]
 #[display("{:032x}", self.0)]
 #[debug("ContentId({self})")]

@@ -8,7 +8,7 @@
 //! precedence. A name that parses as a [`SnapshotName`] is therefore not necessarily a snapshot.
 //! The mount table decides whether it is one.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ const USER_SEPARATOR: char = '@';
 /// mount appears as a bucket over S3 and as a top-level directory over FUSE.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-#[derive(derive_more::Debug)]
+#[derive(derive_more::Debug, derive_more::Display)]
 #[debug("{:?}", self.0)]
 pub struct MountName(Arc<str>);
 
@@ -137,12 +137,6 @@ impl SnapshotName {
 fn split(text: &str) -> Option<(&str, &str)> {
     // Most names have no separator, and `contains` is much cheaper than a reverse search.
     if text.contains(SEPARATOR) { text.rsplit_once(SEPARATOR) } else { None }
-}
-
-impl fmt::Display for MountName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 impl TryFrom<String> for MountName {

@@ -7,6 +7,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
+use derive_more::{Debug, Display};
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, MountName, Result};
@@ -37,7 +38,7 @@ pub fn snapshot_folder(key: &str) -> Option<&str> {
 /// such a key can't collide with a user-supplied key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-#[derive(derive_more::Debug)]
+#[derive(Debug)]
 #[debug("{:?}", self.0)]
 pub struct Key(Arc<str>);
 
@@ -97,18 +98,7 @@ impl Key {
 }
 
 /// A file or directory in Larder's namespace: `/mount/key`.
-#[derive(
-    derive_more::Debug,
-    Clone,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
-)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 #[display("/{}/{}", self.mount, self.key)]
 #[debug("Path({self})")]
 pub struct Path {

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Eviction priorities.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// An eviction priority. All lower-priority data is evicted before any higher-priority data.
@@ -10,6 +8,8 @@ use serde::{Deserialize, Serialize};
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
+#[derive(derive_more::Display)]
+#[display(rename_all = "snake_case")]
 pub enum Priority {
     /// Evicted first.
     Low,
@@ -18,14 +18,4 @@ pub enum Priority {
     Normal,
     /// Evicted last.
     High,
-}
-
-impl fmt::Display for Priority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Low => "low",
-            Self::Normal => "normal",
-            Self::High => "high",
-        })
-    }
 }

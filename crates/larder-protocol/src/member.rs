@@ -5,20 +5,10 @@ use serde::{Deserialize, Serialize};
 
 /// A worker's persistent id, independent of its address.
 #[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Default,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, derive_more::Display,
 )]
 #[display("{:016x}", self.0)]
+#[derive(Serialize, Deserialize)]
 pub struct WorkerId(pub u64);
 
 /// A cluster node and its worker.

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The errors that only a POSIX program tells apart, and that therefore have no error kind.
 
-use std::{error::Error as StdError, fmt, io, sync::Once};
+use std::{error::Error as StdError, io, sync::Once};
 
 use larder_core::{Error, ErrorKind};
 use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
 
 /// The cause of an error, where it is more specific than the error's kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum Refusal {
     /// The mount is not writable.
     ReadOnly,
@@ -48,12 +48,6 @@ impl Refusal {
     /// Creates an error with this cause.
     pub fn error(self, message: impl Into<String>) -> Error {
         Error::invalid(message).with_source(self)
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }
 

@@ -387,9 +387,7 @@ impl PreconditionProbe<'_> {
     async fn remove(&self, name: &str, version: Option<&str>) -> Result<Option<String>> {
         let query = version.map(|id| ("versionId", id));
         let call = S3Call::new(Method::DELETE, Some(name)).query(query.as_slice());
-        match self.send(call, &[], "").await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            reply => Ok(version_id(&reply?.headers)),
-        }
+        Ok(larder_core::optional(self.send(call, &[], "").await)?
+            .and_then(|reply| version_id(&reply.headers)))
     }
 }
