@@ -97,10 +97,12 @@ impl Draft {
     /// holds the operation lock.
     pub(crate) async fn upload(self: &Arc<Self>, purpose: Purpose<'_>) -> Result<Option<Uploaded>> {
         let (clock, mut backoff) = (self.staging.filesystem.clock(), UPLOAD_RETRIES.backoff());
-        let mut method = UploadMethod::Parts;
+        let (mut method, mut last_error) = (UploadMethod::Parts, None);
         loop {
             let tried = method;
             let error = match Box::pin(self.try_upload(purpose, &mut method)).await {
+                // A draft that has been set aside has nothing to send, but is not saved.
+                Ok(None) if self.is_abandoned() => return last_error.map_or(Ok(None), Err),
                 Ok(uploaded) => return Ok(uploaded),
                 Err(error) => error,
             };
@@ -128,6 +130,7 @@ impl Draft {
             if let Purpose::Save(trigger) = purpose {
                 self.mark_complete(trigger).await;
             }
+            last_error = Some(error);
         }
     }
 
