@@ -5,12 +5,7 @@
 //! disk may therefore be one step ahead of the record, but the kernel resends the request that took
 //! that step. The store may be ahead too: a restored draft checks whether its last upload arrived.
 
-use std::{
-    fs::OpenOptions,
-    ops::{Deref, DerefMut},
-    sync::Arc,
-    time::SystemTime,
-};
+use std::{fs::OpenOptions, ops::DerefMut, sync::Arc, time::SystemTime};
 
 use larder_client::Caller;
 use larder_core::{Attributes, FileStatus, MountName, Path, Result, Version};
@@ -125,8 +120,10 @@ journal_field!(
 );
 
 /// The locked state of a draft. If it was borrowed mutably, it is journaled when unlocked.
+#[derive(derive_more::Deref)]
 pub(crate) struct StateGuard<'a> {
     draft: &'a Draft,
+    #[deref(forward)]
     state: MutexGuard<'a, DraftState>,
     is_changed: bool,
 }
@@ -134,14 +131,6 @@ pub(crate) struct StateGuard<'a> {
 impl<'a> StateGuard<'a> {
     pub(crate) fn new(draft: &'a Draft, state: MutexGuard<'a, DraftState>) -> Self {
         Self { draft, state, is_changed: false }
-    }
-}
-
-impl Deref for StateGuard<'_> {
-    type Target = DraftState;
-
-    fn deref(&self) -> &DraftState {
-        &self.state
     }
 }
 
@@ -192,6 +181,7 @@ impl Drafts {
             state.stored.is_none() || state.is_truncated() != it.additions.is_exception;
         if !it.bytes.are_saved() {
             state.edits.record(it.bytes.made, 0..u64::MAX, u64::MAX);
+            state.edits.appended = it.bytes.made;
             state.edits.emptied =
                 if state.is_overwrite && state.is_truncated() { it.bytes.made } else { 0 };
         }

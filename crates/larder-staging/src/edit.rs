@@ -46,6 +46,9 @@ impl Draft {
             let _ = staged.set_length(state.stat.length);
             return Err(error);
         }
+        if offset == state.stat.length {
+            state.edits.appended = state.bytes.made;
+        }
         state.stat.length = state.stat.length.max(end);
         state.stat.modified = now;
         self.stream_written(&mut state, &(offset..end));

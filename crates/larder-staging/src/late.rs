@@ -14,12 +14,12 @@
 //! attempt, so that a loser sends no data.
 
 use larder_client::{Caller, write::Precondition};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result, Version};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, StoreKind, Version};
 
 use crate::{
     claim::ClaimState,
     draft::{DataSource, Draft, DraftState},
-    own_upload::has_same_content,
+    own_upload::{TimeMatch, has_same_content},
 };
 
 impl Draft {
@@ -76,7 +76,7 @@ impl Draft {
             {
                 self.lock().merge_access(&base, found);
             }
-            Some(found) if self.was_sent(&path, found).await? => {}
+            Some(found) if self.was_sent(kind, &path, found).await? => {}
             Some(found) if !is_late && self.merge(found).await? => {}
             Some(_) => return Err(self.give_way("the store now has a different version")),
         }
@@ -87,10 +87,17 @@ impl Draft {
     }
 
     /// Returns whether the stored file has the data of the last attempt, whose response was lost.
-    async fn was_sent(&self, path: &Path, status: &FileStatus) -> Result<bool> {
+    async fn was_sent(&self, kind: StoreKind, path: &Path, status: &FileStatus) -> Result<bool> {
         let (sent, now) = {
             let state = self.lock();
-            (state.attempt.or(state.inherited_attempt).unwrap_or(state.stat), state.stat)
+            let sent = state.attempt.or(state.inherited_attempt).unwrap_or(state.stat);
+            let may_be_own = state.is_stored_uncertain
+                && TimeMatch::of(kind, status, sent.modified) != TimeMatch::Different;
+            // Another writer's equal data stands in for any change but an append.
+            if state.edits.appended > state.bytes.saved && !state.is_late && !may_be_own {
+                return Ok(false);
+            }
+            (sent, state.stat)
         };
         // If the draft was written since, only the time that was sent can tell.
         if sent.modified != now.modified

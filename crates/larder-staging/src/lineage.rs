@@ -52,6 +52,8 @@ pub(crate) struct EditLog {
     pub(crate) emptied: u64,
     /// When existing bytes were last changed.
     pub(crate) edited: u64,
+    /// When data was last written at the end.
+    pub(crate) appended: u64,
     /// The disjoint ranges with unsaved data.
     pub(crate) unsaved: Vec<Range<u64>>,
     /// Those that were written since the last upload began.

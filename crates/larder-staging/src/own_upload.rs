@@ -27,7 +27,7 @@ const COARSE_RESOLUTION: Duration = Duration::from_secs(2);
 
 /// What a stored file's modification time says about who wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum TimeMatch {
+pub(crate) enum TimeMatch {
     Same,
     /// The store has rounded or ignored the time that was sent.
     Unknown,
@@ -35,7 +35,7 @@ enum TimeMatch {
 }
 
 impl TimeMatch {
-    fn of(kind: StoreKind, status: &FileStatus, sent: SystemTime) -> Self {
+    pub(crate) fn of(kind: StoreKind, status: &FileStatus, sent: SystemTime) -> Self {
         let posix = status.attributes.as_deref().map(PosixMetadata::from_attributes);
         let earlier_by = sent.duration_since(status.modified.to_system_time());
         let is_within = |bound| earlier_by.as_ref().is_ok_and(|it| *it < bound);
