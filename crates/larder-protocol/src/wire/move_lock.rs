@@ -23,6 +23,7 @@ pub enum MoveKind {
     /// The check and the removal that end the move of a file. Excludes writes to that file.
     Removal,
     /// A new file with `O_EXCL`, until it is saved. Other nodes' creations of its name fail.
+    /// For a new directory, `from` is its marker.
     Creation,
 }
 

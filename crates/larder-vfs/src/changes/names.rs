@@ -169,10 +169,12 @@ impl Vfs {
                 opened => return opened,
             },
             _ if is_random => ClaimState::RandomName,
-            // The lock's previous holder may have announced the file since its lookup.
-            _ if self.bulk.record_file(current_caller(), &location.directory, self.elapsed())
-                && (lock.is_none() || Box::pin(self.resolve_stored(&location)).await.is_err()) =>
-            {
+            // The lock's previous holder may have taken the name since its lookup.
+            _ if lock.is_some() && Box::pin(self.resolve_stored(&location)).await.is_ok() => {
+                self.check_unused(&location).await?;
+                ClaimState::Exclusive
+            }
+            _ if self.bulk.record_file(current_caller(), &location.directory, self.elapsed()) => {
                 ClaimState::RandomName
             }
             IfExists::Fail | IfExists::Exclude => {
@@ -377,6 +379,8 @@ impl Vfs {
     async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
         let location = self.locate(name)?;
         let path = location.as_directory()?;
+        let lock = self.namespace.filesystem.lock_move(MoveKind::Creation, &path, &location.file);
+        let _lock = if self.is_shared { Some(lock.await?) } else { None };
         if !self.is_repeat() {
             self.check_unused(&location).await?;
         }
@@ -388,7 +392,7 @@ impl Vfs {
         }
         self.directories.on_added(&location.directory);
         self.bulk.record_directory(current_caller(), &path);
-        Ok(Inode::Directory(path))
+        Ok(Inode::Directory(path.clone()))
     }
 
     /// Checks with the store that the name is not in use. An emptied directory that has no marker

@@ -102,7 +102,11 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
         (MoveKind::File, MoveKind::File) => {
             held.from == new.from || held.from == new.to || held.to == new.from
         }
-        (MoveKind::Creation, MoveKind::Creation) => held.to == new.to && held.node != new.node,
+        // The store decides between two directories, and the loser must find the winner's.
+        (MoveKind::Creation, MoveKind::Creation) => {
+            let has_file = held.from == held.to || new.from == new.to;
+            held.to == new.to && held.node != new.node && has_file
+        }
         (MoveKind::Creation, _) | (_, MoveKind::Creation) => false,
         (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
         (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
