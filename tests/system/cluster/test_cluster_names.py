@@ -78,3 +78,28 @@ def test_a_directory_that_another_node_has_emptied_stays_removed(lakes, stored, 
     (lakes[0] / "d/f").unlink(), (lakes[1] / "d").rmdir()
     time.sleep(2)  # A marker is saved after a second.
     assert stored("d") == {} and os.listdir(lakes[0]) == []
+
+
+@pytest.mark.parametrize(("keys", "command"), [
+    (range(12), "rm d/*"), (["sub/f"], "rm -r d/sub"), (["f"], "mv d/f ."), (["sub/f", "sub/g"], "mv d/sub ."),
+])
+def test_an_emptied_directory_without_a_marker_is_there_for_other_nodes(lakes, stored, origin, bucket, keys, command):
+    for key in keys:
+        origin.s3.put_object(Bucket=bucket, Key=f"d/{key}")
+    subprocess.run(command, shell=True, cwd=lakes[0], check=True)
+    (lakes[1] / "d").rmdir()
+    time.sleep(2)  # A marker is saved after a second.
+    assert stored("d") == {} and "d" not in os.listdir(lakes[0])
+
+
+def test_a_directory_that_keeps_an_entry_gets_no_marker(lakes, stored, origin, bucket):
+    for key in "d/f", "d/f2":
+        origin.s3.put_object(Bucket=bucket, Key=key)
+    (lakes[0] / "d/f").unlink(), (lakes[0] / "d/f2").rename(lakes[0] / "d/g")
+    assert stored("d") == {"d/g": b""}
+
+
+def test_no_directory_takes_the_name_of_an_unsaved_exclusive_file(lakes, stored):
+    with open(lakes[0] / "name", "x"), pytest.raises(FileExistsError):
+        (lakes[1] / "name").mkdir()
+    assert stored("name") == {"name": b""}

@@ -5,6 +5,7 @@ import errno
 import os
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from io import FileIO
 
@@ -140,6 +141,29 @@ def test_a_call_that_has_waited_for_a_rename_finds_the_directory_gone(lake, rela
     assert (won, type(lost), lake.stored()) == (None, FileNotFoundError, {"e/d/f": b"d", "e/f": b"e"})
 
 
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_only_one_node_removes_a_file(lake, relay, nodes, pool, is_moved):
+    one, two = (it.fuse / "lake" for it in nodes)
+    lake.put("job", b"work")
+    claim = (lambda: os.rename(one / "job", one / "mine")) if is_moved else (one / "job").unlink
+    (won, lost), _ = Gate(relay, removal_of("job")).let_pass(pool, claim, (two / "job").unlink)
+    assert (won, type(lost)) == (None, FileNotFoundError)
+
+
+def test_a_slow_mkdir_keeps_out_an_exclusive_file_but_not_another_mkdir(lake, relay, nodes, pool):
+    one, two = (it.fuse / "lake" for it in nodes)
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "name/"))
+    # The open is still waiting when the directory appears.
+    create = lambda: (time.sleep(0.5), (two / "name").touch(exist_ok=False))
+    (won, lost), _ = gate.let_pass(pool, (one / "name").mkdir, create)
+    assert (won, type(lost)) == (None, FileExistsError)
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "both/"))
+    slow = pool.submit((one / "both").mkdir, exist_ok=True)
+    assert gate.is_reached.wait(WAIT_S)
+    (two / "both").mkdir(exist_ok=True)
+    gate.is_open.set(), slow.result(WAIT_S)
+
+
 def test_the_lock_of_a_node_that_has_died_expires(lake, relay, nodes, pool):
     one, two = nodes
     lake.put("run/f", b"first")
@@ -211,6 +235,17 @@ def test_of_two_racing_appends_one_fails_and_is_kept(lake, nodes):
     with open(two / "log", "ab") as again:
         again.write(b"2")
     assert lake.stored()["log"] == b"012"
+
+
+@pytest.mark.parametrize("length", [1, 33 << 20])
+def test_equal_changes_on_two_nodes_conflict_only_if_they_append(lake, nodes, length):
+    one, two = (node.fuse / "lake/f" for node in nodes)
+    lake.put("f", bytes(length))
+    with FileIO(two, "r+") as second, FileIO(one, "r+") as first:
+        first.truncate(length + 1), second.truncate(length + 1)
+    with pytest.raises(OSError, match=os.strerror(errno.ESTALE)), FileIO(two, "a") as second, FileIO(one, "a") as first:
+        first.write(b"done"), time.sleep(0.01), second.write(b"done")
+    assert lake.stored()["f"][length:] == b"\0done"
 
 
 def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):

@@ -99,9 +99,13 @@ impl DirectoryTree {
         self.clock.timeout(HEDGE_AFTER, self.worker.fetch_page(request)).await.and_then(Result::ok)
     }
 
-    /// Returns the first page of a directory's listing. If that has only subdirectories, is slow or
-    /// fails, returns the first key below the directory instead.
-    pub(crate) async fn leading_keys(&self, directory: &Path) -> Option<Arc<ListPage>> {
+    /// Returns the first page of a directory's listing. If that is slow or fails, or has only
+    /// subdirectories while the caller `needs_key`, returns the first key below the directory.
+    pub(crate) async fn leading_keys(
+        &self,
+        directory: &Path,
+        needs_key: bool,
+    ) -> Option<Arc<ListPage>> {
         let page = ListRequest::for_directory(directory, ListStart::Beginning);
         let one_key = ListRequest { delimiter: None, max: 1, ..page.clone() };
         for (request, size) in [(page, ListingSize::Page), (one_key, ListingSize::OneKey)] {
@@ -111,7 +115,8 @@ impl DirectoryTree {
                 continue;
             }
             match self.optional_page(request).await.map(|reply| reply.page) {
-                Some(page) if page.entries.is_empty() && !page.prefixes.is_empty() => {}
+                Some(page) if needs_key && page.entries.is_empty() && !page.prefixes.is_empty() => {
+                }
                 Some(page) => return Some(page),
                 None => self.avoid(&directory.mount, size),
             }

@@ -137,13 +137,14 @@ impl Filesystem {
         self.tree.find(caller, directory, name)
     }
 
-    /// Returns the first files of a directory or, without any, the first key below it. Returns
+    /// Returns the first entries of a directory; with `needs_key`, at least one key. Returns
     /// `None` if listings are slow or fail. No policy applies, so show no names from it.
     pub fn leading_keys(
         &self,
         directory: &Path,
+        needs_key: bool,
     ) -> impl Future<Output = Option<std::sync::Arc<crate::message::ListPage>>> {
-        self.tree.leading_keys(directory)
+        self.tree.leading_keys(directory, needs_key)
     }
 
     /// Returns one page of a directory's entries. `token` is the previous page's continuation

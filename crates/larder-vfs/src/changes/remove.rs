@@ -5,12 +5,16 @@
 use std::{pin::pin, sync::Arc};
 
 use larder_client::{
+    Caller,
     directory::is_valid_name,
+    message::StatRequest,
+    move_lock::{MoveGuard, MoveKind},
     rights::{AccessRequest, Scope, action::DELETE},
 };
 use larder_core::{Error, ErrorKind, Path, Result, link::EntryOperation};
 use larder_staging::Draft;
 
+use super::names::EntryLocation;
 use crate::{
     authorization::EntryAction,
     directories::first_two,
@@ -43,6 +47,7 @@ impl Vfs {
 
     async fn remove_file(self: &Arc<Self>, name: &EntryName) -> Result<()> {
         let location = self.locate(name)?;
+        let _turn = Box::pin(self.claim_removal(&location)).await?;
         let _guard = self.files.preserve_for_readers(location.file.clone()).await;
         let draft = location.drafts.get(&location.file);
         match &draft {
@@ -65,6 +70,21 @@ impl Vfs {
         self.detach_file(&location.file);
         self.directories.on_removed(&location.directory);
         Ok(())
+    }
+
+    /// Lets only one node remove or move a stored file. An object store reports success to all.
+    async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
+        let (filesystem, file) = (&self.namespace.filesystem, &location.file);
+        let is_unsaved = location.drafts.get(file).is_some_and(|it| it.saved_version().is_none());
+        if !self.is_shared || !self.namespace.is_object_store(file) || is_unsaved {
+            return Ok(None);
+        }
+        self.directories.keep_if_last(&location.directory, file).await;
+        let turn = filesystem.lock_move(MoveKind::File, file, file).await?;
+        match filesystem.stat(&Caller::larder(), StatRequest::new(file.clone())).await {
+            Err(error) if error.kind() == ErrorKind::NotFound && !self.is_repeat() => Err(error),
+            _ => Ok(Some(turn)),
+        }
     }
 
     /// Sets a draft that is waiting for upload aside, if the store refuses to remove the object
@@ -109,6 +129,9 @@ impl Vfs {
                 );
             }
             return not_empty();
+        }
+        if self.is_shared {
+            Box::pin(self.directories.keep_if_last(&location.directory, &location.file)).await;
         }
         // Remove even if no marker was listed: an empty local directory acts as its own marker.
         let removed = self.remove_once(&directory).await;

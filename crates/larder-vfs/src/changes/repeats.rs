@@ -9,6 +9,7 @@ use std::sync::Arc;
 use larder_client::write::{Precondition, Removal};
 use larder_core::{
     ErrorKind, FileStatus, Path, PosixMetadata, RemovalCondition, Result, Validator, Version,
+    optional,
 };
 use larder_staging::{DirectoryRename, Draft, Recovery};
 
@@ -16,7 +17,7 @@ use super::names::EntryLocation;
 use crate::{
     inodes::{Inode, parent_directory},
     process::ProcessTask,
-    rename_locks::Intent,
+    rename_locks::{Intent, is_at_or_below},
     request::{current_grant, current_request},
     vfs::{EntryName, Vfs},
 };
@@ -136,6 +137,9 @@ impl Vfs {
             self.open_links.rename(&from.file, &to.file);
             return Ok(());
         }
+        if self.is_shared && !is_at_or_below(&to.directory, &from.directory) {
+            Box::pin(self.directories.keep_if_last(&from.directory, &from.file)).await;
+        }
         Box::pin(self.move_entry(old, new, only_if, renamer)).await
     }
 
@@ -194,10 +198,7 @@ impl Vfs {
     }
 
     async fn is_gone(self: &Arc<Self>, name: &EntryName) -> Result<bool> {
-        match self.lookup_writable(name).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-            found => found.map(|_| false),
-        }
+        Ok(optional(self.lookup_writable(name).await)?.is_none())
     }
 
     /// Returns the version of the file at `name`, if it has the time and the bytes of `original`.

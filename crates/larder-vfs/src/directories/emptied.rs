@@ -17,6 +17,7 @@ use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKi
 use parking_lot::Mutex;
 
 use super::local_times::record_key;
+use crate::rename_locks::is_at_or_below;
 
 /// The directories that may need a marker.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl EmptiedDirectories {
     /// Returns whether `directory` or one of its descendants is tracked.
     pub(crate) fn contains_at_or_below(&self, directory: &Path) -> bool {
         let known = self.directories.lock();
-        known.range(directory..).next().is_some_and(|(first, _)| is_below(first, directory))
+        known.range(directory..).next().is_some_and(|(first, _)| is_at_or_below(first, directory))
     }
 
     pub(crate) fn contains(&self, directory: &Path) -> bool {
@@ -65,15 +66,11 @@ impl EmptiedDirectories {
     pub(crate) fn child_names(&self, directory: &Path) -> BTreeSet<String> {
         let known = self.directories.lock();
         let following = known.range(directory..).map(|(path, _)| path);
-        let below = following.take_while(|path| is_below(path, directory));
+        let below = following.take_while(|path| is_at_or_below(path, directory));
         let name = |path: &Path| {
             let rest = &path.key.as_str()[directory.key.as_str().len()..];
             rest.split_once('/').map(|(name, _)| name.to_owned())
         };
         below.filter_map(name).collect()
     }
-}
-
-pub(super) fn is_below(path: &Path, directory: &Path) -> bool {
-    path.mount == directory.mount && path.key.as_str().starts_with(directory.key.as_str())
 }

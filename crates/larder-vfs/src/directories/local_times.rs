@@ -9,8 +9,8 @@ use larder_core::{Path, Result};
 use larder_staging::mount_journal::{JournalField, MountJournal, Record, RecordKind, Slot};
 use parking_lot::Mutex;
 
-use super::emptied::is_below;
 use crate::inodes::Inode;
+use crate::rename_locks::is_at_or_below;
 
 /// Maximum number of times that are kept although they can't be saved.
 const UNSAVED_MAX: usize = 1 << 16;
@@ -112,7 +112,8 @@ impl LocalTimes {
     /// Returns the times at or below `directory`.
     pub(super) fn below(&self, directory: &Path) -> Vec<(Path, LocalTime)> {
         let table = self.0.lock();
-        let below = table.directories.range(directory..).take_while(|it| is_below(it.0, directory));
+        let below =
+            table.directories.range(directory..).take_while(|it| is_at_or_below(it.0, directory));
         below.map(|(path, (local, _))| (path.clone(), *local)).collect()
     }
 

@@ -139,6 +139,17 @@ impl Directories {
         }
     }
 
+    /// Writes a missing marker now if `entry`, which is about to be removed, is the last one in
+    /// `directory`. Other nodes would not find the directory until the delayed save.
+    pub(crate) async fn keep_if_last(self: &Arc<Self>, directory: &Path, entry: &Path) {
+        let may_vanish = !directory.key.is_root() && self.namespace.is_object_store(directory);
+        if may_vanish && !self.has_marker(directory) && self.has_only(directory, entry).await {
+            self.change(directory, self.now(), Saving::Always);
+            // The delayed save repeats and logs a failure.
+            _ = with_grant(Grant::internal(), self.save(directory)).await;
+        }
+    }
+
     /// Sets the time of `directory` for a program.
     pub(crate) async fn set_time(
         self: &Arc<Self>,
@@ -293,7 +304,10 @@ impl Directories {
         if is_needed {
             let marker =
                 new_marker(0o755, local.time, self.known_ownership(directory).unwrap_or_default());
-            put_small(&self.filesystem, directory, (&[], marker), None).await?;
+            put_small(&self.filesystem, directory, (&[], marker.clone()), None).await?;
+            if has_markers {
+                self.set_stored(directory, &marker);
+            }
         }
         Ok(is_needed)
     }

@@ -34,10 +34,10 @@ use parking_lot::Mutex;
 use tokio::runtime;
 
 use super::{
-    emptied::{EmptiedDirectories, is_below},
+    emptied::EmptiedDirectories,
     local_times::{LocalTimes, Saving},
 };
-use crate::{inodes::Inode, refusal::not_kept, store::Namespace};
+use crate::{inodes::Inode, refusal::not_kept, rename_locks::is_at_or_below, store::Namespace};
 
 /// With more subdirectories in one page, [`TimeSource::Listings`] does not fetch their times.
 pub(crate) const SUBDIRECTORIES_MAX: usize = 100;
@@ -89,6 +89,8 @@ struct CachedTime {
     is_marked: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
+    /// How many more removals need no listing, because the last one had many entries.
+    spare_entries: usize,
     /// Counts the changes of the marker, so that a refresh notices one that has overtaken it.
     changes: u64,
 }
@@ -149,6 +151,22 @@ impl Directories {
 
     pub(super) fn has_marker(&self, directory: &Path) -> bool {
         matches!(self.cached(directory), CachedTime { is_marked: true, is_checked: true, .. })
+    }
+
+    /// Returns whether `entry`, which is about to be removed, is the only one in `directory`.
+    pub(super) async fn has_only(&self, directory: &Path, entry: &Path) -> bool {
+        let set_spare =
+            |count| self.update(directory, |it| CachedTime { spare_entries: count, ..it });
+        if let Some(count) = self.cached(directory).spare_entries.checked_sub(1) {
+            set_spare(count);
+            return false;
+        }
+        let Some(page) = self.filesystem.leading_keys(directory, false).await else { return false };
+        let count = page.entries.len() + page.prefixes.len();
+        // Other nodes may be removing entries too.
+        set_spare(count / 8);
+        let first = page.first().map(|it| it.trim_end_matches('/'));
+        count == 1 && page.next.is_none() && first == Some(entry.key.as_str())
     }
 
     /// Returns whether the mode of `directory` decides about the access of other users.
@@ -257,7 +275,7 @@ impl Directories {
         if marked.time.is_some() {
             return Some(marked);
         }
-        let Some(page) = self.filesystem.leading_keys(directory).await else {
+        let Some(page) = self.filesystem.leading_keys(directory, true).await else {
             let time = self.cached(directory).time.or(Some(self.mounted));
             return marked
                 .ownership
@@ -367,6 +385,6 @@ impl Directories {
 
     /// Drops the cached times at and below `directory`.
     pub(super) fn expire_below(&self, directory: &Path) {
-        self.cache.lock().times.retain(|path, _| !is_below(path, directory));
+        self.cache.lock().times.retain(|path, _| !is_at_or_below(path, directory));
     }
 }
