@@ -92,6 +92,15 @@ def test_an_emptied_directory_without_a_marker_is_there_for_other_nodes(lakes, s
     assert stored("d") == {} and "d" not in os.listdir(lakes[0])
 
 
+@pytest.mark.parametrize("directory", ["d", "d/sub"])
+def test_a_directory_that_has_lost_an_entry_stays_renamed(lakes, stored, origin, bucket, directory):
+    for name in "fg":
+        origin.s3.put_object(Bucket=bucket, Key=f"{directory}/{name}")
+    (lakes[0] / directory / "f").unlink(), (lakes[1] / "d").rename(lakes[1] / "new")
+    time.sleep(2)  # A marker is saved after a second.
+    assert stored("d") == {} and os.listdir(lakes[0]) == ["new"]
+
+
 def test_a_directory_that_keeps_an_entry_gets_no_marker(lakes, stored, origin, bucket):
     for key in "d/f", "d/f2":
         origin.s3.put_object(Bucket=bucket, Key=key)

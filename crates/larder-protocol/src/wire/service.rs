@@ -42,6 +42,9 @@ pub trait ChangeListener: Send + Sync {
     /// mount stands for all of its files. Implementations must not block.
     fn on_changed(&self, path: &Path);
 
+    /// Called while another node renames the directory `uri`. Implementations must not block.
+    fn on_renaming(&self, uri: &str);
+
     /// Returns what is left to do before the changes reported so far may be acknowledged.
     fn settled(&self) -> Option<BoxFuture<'static, ()>>;
 }

@@ -194,6 +194,11 @@ impl ChangeListener for Vfs {
         }
     }
 
+    /// A delayed marker would bring the old name back.
+    fn on_renaming(&self, uri: &str) {
+        self.directories.emptied.retain(|it| !self.uri_of(it).starts_with(uri));
+    }
+
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {
         let vfs = self.this.upgrade().filter(|_| !self.confirm_revocations())?;
         let pending: HashSet<u64> = self.name_leases.lock().unconfirmed.iter().copied().collect();

@@ -47,6 +47,10 @@ impl EmptiedDirectories {
         vacant.insert(self.journal.put(name, 0, |out| directory.encode(out)));
     }
 
+    pub(crate) fn retain(&self, keep: impl Fn(&Path) -> bool) {
+        self.directories.lock().retain(|directory, _| keep(directory));
+    }
+
     /// Returns whether `directory` or one of its descendants is tracked.
     pub(crate) fn contains_at_or_below(&self, directory: &Path) -> bool {
         let known = self.directories.lock();

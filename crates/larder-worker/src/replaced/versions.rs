@@ -107,6 +107,11 @@ impl ReplacedVersions {
         self.listeners.for_each(|listener| listener.on_changed(path));
     }
 
+    /// Notifies the listeners that another node is renaming the directory `uri`.
+    pub(crate) fn notify_renaming(&self, uri: &str) {
+        self.listeners.for_each(|listener| listener.on_renaming(uri));
+    }
+
     /// Waits until the listeners have applied all changes.
     pub(crate) async fn settled(&self) {
         let mut pending = Vec::new();

@@ -8,6 +8,7 @@ use larder_core::{ByteRange, Error, FileContent, MissingAttributes, Path, Random
 use larder_meta::PathState;
 use larder_protocol::wire::{
     message::{LoadPart, LoadReply, LoadRequest},
+    move_lock::MoveKind,
     peer::{PeerOperation, PeerRequest, PeerResponse, PeerService, PieceRequest},
 };
 
@@ -151,6 +152,9 @@ impl Worker {
                 self.interests.serve(request).map(PeerResponse::Interest)
             }
             PeerOperation::LockMove(lock) => {
+                if lock.kind == MoveKind::Directory {
+                    self.replaced.notify_renaming(&lock.from);
+                }
                 Ok(PeerResponse::Lock(self.writer.locks.lock_for_peer(lock)))
             }
             PeerOperation::UnlockMove(lock) => {
