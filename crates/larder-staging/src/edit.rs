@@ -18,17 +18,12 @@ use crate::{
 };
 
 impl Draft {
-    /// Writes `bytes` at `offset`. Returns `None` if the write cannot proceed yet; await
-    /// [`Draft::ready`] and retry.
+    /// Writes `bytes` at `offset`, or else at the end, and first tells `begin` where. Returns
+    /// `None` if the write cannot proceed yet; await [`Draft::ready`] and retry.
     /// Fails if the staging disk fails, or the draft has lost its claim to its name.
-    pub fn write(&self, offset: u64, bytes: &[u8], now: SystemTime) -> Result<Option<()>> {
-        self.write_at(Some(offset), bytes, now, drop)
-    }
-
-    /// Like [`Draft::write`], but appends if there is no offset, and first tells `begin` where.
-    pub fn write_at(
+    pub fn write(
         &self,
-        offset: Option<u64>,
+        (offset, is_append): (Option<u64>, bool),
         bytes: &[u8],
         now: SystemTime,
         begin: impl Fn(u64),
@@ -46,7 +41,7 @@ impl Draft {
             let _ = staged.set_length(state.stat.length);
             return Err(error);
         }
-        if offset == state.stat.length {
+        if is_append {
             state.edits.appended = state.bytes.made;
         }
         state.stat.length = state.stat.length.max(end);

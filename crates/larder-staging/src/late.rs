@@ -86,14 +86,14 @@ impl Draft {
         Ok(true)
     }
 
-    /// Returns whether the stored file has the data of the last attempt, whose response was lost.
+    /// Returns whether the stored file has the data of the last attempt, whoever uploaded it.
     async fn was_sent(&self, kind: StoreKind, path: &Path, status: &FileStatus) -> Result<bool> {
         let (sent, now) = {
             let state = self.lock();
             let sent = state.attempt.or(state.inherited_attempt).unwrap_or(state.stat);
             let may_be_own = state.is_stored_uncertain
                 && TimeMatch::of(kind, status, sent.modified) != TimeMatch::Different;
-            // Another writer's equal data stands in for any change but an append.
+            // Two writers that append the same bytes expect to find them twice.
             if state.edits.appended > state.bytes.saved && !state.is_late && !may_be_own {
                 return Ok(false);
             }

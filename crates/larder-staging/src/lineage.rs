@@ -52,7 +52,7 @@ pub(crate) struct EditLog {
     pub(crate) emptied: u64,
     /// When existing bytes were last changed.
     pub(crate) edited: u64,
-    /// When data was last written at the end.
+    /// When data was last written with `O_APPEND`.
     pub(crate) appended: u64,
     /// The disjoint ranges with unsaved data.
     pub(crate) unsaved: Vec<Range<u64>>,

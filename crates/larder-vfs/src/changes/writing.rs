@@ -167,7 +167,8 @@ impl Vfs {
         if request.id.is_resent() || self.may_be_behind(draft, args) {
             return Ok(None);
         }
-        draft.write(args.offset, bytes, self.now()).inspect_err(|it| record_refusal(draft, it))
+        let position = (Some(args.offset), args.is_append);
+        draft.write(position, bytes, self.now(), drop).inspect_err(|it| record_refusal(draft, it))
     }
 
     /// Writes to an open file.
@@ -182,7 +183,7 @@ impl Vfs {
         // A resent append must go where it went before.
         let journaled = offset.is_none().then(|| Arc::clone(self));
         let begin = move |at| journaled.iter().for_each(|it| it.requests.begin(request.id, at));
-        let write = move |draft: &Draft, now| draft.write_at(offset, &bytes, now, &begin);
+        let write = move |it: &Draft, now| it.write((offset, args.is_append), &bytes, now, &begin);
         self.change_through(request, &handle, write).await
     }
 
