@@ -36,10 +36,8 @@ pub(crate) enum IfExists {
     Replace,
     /// Open the existing file. The program may want to append to what another client just wrote.
     Open,
-    /// Keep the existing file and fail with `EEXIST` (`O_EXCL`).
+    /// Fail with `EEXIST`, also if another node is still creating it (`O_EXCL`).
     Fail,
-    /// Also fail if another node is creating it. For a file that is not saved at once.
-    Exclude,
 }
 
 /// The location of a name on a writable mount.
@@ -154,11 +152,11 @@ impl Vfs {
         if_exists: IfExists,
     ) -> Result<DraftHold> {
         let location = self.locate(name)?;
-        let is_exclusive = matches!(if_exists, IfExists::Fail | IfExists::Exclude);
+        let is_exclusive = if_exists == IfExists::Fail;
         let reserves = is_exclusive && self.needs_placeholder(&location.file);
         let is_random = is_temporary_name(&location.name, permissions);
         let (file, mut lock) = (&location.file, None);
-        if if_exists == IfExists::Exclude && self.is_shared && !reserves && !is_random {
+        if is_exclusive && self.is_shared && !reserves && !is_random {
             lock = Some(self.namespace.filesystem.lock_move(MoveKind::Creation, file, file).await?);
         }
         let claim = match if_exists {
@@ -177,7 +175,7 @@ impl Vfs {
             _ if self.bulk.record_file(current_caller(), &location.directory, self.elapsed()) => {
                 ClaimState::RandomName
             }
-            IfExists::Fail | IfExists::Exclude => {
+            IfExists::Fail => {
                 self.namespace.check_absent(file).await?;
                 ClaimState::Exclusive
             }
@@ -233,11 +231,11 @@ impl Vfs {
         flags: OFlags,
     ) -> Result<DraftHold> {
         let if_exists = match flags {
-            flags if flags.contains(OFlags::EXCL) => IfExists::Exclude,
+            flags if flags.contains(OFlags::EXCL) => IfExists::Fail,
             flags if flags.contains(OFlags::TRUNC) => IfExists::Replace,
             _ => IfExists::Open,
         };
-        if !(self.is_shared && if_exists == IfExists::Exclude && is_lock_file(name, flags))
+        if !(self.is_shared && if_exists == IfExists::Fail && is_lock_file(name, flags))
             || self.needs_placeholder(&self.locate(name)?.file)
         {
             return self.create_draft(name, mode, if_exists).await;

@@ -104,8 +104,8 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
         }
         // The store decides between two directories, and the loser must find the winner's.
         (MoveKind::Creation, MoveKind::Creation) => {
-            let has_file = held.from == held.to || new.from == new.to;
-            held.to == new.to && held.node != new.node && has_file
+            let are_directories = held.from.ends_with('/') && new.from.ends_with('/');
+            held.to == new.to && held.node != new.node && !are_directories
         }
         (MoveKind::Creation, _) | (_, MoveKind::Creation) => false,
         (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
