@@ -2,6 +2,7 @@
 """Moves and appends that meet changes through another node, or through another name for one bucket."""
 
 import errno
+import fcntl
 import os
 import subprocess
 import threading
@@ -150,12 +151,13 @@ def test_only_one_node_removes_a_file(lake, relay, nodes, pool, is_moved):
     assert (won, type(lost)) == (None, FileNotFoundError)
 
 
-def test_a_slow_mkdir_keeps_out_an_exclusive_file_but_not_another_mkdir(lake, relay, nodes, pool):
+@pytest.mark.parametrize("name", ["name", "name.lock"])
+def test_a_slow_mkdir_keeps_out_an_exclusive_file_but_not_another_mkdir(lake, relay, nodes, pool, name):
     one, two = (it.fuse / "lake" for it in nodes)
-    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "name/"))
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", f"{name}/"))
     # The open is still waiting when the directory appears.
-    create = lambda: (time.sleep(0.5), (two / "name").touch(exist_ok=False))
-    (won, lost), _ = gate.let_pass(pool, (one / "name").mkdir, create)
+    create = lambda: (time.sleep(0.5), (two / name).touch(exist_ok=False))
+    (won, lost), _ = gate.let_pass(pool, (one / name).mkdir, create)
     assert (won, type(lost)) == (None, FileExistsError)
     gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "both/"))
     slow = pool.submit((one / "both").mkdir, exist_ok=True)
@@ -242,10 +244,28 @@ def test_equal_changes_on_two_nodes_conflict_only_if_they_append(lake, nodes, le
     one, two = (node.fuse / "lake/f" for node in nodes)
     lake.put("f", bytes(length))
     with FileIO(two, "r+") as second, FileIO(one, "r+") as first:
-        first.truncate(length + 1), second.truncate(length + 1)
+        os.pwrite(first.fileno(), b"\0", length), time.sleep(0.01), os.pwrite(second.fileno(), b"\0", length)
     with pytest.raises(OSError, match=os.strerror(errno.ESTALE)), FileIO(two, "a") as second, FileIO(one, "a") as first:
         first.write(b"done"), time.sleep(0.01), second.write(b"done")
     assert lake.stored()["f"][length:] == b"\0done"
+
+
+def test_a_lock_follows_an_edit_that_is_replaced_while_it_is_fetched(lake, relay, nodes, pool):
+    def write_locked(file, at, unlock=False):
+        fcntl.lockf(file, fcntl.LOCK_EX, 1, at), os.pwrite(file.fileno(), b"%d" % at, at)
+        if unlock:
+            fcntl.lockf(file, fcntl.LOCK_UN, 1, at)
+
+    lake.put("f", b"....")
+    with FileIO(nodes[0].fuse / "lake/f", "r+") as one, FileIO(nodes[1].fuse / "lake/f", "r+") as two:
+        write_locked(one, 0), write_locked(two, 1, unlock=True)
+        nodes[1].cli("free", "/lake/f")
+        gate = Gate(relay, lambda request: (request.command, request.key) == ("GET", "f"))
+        slow = pool.submit(write_locked, one, 2)
+        assert gate.is_reached.wait(WAIT_S)
+        write_locked(two, 3, unlock=True)
+        gate.is_open.set(), slow.result(WAIT_S)
+    assert lake.stored()["f"] == b"0123"
 
 
 def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):

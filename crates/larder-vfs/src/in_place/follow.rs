@@ -117,15 +117,24 @@ impl Vfs {
             {
                 return Ok(true);
             }
+            let mut unreadable = None;
             loop {
-                let request = StatRequest::with_user_metadata(path.clone());
+                let now = unreadable.is_some();
+                let request = StatRequest { now, ..StatRequest::with_user_metadata(path.clone()) };
                 let found = match self.namespace.filesystem.stat(&Caller::larder(), request).await {
                     Err(error) if error.kind() == ErrorKind::NotFound => {
                         return Ok(self.version_of(number) != Some((path, base)));
                     }
                     found => found?.status,
                 };
-                self.advance(number, (&path, base.as_ref()), &found, least).await?;
+                match self.advance(number, (&path, base.as_ref()), &found, least).await {
+                    // Another node may have replaced that version while it was being read.
+                    Err(_) if unreadable.as_ref() != Some(&found.version) => {
+                        unreadable = Some(found.version);
+                        continue;
+                    }
+                    advanced => advanced?,
+                }
                 // Another call may have moved the inode meanwhile, but not as far.
                 let before =
                     std::mem::replace(&mut base, self.version_of(number).and_then(|it| it.1));
