@@ -73,6 +73,7 @@ impl Vfs {
     }
 
     /// Lets only one node remove or move a stored file. An object store reports success to all.
+    /// Also gives its directory a marker, if that would vanish with the file.
     async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
         let (filesystem, file) = (&self.namespace.filesystem, &location.file);
         let is_unsaved = location.drafts.get(file).is_some_and(|it| it.saved_version().is_none());

@@ -143,7 +143,7 @@ impl Directories {
     /// `directory`. Other nodes would not find the directory until the delayed save.
     pub(crate) async fn keep_if_last(self: &Arc<Self>, directory: &Path, entry: &Path) {
         let may_vanish = !directory.key.is_root() && self.namespace.is_object_store(directory);
-        if may_vanish && !self.has_marker(directory) && self.has_only(directory, entry).await {
+        if may_vanish && !self.has_marker(directory) && self.removes_last(directory, entry).await {
             self.change(directory, self.now(), Saving::Always);
             // The delayed save repeats and logs a failure.
             _ = with_grant(Grant::internal(), self.save(directory)).await;

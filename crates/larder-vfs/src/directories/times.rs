@@ -89,7 +89,7 @@ struct CachedTime {
     is_marked: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
-    /// How many more removals need no listing, because the last one had many entries.
+    /// How many entries may be removed before the directory is listed again.
     spare_entries: usize,
     /// Counts the changes of the marker, so that a refresh notices one that has overtaken it.
     changes: u64,
@@ -153,8 +153,8 @@ impl Directories {
         matches!(self.cached(directory), CachedTime { is_marked: true, is_checked: true, .. })
     }
 
-    /// Returns whether `entry`, which is about to be removed, is the only one in `directory`.
-    pub(super) async fn has_only(&self, directory: &Path, entry: &Path) -> bool {
+    /// Counts the coming removal of `entry`, and returns whether it is the last in `directory`.
+    pub(super) async fn removes_last(&self, directory: &Path, entry: &Path) -> bool {
         let set_spare =
             |count| self.update(directory, |it| CachedTime { spare_entries: count, ..it });
         if let Some(count) = self.cached(directory).spare_entries.checked_sub(1) {
@@ -163,7 +163,7 @@ impl Directories {
         }
         let Some(page) = self.filesystem.leading_keys(directory, false).await else { return false };
         let count = page.entries.len() + page.prefixes.len();
-        // Other nodes may be removing entries too.
+        // List again after an eighth of them, since other nodes may be removing entries too.
         set_spare(count / 8);
         let first = page.first().map(|it| it.trim_end_matches('/'));
         count == 1 && page.next.is_none() && first == Some(entry.key.as_str())
