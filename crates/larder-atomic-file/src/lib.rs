@@ -98,6 +98,14 @@ pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
     AtomicFile::new(path, Durability::SyncFile).private().write(text)
 }
 
+/// Removes a file, and succeeds if there is none.
+pub fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

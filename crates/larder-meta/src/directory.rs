@@ -12,6 +12,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use larder_atomic_file::remove_if_exists;
 use larder_core::{Error, Result};
 
 use crate::environment::ENGINE_LOCK;
@@ -116,13 +117,6 @@ impl MetaDirectory {
             ))
             .with_source(error)
         })
-    }
-}
-
-pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -10,9 +10,10 @@ use std::{
 };
 
 use heed::{Env, EnvFlags, EnvOpenOptions};
+use larder_atomic_file::remove_if_exists;
 use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
-use crate::directory::{DATA, remove_if_exists};
+use crate::directory::DATA;
 
 /// The name of LMDB's lock file, which holds the reader table.
 pub(crate) const ENGINE_LOCK: &str = "lock.mdb";

@@ -14,7 +14,7 @@ use larder_client::{
     Caller, FileHandle,
     message::{CacheOutcome, StatRequest},
 };
-use larder_core::{Error, ErrorKind, FileStatus, Path, PosixMetadata, Result, StoreKind, Version};
+use larder_core::{Error, FileStatus, Path, PosixMetadata, Result, StoreKind, Version, optional};
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -128,13 +128,11 @@ impl Staging {
         path: &Path,
     ) -> Result<Option<FileStatus>> {
         let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        match self.filesystem.stat(caller, request).await {
-            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
+        match optional(self.filesystem.stat(caller, request).await)? {
+            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable(format!("the store of {path} is unreachable")))
             }
-            Ok(reply) => Ok(Some(reply.status)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+            found => Ok(found.map(|it| it.status)),
         }
     }
 

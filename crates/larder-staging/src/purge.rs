@@ -2,7 +2,7 @@
 //! Purges staged data. Copies made for readers are erased. Written files may be the only copy of
 //! their data, so they are reported instead.
 
-use std::{fs, io::ErrorKind, sync::atomic::Ordering};
+use std::{fs, sync::atomic::Ordering};
 
 use larder_core::{Path, Result};
 
@@ -46,12 +46,8 @@ impl StagingArea {
             // The copies of a previous process. Adoption treats a missing one as purged.
             for (data, _) in labelled_in(&self.directory).filter(|(_, path)| covers(path)) {
                 bytes += fs::metadata(&data).map_or(0, |metadata| metadata.len());
-                match fs::remove_file(&data) {
-                    Err(error) if error.kind() != ErrorKind::NotFound => {
-                        return Err(failed(&data, error));
-                    }
-                    _ => remove(&label_of(&data)),
-                }
+                larder_atomic_file::remove_if_exists(&data).map_err(|it| failed(&data, it))?;
+                remove(&label_of(&data));
             }
         }
         let drafts = self.drafts.iter().flat_map(|it| it.all());

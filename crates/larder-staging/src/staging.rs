@@ -388,11 +388,8 @@ fn record_of(path: &LocalPath) -> PathBuf {
 }
 
 pub(crate) fn remove(path: &LocalPath) {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "failed to remove a staged file");
-        }
-        _ => {}
+    if let Err(error) = larder_atomic_file::remove_if_exists(path) {
+        tracing::warn!(path = %path.display(), %error, "failed to remove a staged file");
     }
 }
 

@@ -11,6 +11,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, Path, RemovalCondition, Result, RetryPolicy,
+    optional,
 };
 use larder_protocol::wire::{
     message::{CacheOutcome, ListRequest, StatRequest},
@@ -225,13 +226,11 @@ impl Filesystem {
     /// Asks the store for the file at `path`, and returns it if it has this `id`.
     async fn find_own(&self, path: &Path, id: u64) -> Result<Option<FileStatus>> {
         let stat = StatRequest { now: true, ..StatRequest::with_user_metadata(path.clone()) };
-        match self.metadata.fetch_status(stat).await {
-            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => Err(Error::unavailable(
+        match optional(self.metadata.fetch_status(stat).await)? {
+            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => Err(Error::unavailable(
                 format!("cannot tell who created {path}: the store is unavailable"),
             )),
-            Ok(reply) => Ok(Some(reply.status).filter(|status| has_id(status, id))),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+            found => Ok(found.map(|it| it.status).filter(|status| has_id(status, id))),
         }
     }
 }

@@ -249,10 +249,7 @@ pub(crate) fn punch_bytes(file: &File, bytes: Range<u64>) -> io::Result<()> {
 /// Unlinks a backing file. A missing file is not an error.
 pub(crate) fn unlink(root: &Path, content: ContentId) -> io::Result<()> {
     fail_io!("pages::unlink");
-    match fs::remove_file(path(root, content)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
+    larder_atomic_file::remove_if_exists(&path(root, content))
 }
 
 /// Renames a backing file to a new content id. Set `is_read` if readers are using the file. It is

@@ -136,8 +136,5 @@ pub(super) fn data_blocks(file: &File) -> io::Result<Vec<Range<u32>>> {
 
 pub(crate) fn unlink(root: &Path, name: u64) -> io::Result<()> {
     fail_io!("pages::unlink");
-    match fs::remove_file(path(root, name)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
+    larder_atomic_file::remove_if_exists(&path(root, name))
 }

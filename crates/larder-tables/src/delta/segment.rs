@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use larder_core::{ErrorKind, Path, Result};
+use larder_core::{Path, Result, optional};
 use serde_json::Value;
 
 use crate::{
@@ -31,13 +31,8 @@ impl LogSegment {
         log: &Path,
         version: Option<u64>,
     ) -> Result<Option<Self>> {
-        let hint = match reader.read(&child(log, LAST_CHECKPOINT)?).await {
-            Ok(text) => {
-                serde_json::from_slice::<Value>(&text).ok().and_then(|it| it["version"].as_u64())
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
+        let hint = optional(reader.read(&child(log, LAST_CHECKPOINT)?).await)?
+            .and_then(|text| serde_json::from_slice::<Value>(&text).ok()?["version"].as_u64());
         // The hint may be left over from a table that was dropped.
         if let Some(hint) = hint
             && let Ok(Some(found)) =

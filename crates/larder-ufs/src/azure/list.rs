@@ -4,7 +4,7 @@
 //! of its entries.
 
 use http::Method;
-use larder_core::{Error, ErrorKind, FileStatus, Result, UnixMillis};
+use larder_core::{Error, ErrorKind, FileStatus, Result, UnixMillis, optional};
 use larder_xml::Element;
 use percent_encoding::percent_decode_str;
 
@@ -207,10 +207,8 @@ impl DirectorySource for Azure {
 
     async fn marker(&self, directory: &str) -> Result<Option<FileStatus>> {
         let Some(name) = directory.strip_suffix('/') else { return Ok(None) };
-        match self.get_properties(name).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            response => Some(response?).filter(is_directory).as_ref().map(status).transpose(),
-        }
+        let response = optional(self.get_properties(name).await)?;
+        response.filter(is_directory).as_ref().map(status).transpose()
     }
 }
 

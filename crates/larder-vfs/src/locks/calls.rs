@@ -10,7 +10,7 @@ use larder_client::{
     message::{CacheOutcome, StatRequest},
     move_lock::MoveKind,
 };
-use larder_core::{Error, ErrorKind, Key, Path, Random, Result, path::SNAPSHOTS};
+use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS};
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
 use tokio::task::spawn_blocking;
@@ -219,11 +219,10 @@ impl Vfs {
     pub(super) async fn revalidate_locked(&self, path: Option<Path>) -> Result<()> {
         let Some(path) = path else { return Ok(()) };
         let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path) };
-        match self.namespace.filesystem.stat(&Caller::larder(), request).await {
-            Ok(reply) if reply.outcome == CacheOutcome::StaleIfError => {
+        match optional(self.namespace.filesystem.stat(&Caller::larder(), request).await)? {
+            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => {
                 Err(Error::unavailable("its store is unreachable"))
             }
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
     }

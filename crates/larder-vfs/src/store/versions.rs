@@ -7,7 +7,7 @@ use larder_client::{
     write::{CopyRequest, Receipt},
 };
 use larder_core::{
-    Attribute, Error, ErrorKind, FileStatus, Path, Result, Version, attribute::Lookups,
+    Attribute, Error, ErrorKind, FileStatus, Path, Result, Version, attribute::Lookups, optional,
 };
 use larder_staging::name_conflict;
 
@@ -56,11 +56,8 @@ impl Namespace {
     /// Fails with `AlreadyExists` if it does.
     pub(crate) async fn check_absent(&self, file: &Path) -> Result<()> {
         let request = StatRequest { now: true, ..StatRequest::new(file.clone()) };
-        match self.filesystem.stat(&current_grant(), request).await {
-            Ok(_) => Err(name_conflict(file)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error),
-        }
+        let found = optional(self.filesystem.stat(&current_grant(), request).await)?;
+        found.map_or(Ok(()), |_| Err(name_conflict(file)))
     }
 
     /// Returns the version at `path` that a renamed draft will replace when it is saved.
