@@ -97,6 +97,11 @@ impl Draft {
         true
     }
 
+    /// Fails if the draft was kept aside with changes that a program expects to be saved.
+    pub fn check_not_abandoned(&self) -> Result<()> {
+        self.lock().check_not_abandoned()
+    }
+
     /// Returns whether the draft was discarded or kept aside.
     pub fn is_abandoned(&self) -> bool {
         self.lock().phase.is_abandoned()

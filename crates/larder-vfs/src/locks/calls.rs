@@ -192,6 +192,9 @@ impl Vfs {
             }
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
+            if let Some(Inode::Draft(draft)) = self.inodes.get(lock.inode).as_deref() {
+                draft.check_not_abandoned()?;
+            }
             self.drop_outdated_pages(lock.inode).await;
             self.guard_directory(&session, lock).await?;
             undo.0.take();
@@ -236,6 +239,7 @@ impl Vfs {
             self.write_back(lock).await;
         }
         draft.detect_mapped_writes().await?;
+        draft.check_not_abandoned()?;
         if !draft.has_own_data() || draft.is_interrupted() {
             return Ok(());
         }
@@ -258,7 +262,7 @@ impl Vfs {
         }
     }
 
-    fn update_locked_ranges(&self, number: u64) {
+    pub(crate) fn update_locked_ranges(&self, number: u64) {
         if let Some(Inode::Draft(draft)) = self.inodes.get(number).as_deref() {
             let locks = self
                 .locks
