@@ -65,16 +65,18 @@ struct Additions {
     /// Whether the draft is an edit although stored data was cut off, or an overwrite although none
     /// was.
     is_exception: bool,
+    /// The ranges with unsaved data, if all of them are under locks.
+    mergeable: Option<Vec<(u64, u64)>>,
 }
 
 impl JournalField for Additions {
     fn encode(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
             (self.refusal, self.is_late).encode(out);
-            if self.is_displaced || self.is_exception {
-                self.is_displaced.encode(out);
-            }
-            out.extend(self.is_exception.then_some(1));
+            let flags = [self.is_displaced, self.is_exception, self.mergeable.is_some()];
+            let count = flags.iter().rposition(|it| *it).map_or(0, |last| last + 1);
+            flags[..count].iter().for_each(|it| it.encode(out));
+            self.mergeable.iter().for_each(|it| it.encode(out));
         }
     }
 
@@ -84,7 +86,9 @@ impl JournalField for Additions {
         }
         let (refusal, is_late) = JournalField::decode(input)?;
         let mut flag = || bool::decode(input).unwrap_or(false);
-        Some(Self { refusal, is_late, is_displaced: flag(), is_exception: flag() })
+        let (is_displaced, is_exception) = (flag(), flag());
+        let mergeable = if flag() { Some(Vec::decode(input)?) } else { None };
+        Some(Self { refusal, is_late, is_displaced, is_exception, mergeable })
     }
 }
 
@@ -180,7 +184,9 @@ impl Drafts {
         state.is_overwrite =
             state.stored.is_none() || state.is_truncated() != it.additions.is_exception;
         if !it.bytes.are_saved() {
-            state.edits.record(it.bytes.made, 0..u64::MAX, u64::MAX);
+            for (start, end) in it.additions.mergeable.unwrap_or(vec![(0, u64::MAX)]) {
+                state.edits.record(it.bytes.made, start..end, u64::MAX);
+            }
             state.edits.appended = it.bytes.made;
             state.edits.emptied =
                 if state.is_overwrite && state.is_truncated() { it.bytes.made } else { 0 };
@@ -282,6 +288,8 @@ impl Draft {
                 is_exception: state.stored.is_some()
                     && !state.bytes.are_saved()
                     && state.is_truncated() != state.is_overwrite,
+                mergeable: (state.edits.is_mergeable())
+                    .then(|| state.edits.unsaved.iter().map(|it| (it.start, it.end)).collect()),
             },
         }
     }
@@ -366,12 +374,17 @@ mod tests {
             is_late,
             is_displaced,
             is_exception,
+            mergeable: None,
         };
-        let examples: [(&[u8], _); 4] = [
+        let examples: [(&[u8], _); 5] = [
             (&[], of(false, false, false)),
             (&[0, 1], of(true, false, false)),
             (&[0, 0, 1], of(false, true, false)),
             (&[0, 0, 0, 1], of(false, false, true)),
+            (
+                &[0, 0, 0, 0, 1, 1, 2, 3],
+                Additions { mergeable: Some(vec![(2, 3)]), ..Additions::default() },
+            ),
         ];
         for (mut packed, additions) in examples {
             let mut encoded = Vec::new();
