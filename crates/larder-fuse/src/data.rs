@@ -78,15 +78,23 @@ impl FuseServer {
             let length = staged.read(buffer.as_mut_slice(), args.offset)?;
             Ok(Some(buffer.truncated(length)))
         };
+        let vfs = Arc::clone(&self.vfs);
+        let reply = move |result: Result<Option<ReplyBuffer>, _>| match result {
+            // The kernel asks for a whole page beyond the end only if it has an outdated length.
+            Ok(Some(it)) if args.is_buffered && it.as_slice().len() + 4096 <= args.length => {
+                vfs.after_truncation(args.handle, move || reply.data(it.as_slice()));
+            }
+            result => reply_data(reply)(result),
+        };
         if let Ok(_permit) = self.disk_permits.try_acquire() {
-            return self.executor.run_on_disk(READ.by(request), read, reply_data(reply));
+            return self.executor.run_on_disk(READ.by(request), read, reply);
         }
         let work = async {
             let _waiting = request::wait(Wait::Disk);
             let join_error = |error| Error::internal("staged read task failed").with_source(error);
             tokio::task::spawn_blocking(read).await.map_err(join_error)?
         };
-        self.executor.run_mutation(READ.by(request), work, reply_data(reply));
+        self.executor.run_mutation(READ.by(request), work, reply);
     }
 
     pub(crate) fn write_data(

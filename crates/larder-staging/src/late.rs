@@ -27,9 +27,16 @@ impl Draft {
     /// name has a precondition of its own.
     pub(crate) fn base_precondition(&self, state: &DraftState) -> Option<Precondition> {
         let has_data = state.phase.is_linked() && !state.bytes.are_saved();
-        let is_edit = state.stored.is_some() && !state.is_overwrite;
+        let is_overwrite = state.is_overwrite || state.edits.overwritten > state.bytes.saved;
+        let is_edit = state.stored.is_some() && !is_overwrite;
         ((state.is_late || is_edit) && has_data && self.claim.get() == ClaimState::Overwrite)
             .then(|| state.base().cloned().map_or(Precondition::Absent, Precondition::Matches))
+    }
+
+    /// Lets the data so far replace any version, though another writer has saved the truncation.
+    pub fn mark_overwritten(&self) {
+        let mut state = self.lock();
+        state.edits.overwritten = if state.edits.is_lock_file { 0 } else { state.bytes.made };
     }
 
     /// Returns whether the draft has been closed or synced, and its upload has failed.

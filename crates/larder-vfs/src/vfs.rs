@@ -59,6 +59,8 @@ pub struct Vfs {
     pub(crate) lock_renaming: tokio::sync::Mutex<()>,
     /// The threads whose changes under a lock are in progress.
     pub(crate) fenced_calls: Mutex<Vec<ProcessTask>>,
+    /// The inodes that are being truncated, once for each call.
+    pub(crate) truncating: tokio::sync::watch::Sender<Vec<u64>>,
     /// Each task that brings a backing file up to date holds a clone.
     pub(crate) following: Arc<()>,
     pub(crate) name_index: Mutex<NameIndex>,
@@ -185,6 +187,7 @@ impl Vfs {
             locks: MountLocks::new(parts.locks, journal.clone(), filesystem.clock().clone()),
             lock_renaming: Default::default(),
             fenced_calls: Default::default(),
+            truncating: Default::default(),
             following: Arc::default(),
             name_index: Default::default(),
             requests: PendingRequests::new(journal.clone()),

@@ -15,7 +15,10 @@
 //! A draft that has refused a write is abandoned too, and its close fails. So does a close that
 //! can't tell which row applies: doubt never uploads a rewrite.
 
-use std::{pin::pin, sync::Arc};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
 
 use larder_client::{
     Caller,
@@ -49,7 +52,7 @@ impl Vfs {
     /// Uploads a file, for fsync(2).
     pub async fn sync(&self, request: Request, handle: u64) -> Result<()> {
         let Ok(handle) = self.draft_handles.get(handle) else { return Ok(()) };
-        let save = Box::pin(self.save_for_program(&handle.draft));
+        let save = Box::pin(self.save_through(&handle));
         let save = pin!(with_grant(handle.grant.clone(), save));
         let saved = self.serve_change(request, Some(handle.draft.number), save).await;
         // Programs take these two kinds to mean that the file needs no syncing, and go on.
@@ -59,6 +62,13 @@ impl Vfs {
             }
             _ => error,
         })
+    }
+
+    async fn save_through(&self, handle: &DraftHandle) -> Result<()> {
+        if handle.has_emptied.swap(false, Ordering::Relaxed) {
+            handle.draft.mark_overwritten();
+        }
+        self.save_for_program(&handle.draft).await
     }
 
     pub(crate) async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
@@ -97,7 +107,7 @@ impl Vfs {
         }
         let checked = draft.check_complete();
         if checked.is_ok() && !draft.is_interrupted() {
-            return self.save_for_program(draft).await;
+            return self.save_through(handle).await;
         }
         // Abandon the draft only if this is its last writer. Otherwise that is decided when the
         // last writer is released.

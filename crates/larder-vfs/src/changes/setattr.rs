@@ -8,7 +8,7 @@
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
@@ -158,7 +158,14 @@ impl Vfs {
     ) -> Result<()> {
         if changes.length.is_some() {
             let pin = self.finish_retry(request, number);
-            return self.set_draft(&*self.draft_of(number, pin).await?, changes).await;
+            let draft = self.draft_of(number, pin).await?;
+            let _truncation = self.begin_truncation(number);
+            self.set_draft(&draft, changes).await?;
+            // The kernel sends `O_TRUNC` as a truncation after the open, without the handle.
+            let own = self.draft_handles.find(|it| it.opening_thread == request.task());
+            let last = own.iter().filter(|it| it.draft.id == draft.id).max_by_key(|it| it.number);
+            last.inspect(|it| _ = it.has_emptied.fetch_or(changes.length == Some(0), Relaxed));
+            return Ok(());
         }
         if let Inode::Draft(draft) = &*self.inode(number)?
             && let Some(draft) = self.hold_or_release(draft)

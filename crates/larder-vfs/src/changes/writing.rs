@@ -64,6 +64,7 @@ impl Vfs {
         let mut handle =
             DraftHandle::new(&self.journal, (Arc::clone(draft), access), opener, grant);
         (handle.backing, handle.may_map_backing) = (backing, may_map_backing);
+        handle.has_emptied = flags.contains(OFlags::TRUNC).into();
         let handle = Arc::new(handle);
         self.draft_handles.insert(handle.number, Arc::clone(&handle));
         Ok(handle)

@@ -42,6 +42,8 @@ pub(crate) struct DraftHandle {
     pub(crate) opener: ProcessTask,
     /// The thread and process of the last write.
     writer: Mutex<Option<(ProcessTask, ProcessTask)>>,
+    /// Whether the opener has truncated the file to zero, and not saved it since.
+    pub(crate) has_emptied: AtomicBool,
     has_writeback: AtomicBool,
     /// Whether the kernel wrote back mapped pages because the opener was killed.
     is_opener_killed: AtomicBool,
@@ -109,6 +111,7 @@ impl DraftHandle {
             backing: None,
             may_map_backing: false,
             is_lingering: false.into(),
+            has_emptied: false.into(),
             grant,
             opening_thread: ProcessTask(record.opening_thread),
             opener: ProcessTask(record.opener),

@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs on two nodes have one file open for writing."""
+
+import errno
+import fcntl
+import os
+import subprocess
+import sys
+from io import FileIO
+from subprocess import PIPE
+
+import pytest
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    return make_cluster(2, mounted=True, writable=["lake"])
+
+
+@pytest.fixture
+def paths(cluster):
+    paths = [it.fuse / "lake/f" for it in cluster.nodes]
+    paths[0].write_bytes(b"....")
+    return paths
+
+
+def fails(code):
+    return pytest.raises(OSError, match=os.strerror(code))
+
+
+def test_a_file_that_was_set_aside_cannot_be_locked_or_unlocked(paths, stored):
+    loser = FileIO(paths[1], "r+")
+    fcntl.lockf(loser, fcntl.LOCK_EX, 1, 3), loser.write(b"B")
+    with FileIO(paths[0], "r+") as winner:
+        winner.write(b"A")
+    with fails(errno.ESTALE):
+        os.fsync(loser)
+    with fails(errno.EIO):
+        fcntl.lockf(loser, fcntl.LOCK_UN)
+    with fails(errno.ENOLCK):
+        fcntl.lockf(loser, fcntl.LOCK_EX)
+    with fails(errno.EIO):
+        loser.close()
+    with FileIO(paths[1], "r+") as reopened:
+        fcntl.lockf(reopened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        assert reopened.read() == stored("f")["f"] == b"A..."
+
+
+@pytest.mark.parametrize("before", [b"", b"B"])
+def test_locked_ranges_are_merged_after_a_restart(cluster, paths, stored, before):
+    program = f"""if True:
+        import fcntl, os, sys
+        file = os.open(sys.argv[1], os.O_RDWR)
+        fcntl.lockf(file, fcntl.LOCK_EX, 2, 1), os.pwrite(file, {before}, 1), input("\\n")
+        os.pwrite(file, b"C", 2), input("\\n"), os.close(file)"""
+    with subprocess.Popen([sys.executable, "-c", program, paths[1]], stdin=PIPE, stdout=PIPE, bufsize=0) as holder:
+        holder.stdout.readline()
+        cluster.nodes[1].crash(), cluster.nodes[1].start(), cluster.agree()
+        holder.stdin.write(b"\n"), holder.stdout.readline()
+        with FileIO(paths[0], "r+") as file:
+            fcntl.lockf(file, fcntl.LOCK_EX, 1, 0), file.write(b"A")
+        holder.communicate(b"\n")
+    assert (holder.returncode, stored("f")) == (0, {"f": b"A%sC." % (before or b".")})
+
+
+@pytest.mark.parametrize("name", ["f", "new"])
+def test_the_last_overwrite_wins_although_another_local_writer_has_saved(paths, stored, name):
+    one, two = (it.with_name(name) for it in paths)
+    with FileIO(one, "w") as last:
+        with FileIO(one, "w") as first:
+            first.write(b"1"), os.fsync(first)
+        last.write(b"last"), two.write_bytes(b"second")
+    assert stored(name) == {name: b"last"}
