@@ -52,19 +52,14 @@ pub fn socket_path(state: &Path) -> PathBuf {
 }
 
 /// An error from a control API request.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum ControlError {
     /// No Larder process is running with this state directory, or it is not responding. Contains a
     /// human-readable message.
     NotRunning(String),
     /// The server returned an error, or its response could not be read.
+    #[from]
     Error(Error),
-}
-
-impl From<Error> for ControlError {
-    fn from(error: Error) -> Self {
-        Self::Error(error)
-    }
 }
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;

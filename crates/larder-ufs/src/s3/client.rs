@@ -123,7 +123,7 @@ pub(super) struct BucketClient {
     capabilities: StoreCapabilities,
     signer: S3Signer,
     /// Counts the requests that are repeated with new credentials.
-    meter: Option<Meter>,
+    pub(super) meter: Option<Meter>,
     requester_pays: bool,
     write_headers: WriteHeaders,
     /// The value of the `larder-via` header.
@@ -169,10 +169,6 @@ impl BucketClient {
             server: AtomicU8::new(ServerKind::Other as u8),
             key_verdicts: KeyVerdicts::default(),
         })
-    }
-
-    pub(super) fn with_meter(self, meter: Meter) -> Self {
-        Self { meter: Some(meter), ..self }
     }
 
     /// Signs and sends a request, and returns the response once its headers arrive, regardless of

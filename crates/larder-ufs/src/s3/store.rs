@@ -74,9 +74,10 @@ impl S3Store {
         let endpoint = BucketEndpoint::new(root, settings)?;
         let S3StoreContext { clock, meter, skipped, memory, capabilities } = context;
         let capabilities = capabilities.for_bucket(endpoint.authority(), &endpoint.bucket);
-        let client =
+        let mut client =
             BucketClient::new((endpoint, capabilities.clone()), settings, environment, clock)?;
-        let client = Arc::new(client.with_meter(meter.clone()));
+        client.meter = Some(meter.clone());
+        let client = Arc::new(client);
         let gzip_hints = GzipHints::default();
         let is_executable = settings.executable;
         Ok(Self {

@@ -10,6 +10,7 @@ use larder_core::{FileStatus, Key, RangeSpec, Result};
 
 use super::{
     Access,
+    admission::Arrival,
     limits::SLICE,
     share::{BudgetShare, BytesPermit, HedgedOperation, Permit},
 };
@@ -46,7 +47,7 @@ impl<S: UnderStorage> Budgeted<S> {
     {
         let permit = self.share.admit(&self.priority, key).await?;
         let bytes = match operation {
-            HedgedOperation::Read => self.share.acquire_first_bytes(&self.priority).await?,
+            HedgedOperation::Read => self.share.acquire_bytes(&self.priority, Arrival::New).await?,
             HedgedOperation::Stat => None,
         };
         let start = self.share.clock.elapsed();
@@ -117,7 +118,7 @@ impl<S: UnderStorage> Budgeted<S> {
             let (share, priority) = (share.clone(), priority.clone());
             async move {
                 let bytes = match bytes {
-                    None => share.acquire_next_bytes(&priority).await?,
+                    None => share.acquire_bytes(&priority, Arrival::Continuation).await?,
                     bytes => bytes,
                 };
                 if rest.is_empty() {

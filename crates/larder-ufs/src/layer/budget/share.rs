@@ -262,24 +262,8 @@ impl BudgetShare {
         MountQueueHandle { mount: 0, waiting: self.queue.waiting.clone() }
     }
 
-    /// Waits for a permit for the first slice of a body. Returns `None` if there is no byte limit.
-    pub(super) async fn acquire_first_bytes(
-        &self,
-        priority: &Priority,
-    ) -> Result<Option<BytesPermit>> {
-        self.acquire_bytes(priority, Arrival::New).await
-    }
-
-    /// Waits for a permit for the next slice of a body. A body in progress is never rejected
-    /// because the queue is full.
-    pub(super) async fn acquire_next_bytes(
-        &self,
-        priority: &Priority,
-    ) -> Result<Option<BytesPermit>> {
-        self.acquire_bytes(priority, Arrival::Continuation).await
-    }
-
-    async fn acquire_bytes(
+    /// Waits for a permit for a slice of a body. Returns `None` if there is no byte limit.
+    pub(super) async fn acquire_bytes(
         &self,
         priority: &Priority,
         arrival: Arrival,
