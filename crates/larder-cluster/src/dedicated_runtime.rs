@@ -39,8 +39,6 @@ impl DedicatedRuntime {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T> {
-        let abandoned =
-            |error| Error::internal("task panicked or was cancelled").with_source(error);
-        self.handle.spawn(work).await.map_err(abandoned)
+        self.handle.spawn(work).await.map_err(Error::from_join)
     }
 }

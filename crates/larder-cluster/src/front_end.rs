@@ -320,7 +320,7 @@ impl PeerServer {
     async fn mount_question(&self, question: Bytes) -> Result<Response<Body>> {
         let routes = Arc::clone(&self.services.delegated);
         let answer = self.runtime.spawn(async move { routes.mount_question(question).await });
-        Ok(Response::new(Either::Left(Full::from(answer.await.map_err(join_error)??))))
+        Ok(Response::new(Either::Left(Full::from(answer.await.map_err(Error::from_join)??))))
     }
 
     fn jobs(&self, body: &[u8]) -> Result<Response<Body>> {
@@ -331,19 +331,19 @@ impl PeerServer {
     async fn job_files(&self, body: &[u8]) -> Result<Response<Body>> {
         let (jobs, request) = (Arc::clone(&self.services.jobs), parse(body)?);
         let part = self.runtime.spawn(async move { jobs.file_list_part(request).await });
-        json_response(&part.await.map_err(join_error)??)
+        json_response(&part.await.map_err(Error::from_join)??)
     }
 
     async fn replicate(&self, route: &str, body: &[u8]) -> Result<Response<Body>> {
         let answer =
             self.runtime.spawn(self.nodes.answer_sealed(&self.services, route, parse(body)?));
-        json_response(&answer.await.map_err(join_error)??)
+        json_response(&answer.await.map_err(Error::from_join)??)
     }
 
     async fn view(&self, body: &[u8]) -> Result<Response<Body>> {
         let (routes, seconds) = (Arc::clone(&self.services.delegated), parse(body)?);
         let view = self.runtime.spawn(async move { routes.view(seconds).await });
-        Ok(Response::new(Either::Left(Full::from(view.await.map_err(join_error)??))))
+        Ok(Response::new(Either::Left(Full::from(view.await.map_err(Error::from_join)??))))
     }
 
     async fn delegate(
@@ -365,7 +365,7 @@ impl PeerServer {
             response.headers_mut().insert(BODY_PROOF, proof);
             response
         });
-        response.await.map_err(join_error)
+        response.await.map_err(Error::from_join)
     }
 
     async fn peer_request(&self, body: &[u8]) -> Result<Response<Body>> {
@@ -377,7 +377,7 @@ impl PeerServer {
             filesystem.discover(request.mount.as_str()).await?;
             peer_service.handle_request(request).await
         }));
-        json_response(&answer.await.map_err(join_error)??)
+        json_response(&answer.await.map_err(Error::from_join)??)
     }
 
     /// Serves a piece read. The headers are sent immediately, and the body streams as data arrives.
@@ -478,8 +478,4 @@ struct PieceTransfer {
     is_cached: bool,
     /// The connection's `sendfile` queue, if it supports zero-copy sends.
     sendfile: Option<SendfileQueue>,
-}
-
-fn join_error(error: tokio::task::JoinError) -> Error {
-    Error::internal("request handler panicked or was cancelled").with_source(error)
 }

@@ -94,6 +94,11 @@ impl Error {
         }))
     }
 
+    /// Returns the error for a task that did not finish.
+    pub fn from_join(error: tokio::task::JoinError) -> Self {
+        Self::internal("a task panicked or was cancelled").with_source(error)
+    }
+
     /// Attaches the underlying cause.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
@@ -243,8 +248,7 @@ pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
 
 /// Runs `work` on a thread that may block. A panic there becomes an error.
 pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    let failed = |error| Error::internal("a blocking task did not finish").with_source(error);
-    tokio::task::spawn_blocking(work).await.map_err(failed)
+    tokio::task::spawn_blocking(work).await.map_err(Error::from_join)
 }
 
 #[cfg(test)]

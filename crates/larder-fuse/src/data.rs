@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use fuser::{Errno, LockOwner, OpenFlags, ReplyData, ReplyWrite};
 use larder_core::{
-    Error, Result,
+    Result,
     request::{self, Wait},
+    unblock,
 };
 use larder_staging::StagedFile;
 use larder_vfs::{ReadArgs, ReadSource, Request, StoredRead, WriteArgs};
@@ -91,8 +92,7 @@ impl FuseServer {
         }
         let work = async {
             let _waiting = request::wait(Wait::Disk);
-            let join_error = |error| Error::internal("staged read task failed").with_source(error);
-            tokio::task::spawn_blocking(read).await.map_err(join_error)?
+            unblock(read).await?
         };
         self.executor.run_mutation(READ.by(request), work, reply);
     }

@@ -21,6 +21,7 @@ use larder_control::{HealthProblem, StatusDocument};
 use larder_core::{
     Error, Path, Result,
     metric::{MountLabels, WaitingLabels},
+    unblock,
 };
 use larder_protocol::wire::{job::JobReport, job_health::JobFailure};
 use serde::{Deserialize, Serialize};
@@ -175,7 +176,7 @@ impl StatsRecorder {
         // been loaded into memory yet.
         let directory = self.directory.clone();
         let rewrite = move || History::read(&directory).purge(covers).write(&directory);
-        let written = spawn_blocking(rewrite).await.map_err(task_failed)?;
+        let written = unblock(rewrite).await?;
         written.map_err(|error| {
             Error::unavailable("cannot write the statistics history to disk").with_source(error)
         })
@@ -186,8 +187,7 @@ impl StatsRecorder {
         self.sample().await?;
         let (changes, directory) =
             (self.state.lock().await.history.changes(self.now()), self.directory.clone());
-        let written =
-            spawn_blocking(move || changes.write(&directory)).await.map_err(task_failed)?;
+        let written = unblock(move || changes.write(&directory)).await?;
         written.map_err(|error| {
             Error::unavailable("cannot write the statistics history to disk").with_source(error)
         })
@@ -252,7 +252,7 @@ impl StatsRecorder {
             let (history, seconds) = (&state.history, seconds.into());
             (history.query(now, seconds), Some(history.query_activity(now, seconds)))
         };
-        let (past, activity) = spawn_blocking(query).await.map_err(task_failed)?;
+        let (past, activity) = unblock(query).await?;
         let stores = report.mounts.into_iter().map(|mount| {
             let labels =
                 WaitingLabels { mount: mount.record.name.to_string(), class: "foreground" };
@@ -344,8 +344,4 @@ fn find_node(nodes: &[NodeReport], name: &str) -> Result<String> {
         Error::not_found("no member has this id or address; `larder status` lists the members")
     })?;
     Ok(node.id.clone())
-}
-
-fn task_failed(error: tokio::task::JoinError) -> Error {
-    Error::internal("background task failed").with_source(error)
 }

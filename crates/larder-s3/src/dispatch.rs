@@ -59,9 +59,7 @@ impl Dispatcher {
         match tokio::spawn(self.reply_to(request)).await {
             Ok(reply) => reply,
             Err(error) => {
-                let error =
-                    larder_core::Error::internal("request task was aborted").with_source(error);
-                let failure = ErrorReply::from_error(&error);
+                let failure = ErrorReply::from(larder_core::Error::from_join(error));
                 Ok(to_reply(&failure, &Method::POST, "", &HeaderValue::from_static("")))
             }
         }

@@ -52,10 +52,7 @@ impl SnapshotView {
             let id = (key.clone(), copy.version.clone());
             view.verified.0.get_or_insert_async(&id, view.verify_copy(&entry, &key, &copy)).await
         });
-        let join_error = |error| {
-            Error::internal("copy verification panicked or was cancelled").with_source(error)
-        };
-        let is_intact = verification.await.map_err(join_error)??;
+        let is_intact = verification.await.map_err(Error::from_join)??;
         is_intact
             .then_some(version)
             .ok_or_else(|| Error::stale("the content of the copy does not match"))

@@ -11,14 +11,13 @@ use std::{
     sync::Arc,
 };
 
-use larder_core::Result;
+use larder_core::{Result, unblock};
 use rustix::fs::{AtFlags, CWD, StatxFlags, XattrFlags, fgetxattr, fsetxattr, linkat, statx};
-use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     DataSource, Draft, StagedFile, Staging,
-    staging::{CHUNK, failed, join_error},
+    staging::{CHUNK, failed},
 };
 
 const DIGEST: &str = "user.larder.digest";
@@ -87,7 +86,7 @@ impl Draft {
             drop(state);
             staged.record_digest(digest)
         };
-        spawn_blocking(detect).await.map_err(join_error)?
+        unblock(detect).await?
     }
 
     fn backing(&self) -> Option<Arc<StagedFile>> {

@@ -9,7 +9,7 @@ use larder_client::write::ByteStream;
 use larder_core::{Error, Result};
 use tokio::task::spawn_blocking;
 
-use crate::staging::{CHUNK, StagedFile, join_error};
+use crate::staging::{CHUNK, StagedFile};
 
 impl StagedFile {
     /// Streams `range` on demand. `after_read` is called with the end of each chunk once that has
@@ -32,7 +32,7 @@ impl StagedFile {
                     let next = position + chunk.len() as u64;
                     after_read(next).map(|()| Some((chunk, next)))
                 });
-                read.await.unwrap_or_else(|error| Err(join_error(error)))
+                read.await.map_err(Error::from_join)?
             }
         });
         chunks.boxed()

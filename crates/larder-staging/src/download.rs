@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use crate::{
     cancellation::Cancellation,
     draft::{DataSource, Draft, StoredFile},
-    staging::{CHUNK, StagedFile, Staging, join_error},
+    staging::{CHUNK, StagedFile, Staging},
 };
 
 impl Draft {
@@ -68,7 +68,7 @@ impl Draft {
                 .and_then(|()| cancellation.run(|| draft.switch_to_staged(&staged, length, now)));
             moved.inspect_err(|_| staged.remove())
         });
-        waiting(Wait::Store, copied).await.unwrap_or_else(|error| Err(join_error(error)))
+        waiting(Wait::Store, copied).await.map_err(Error::from_join)?
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     draft::{DataSource, Draft, DraftState, StatFields},
-    staging::{CHUNK, StagedFile, Staging, join_error},
+    staging::{CHUNK, StagedFile, Staging},
 };
 
 /// The coarsest resolution of modification times among file systems.
@@ -165,6 +165,6 @@ impl Staging {
             }
             Ok(true)
         });
-        compared.await.unwrap_or_else(|error| Err(join_error(error)))
+        compared.await.map_err(Error::from_join)?
     }
 }

@@ -16,7 +16,6 @@ use crate::{
     download::copy,
     draft::{DataSource, Draft, DraftState, StatFields, StoredFile, attributes_to_keep},
     lineage::{Lineage, Succession, add_range},
-    staging::join_error,
 };
 
 impl Draft {
@@ -117,7 +116,7 @@ impl Draft {
                 gaps.into_iter().try_for_each(|gap| copy(&staging, &handle, &staged, gap, &never));
             copied.and_then(|()| staged.set_length(length)).and(staged.update_digest())
         });
-        let copied = copied.await.unwrap_or_else(|error| Err(join_error(error)));
+        let copied = copied.await.map_err(Error::from_join).flatten();
         let mut state = self.lock();
         state.sending = 0..0;
         self.upload_advanced.notify_waiters();

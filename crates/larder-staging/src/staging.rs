@@ -63,14 +63,16 @@ pub struct Staging {
     random: Random,
     boot_id: String,
     pub(crate) copies: ReaderCopies,
-    pub(crate) journal: MountJournal,
+    /// Records all drafts.
+    pub journal: MountJournal,
     /// The stand-in for data that an adopted mount refers to, but that is gone.
     pub(crate) lost: OnceLock<Arc<StagedFile>>,
     /// The key whose rights apply to all uploads, instead of those of the writing user.
-    pub(crate) key: Option<Arc<str>>,
-    pub(crate) keep_free_percent: u32,
+    pub key: Option<Arc<str>>,
+    /// A large file cannot grow once less of the disk is free.
+    pub keep_free_percent: u32,
     /// Whether uploads record their lineage, for the other nodes of a cluster.
-    pub(crate) is_shared: bool,
+    pub is_shared: bool,
 }
 
 /// The on-disk description of a staged file.
@@ -143,30 +145,6 @@ impl Staging {
             keep_free_percent: 0,
             is_shared: false,
         })
-    }
-
-    /// Records all drafts in `journal`.
-    #[must_use]
-    pub fn with_journal(self, journal: MountJournal) -> Self {
-        Self { journal, ..self }
-    }
-
-    /// Uploads all files with the rights of `key`, if there is one.
-    #[must_use]
-    pub fn with_key(self, key: Option<Arc<str>>) -> Self {
-        Self { key, ..self }
-    }
-
-    /// Refuses to let a large file grow once less than `percent` of the disk is free.
-    #[must_use]
-    pub fn keeping_free(self, percent: u32) -> Self {
-        Self { keep_free_percent: percent, ..self }
-    }
-
-    /// Records the lineage of uploads if `is_shared`.
-    #[must_use]
-    pub fn shared(self, is_shared: bool) -> Self {
-        Self { is_shared, ..self }
     }
 
     /// Returns the empty log of a new draft of `path`.
@@ -397,10 +375,6 @@ pub(crate) fn failed(path: &LocalPath, error: io::Error) -> Error {
     let shown = path.display();
     Error::unavailable(format!("cannot stage written data in {shown}; check that disk"))
         .with_source(error)
-}
-
-pub(crate) fn join_error(error: tokio::task::JoinError) -> Error {
-    Error::internal("staging I/O task failed").with_source(error)
 }
 
 /// Local copies of versions that programs still read but the store no longer has.

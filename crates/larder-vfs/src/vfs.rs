@@ -335,11 +335,11 @@ impl Vfs {
 impl VfsParts {
     fn drafts(&self) -> Result<Option<Arc<Drafts>>> {
         let Some(directory) = self.staging.clone() else { return Ok(None) };
-        let staging = Staging::open(directory, Arc::clone(&self.filesystem), self.runtime.clone())?;
-        let staging = staging.with_key(self.key.clone()).with_journal(self.journal.clone());
-        Ok(Some(Arc::new(Drafts::new(
-            staging.keeping_free(self.keep_free_percent).shared(self.is_shared),
-        ))))
+        let mut staging =
+            Staging::open(directory, Arc::clone(&self.filesystem), self.runtime.clone())?;
+        (staging.key, staging.journal) = (self.key.clone(), self.journal.clone());
+        (staging.keep_free_percent, staging.is_shared) = (self.keep_free_percent, self.is_shared);
+        Ok(Some(Arc::new(Drafts::new(staging))))
     }
 
     fn namespace(&self) -> Namespace {

@@ -260,8 +260,7 @@ impl LocalFiles {
                 drop(permit);
                 (extent, found)
             });
-            let gone = |error| Error::internal("file verification task failed").with_source(error);
-            waiting(Wait::Disk, task).await.map_err(gone)?
+            waiting(Wait::Disk, task).await.map_err(Error::from_join)?
         };
         match found {
             CheckResult::Good => {

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::BoxFuture;
 use larder_client::{Filesystem, rights::Issuer};
 use larder_control::{VolumeControl, VolumeRequest, VolumeSource, VolumesInUse};
-use larder_core::{Error, ErrorKind, Path, Result};
+use larder_core::{Error, ErrorKind, Path, Result, unblock};
 
 use key_mounts::mount_name;
 pub use key_mounts::{KeyMountParts, KeyMounts};
@@ -90,13 +90,6 @@ fn choose(subject: &str, mut keys: BTreeSet<String>, wanted: Option<&str>) -> Re
     })
 }
 
-async fn on_blocking_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    let panicked = |error| Error::internal("mounting panicked").with_source(error);
-    tokio::task::spawn_blocking(work).await.map_err(panicked)?
-}
-
 impl VolumeControl for Volumes {
     fn admit(&self, request: VolumeRequest) -> BoxFuture<'_, Result<VolumeSource>> {
         Box::pin(async move {
@@ -106,15 +99,14 @@ impl VolumeControl for Volumes {
             let key = self.key_of(&request).await?;
             self.check_rights(&key, &request.path).await?;
             let name = mount_name(&key, request.user_namespace);
-            on_blocking_thread(move || mounts.provide(&name)).await
+            unblock(move || mounts.provide(&name)).await?
         })
     }
 
     fn release_unused(&self, in_use: VolumesInUse) -> BoxFuture<'_, Result<()>> {
         let mounts = self.mounts.clone();
-        Box::pin(on_blocking_thread(move || {
+        Box::pin(unblock(move || {
             mounts.inspect(|mounts| mounts.release_unused(&in_use.devices));
-            Ok(())
         }))
     }
 }

@@ -321,8 +321,6 @@ fn record_end(
             mine.remove(&at);
             result
         }
-        Err(error) => {
-            Err(Error::internal("job subtask panicked or was cancelled").with_source(error))
-        }
+        Err(error) => Err(Error::from_join(error)),
     }
 }

@@ -36,9 +36,7 @@ impl RunningSteps {
                 self.progress.remove(&id);
                 Ok(outcome)
             }
-            Err(error) => {
-                Err(Error::internal("file task panicked or was cancelled").with_source(error))
-            }
+            Err(error) => Err(Error::from_join(error)),
         })
     }
 

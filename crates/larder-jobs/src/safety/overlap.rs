@@ -205,10 +205,7 @@ impl OverlapGuard {
             needs_proof: !first.1.is_empty() || self.moves,
             clock: self.task.clock.clone(),
         };
-        let outcome = tokio::spawn(fence::inherit(Arc::new(probe).run())).await;
-        outcome.map_err(|error| {
-            Error::internal("overlap check panicked or was cancelled").with_source(error)
-        })?
+        tokio::spawn(fence::inherit(Arc::new(probe).run())).await.map_err(Error::from_join)?
     }
 
     /// Fails if the job's locations were found to overlap.

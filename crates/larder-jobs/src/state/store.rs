@@ -48,7 +48,7 @@ impl JobStore {
     ) -> Result<T> {
         let store = Arc::clone(self);
         let done = tokio::task::spawn_blocking(move || work(&store)).await;
-        done.map_err(task_error)?
+        done.map_err(Error::from_join)?
     }
 
     /// Writes every job that has changed. The writes stay ordered even if the future is dropped.
@@ -74,7 +74,7 @@ impl JobStore {
             *is_failing = result.is_err();
             result
         });
-        writing.await.map_err(task_error)?
+        writing.await.map_err(Error::from_join)?
     }
 
     /// Returns whether a job has recorded that it created the store's native snapshot.
@@ -261,10 +261,6 @@ fn search(file: File, text: &str) -> io::Result<bool> {
         window.drain(..window.len().saturating_sub(text.len()));
     }
     Ok(false)
-}
-
-fn task_error(error: tokio::task::JoinError) -> Error {
-    Error::internal("job store task panicked or was cancelled").with_source(error)
 }
 
 fn io_error(path: &Path, error: io::Error) -> Error {

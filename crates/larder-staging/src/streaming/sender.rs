@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use super::parts::PartTable;
-use crate::staging::{StagedFile, Staging, join_error};
+use crate::staging::{StagedFile, Staging};
 
 /// A part table that a draft shares with its sender.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl PartSender {
             // If the task has ended, its result says why.
             let _ = sender.send(completion);
         }
-        (&mut self.task).await.unwrap_or_else(|error| Err(join_error(error)))
+        (&mut self.task).await.map_err(Error::from_join)?
     }
 }
 

@@ -169,9 +169,7 @@ impl S3Store {
                 .collect()
         });
         tokio::select! {
-            ended = task => {
-                ended.map_err(|_| Error::internal("the probe task was cancelled or panicked"))?
-            }
+            ended = task => ended.map_err(Error::from_join)?,
             () = self.client.http.clock().sleep(PROBE_ALL_TIMEOUT) => {
                 Err(Error::unavailable("timed out probing the store"))
             }

@@ -11,9 +11,9 @@ use futures::{StreamExt, stream};
 use larder_client::{LinkContent, LinkRequest, message::StatRequest};
 use larder_core::{
     Attributes, Error, ErrorKind, FileStatus, Key, Owners, Path, PosixMetadata, Random, Result,
+    unblock,
 };
 use larder_staging::{DataSource, Draft, StagedFile, StatFields, name_conflict};
-use tokio::task::spawn_blocking;
 
 use super::names::EntryLocation;
 use crate::{
@@ -174,7 +174,7 @@ fn staged_content(staged: Arc<StagedFile>, length: u64) -> LinkContent {
         let staged = Arc::clone(&staged);
         let read_chunk = move |start: u64| {
             let staged = Arc::clone(&staged);
-            spawn_blocking(move || {
+            unblock(move || {
                 let size = usize::try_from(CHUNK.min(length - start)).expect("at most a chunk");
                 let mut chunk = vec![0; size];
                 if staged.read(&mut chunk, start)? < size {
@@ -183,9 +183,8 @@ fn staged_content(staged: Arc<StagedFile>, length: u64) -> LinkContent {
                 Ok(chunk.into())
             })
         };
-        let join_error = |error| Error::internal("staged read task failed").with_source(error);
         let starts = (0..length.div_ceil(CHUNK)).map(|index| index * CHUNK);
-        stream::iter(starts).then(read_chunk).map(move |read| read.map_err(join_error)?).boxed()
+        stream::iter(starts).then(read_chunk).map(Result::flatten).boxed()
     };
     LinkContent::Local(length, Arc::new(read))
 }

@@ -256,8 +256,7 @@ impl Vfs {
             let (changed, now) = (Arc::clone(draft), self.now());
             let (change, guard) = (Arc::clone(&change), cancellation.clone());
             let done = tokio::task::spawn_blocking(move || guard.run(|| change(&changed, now)));
-            let join_error = |error| Error::internal("write task failed").with_source(error);
-            if done.await.map_err(join_error)??.is_some() {
+            if done.await.map_err(Error::from_join)??.is_some() {
                 return Ok(());
             }
             draft.ready(length, &cancellation).await?;

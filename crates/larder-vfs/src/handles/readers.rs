@@ -10,9 +10,8 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use larder_core::{ByteRange, Error, Path, Result};
+use larder_core::{ByteRange, Error, Path, Result, unblock};
 use larder_staging::{StagedFile, StoredFile};
-use tokio::task::spawn_blocking;
 
 use super::{
     open_file::OpenFile,
@@ -89,11 +88,7 @@ impl OpenFiles {
         if !self.may_copy(&stored).await {
             return Ok(());
         }
-        let join_error = |error| Error::internal("copy task failed").with_source(error);
-        self.set_copy(
-            file,
-            spawn_blocking(move || staging.copy_of(&stored)).await.map_err(join_error)??,
-        );
+        self.set_copy(file, unblock(move || staging.copy_of(&stored)).await??);
         Ok(())
     }
 

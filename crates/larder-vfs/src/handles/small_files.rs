@@ -120,8 +120,7 @@ impl OpenFiles {
             Poll::Pending => {
                 let runtime = self.runtime.clone();
                 let reading = self.runtime.spawn_blocking(move || runtime.block_on(read));
-                let join_error = |error| Error::internal("read task failed").with_source(error);
-                waiting(Wait::Store, reading).await.map_err(join_error)??
+                waiting(Wait::Store, reading).await.map_err(Error::from_join)??
             }
         };
         let bytes = Bytes::from(bytes);

@@ -249,7 +249,7 @@ impl Vfs {
             }
             Ok(())
         });
-        rebase.await.map_err(|error| Error::internal("rebase task failed").with_source(error))?
+        rebase.await.map_err(Error::from_join)?
     }
 
     /// Rebinds a stored version. If the kernel reads it directly, returns it as a draft instead.

@@ -40,8 +40,7 @@ impl Vfs {
         {
             let vfs = Arc::clone(self);
             let save = self.runtime.spawn(async move { vfs.save_locked(request, &lock).await });
-            save.await
-                .map_err(|error| Error::internal("save task failed").with_source(error))??;
+            save.await.map_err(Error::from_join)??;
         }
         // As in the kernel, so that two programs can both upgrade.
         let is_upgrade = lock.span.is_exclusive && changed.iter().any(|it| !it.2.span.is_exclusive);

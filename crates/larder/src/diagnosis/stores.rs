@@ -77,7 +77,7 @@ pub(crate) async fn compatibility(stores: Vec<OpenedMount>, name: &str) -> Resul
     }
     // The task cleans up even if its caller is gone.
     let tested = tokio::spawn(async move { storage.test_compatibility().await }).await;
-    let tested = tested.map_err(|_| Error::internal("the test of the store panicked"))?;
+    let tested = tested.map_err(Error::from_join)?;
     let Compatibility { violation, row } =
         tested.map_err(|error| error.context(format!("cannot test the store of '{name}'")))?;
     let (verdict, finding) = match violation {

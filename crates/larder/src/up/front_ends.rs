@@ -378,7 +378,6 @@ async fn mount_fuse(
         mount.iter().for_each(|it| mounts.set_observer(it.observer()));
         Ok(mount)
     });
-    let panicked = |error| Err(Error::internal("mounting panicked").with_source(error));
-    let mounted = mounted.await.unwrap_or_else(panicked);
+    let mounted = mounted.await.map_err(Error::from_join).flatten();
     mounted.map_err(|error| CliError::from_location_error(&error))
 }
