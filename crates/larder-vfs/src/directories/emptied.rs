@@ -7,8 +7,7 @@
 //! object is written for it. A recursive removal needs no marker, because it has removed the
 //! directory by then.
 //!
-//! Locking: one mutex guards the set of directories, and is held only for a single lookup or
-//! update.
+//! Locking: one mutex guards the set of directories, and is never held across an await.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
