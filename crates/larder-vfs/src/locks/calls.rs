@@ -10,10 +10,9 @@ use larder_client::{
     message::{CacheOutcome, StatRequest},
     move_lock::MoveKind,
 };
-use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS};
+use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS, unblock};
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
-use tokio::task::spawn_blocking;
 
 use crate::{
     inodes::Inode,
@@ -191,13 +190,20 @@ impl Vfs {
             }
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
-            if let Some(Inode::Draft(draft)) = self.inodes.get(lock.inode).as_deref() {
-                draft.check_not_abandoned()?;
-            }
+            self.check_not_set_aside(&lock)?;
             self.drop_outdated_pages(lock.inode).await;
             self.guard_directory(&session, lock).await?;
             undo.0.take();
             return Ok(None);
+        }
+    }
+
+    /// Fails if `lock` guards data that was set aside. A flock(2) without writes is only a mutex.
+    fn check_not_set_aside(&self, lock: &Lock) -> Result<()> {
+        let wrote = self.draft_handles.get(lock.handle).is_ok_and(|it| it.last_writer().is_some());
+        match self.inodes.get(lock.inode).as_deref() {
+            Some(Inode::Draft(it)) if wrote || !lock.span.is_flock => it.check_not_abandoned(),
+            _ => Ok(()),
         }
     }
 
@@ -210,7 +216,7 @@ impl Vfs {
         }
         let _turn = self.takeover[number as usize % self.takeover.len()].lock().await;
         let (Some(before), kernel) = (count(), Arc::clone(&self.kernel)) else { return };
-        _ = spawn_blocking(move || kernel.drop_pages(number)).await;
+        _ = unblock(move || kernel.drop_pages(number)).await;
         let followed = &mut self.name_index.lock().followed;
         if followed.get(&number) == Some(&before) {
             followed.remove(&number);
@@ -238,7 +244,7 @@ impl Vfs {
             self.write_back(lock).await;
         }
         draft.detect_mapped_writes().await?;
-        draft.check_not_abandoned()?;
+        self.check_not_set_aside(lock)?;
         if !draft.has_own_data() || draft.is_interrupted() {
             return Ok(());
         }
@@ -257,7 +263,7 @@ impl Vfs {
         let (Lock { inode, process, .. }, kernel) = (*lock, Arc::clone(&self.kernel));
         let is_mapped = move || ProcessTask(process).maps(inode, Mappings::SharedWritable);
         if inspect(self.clock(), is_mapped).await == Some(true) {
-            _ = spawn_blocking(move || kernel.drop_pages(inode)).await;
+            _ = unblock(move || kernel.drop_pages(inode)).await;
         }
     }
 
