@@ -295,7 +295,7 @@ impl Filesystem for FuseServer {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -305,10 +305,10 @@ impl Filesystem for FuseServer {
         let modified = mtime.map(|it| time_or(it, self.vfs.now()));
         // rsync sends "now" with every modification time, and that is not worth storing.
         let accessed = atime.map(|it| time_or(it, modified.unwrap_or(self.vfs.now())));
-        let permissions = mode.map(permissions);
-        let changes = AttributeChanges { length, permissions, uid, gid, modified, accessed };
+        let (permissions, handle) = (mode.map(permissions), fh.map(|it| it.0));
+        let wanted = AttributeChanges { length, handle, permissions, uid, gid, modified, accessed };
         let (vfs, request) = self.begin(req);
-        let work = async move { vfs.set_attributes(request, ino.0, changes).await };
+        let work = async move { vfs.set_attributes(request, ino.0, wanted).await };
         self.executor.run_mutation(FuseOperation("setattr").by(request), work, reply_stat(reply));
     }
 

@@ -35,6 +35,8 @@ impl Draft {
         begin(offset);
         let room = self.staging.check_room(offset, bytes.len());
         let written = room.and_then(|()| staged.write(bytes, offset));
+        // An append builds on the saved version.
+        state.is_overwrite &= !(is_append && state.bytes.are_saved());
         state.bytes.made += 1;
         if let Err(error) = written {
             // Discard any partial write beyond the end of the file.

@@ -36,7 +36,9 @@ impl Draft {
     /// Lets the data so far replace any version, though another writer has saved the truncation.
     pub fn mark_overwritten(&self) {
         let mut state = self.lock();
-        state.edits.overwritten = if state.edits.is_lock_file { 0 } else { state.bytes.made };
+        let DraftState { edits, bytes, .. } = &mut *state;
+        let is_edit = edits.appended > bytes.saved || edits.rebased >= Some(edits.emptied);
+        edits.overwritten = if is_edit || edits.is_lock_file { 0 } else { bytes.made };
     }
 
     /// Returns whether the draft has been closed or synced, and its upload has failed.

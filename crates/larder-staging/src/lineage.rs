@@ -52,6 +52,8 @@ pub(crate) struct EditLog {
     pub(crate) emptied: u64,
     /// When a writer that had done so last asked for a save.
     pub(crate) overwritten: u64,
+    /// When it last took over another node's version.
+    pub(crate) rebased: Option<u64>,
     /// When existing bytes were last changed.
     pub(crate) edited: u64,
     /// When data was last written with `O_APPEND`.

@@ -7,8 +7,7 @@
 use std::{ops::Range, sync::Arc};
 
 use larder_client::Caller;
-use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result};
-use tokio::task::spawn_blocking;
+use larder_core::{Error, FileStatus, Owners, Ownership, PosixMetadata, Result, unblock};
 
 use crate::{
     cancellation::Cancellation,
@@ -79,6 +78,7 @@ impl Draft {
             if !is_same || !state.phase.is_linked() {
                 return Ok(());
             }
+            state.edits.rebased = Some(state.bytes.made);
             if self.is_unwritten(&state) && !is_backing {
                 let before =
                     std::mem::replace(&mut state.source, DataSource::Stored(Arc::new(next)));
@@ -110,13 +110,13 @@ impl Draft {
             return Ok(false);
         };
         let Some((gaps, length)) = self.lock().begin_merge(found) else { return Ok(false) };
-        let copied = spawn_blocking(move || {
+        let copied = unblock(move || {
             let never = Cancellation::default();
             let copied =
                 gaps.into_iter().try_for_each(|gap| copy(&staging, &handle, &staged, gap, &never));
             copied.and_then(|()| staged.set_length(length)).and(staged.update_digest())
         });
-        let copied = copied.await.map_err(Error::from_join).flatten();
+        let copied = copied.await.flatten();
         let mut state = self.lock();
         state.sending = 0..0;
         self.upload_advanced.notify_waiters();

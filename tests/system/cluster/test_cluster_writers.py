@@ -71,3 +71,40 @@ def test_the_last_overwrite_wins_although_another_local_writer_has_saved(paths, 
             first.write(b"1"), os.fsync(first)
         last.write(b"last"), two.write_bytes(b"second")
     assert stored(name) == {name: b"last"}
+
+
+def append(path, data):
+    with FileIO(path, "a") as file:
+        file.write(data)
+
+
+def test_a_lock_file_that_was_set_aside_still_excludes(paths):
+    with FileIO(paths[0]) as waiter, FileIO(paths[1]) as other:
+        with fails(errno.ESTALE), FileIO(paths[0], "a") as holder:
+            fcntl.flock(holder, fcntl.LOCK_EX), holder.write(b"pid"), paths[1].write_bytes(b"")
+        fcntl.flock(waiter, fcntl.LOCK_EX)
+        with fails(errno.EAGAIN):
+            fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(waiter, fcntl.LOCK_UN)
+
+
+@pytest.mark.parametrize(("flags", "saver"), [(os.O_APPEND, "itself"), (os.O_APPEND, "neighbour"), (0, "followed")])
+def test_a_saved_truncation_does_not_undo_a_later_append(paths, stored, flags, saver):
+    with fails(errno.ESTALE), FileIO(os.open(paths[0], os.O_WRONLY | os.O_TRUNC | flags), "w") as log:
+        log.write(b"0")
+        if saver == "itself":
+            os.fsync(log)
+        else:
+            with FileIO(paths[0], "a") as neighbour:
+                os.fsync(neighbour)
+        if saver == "followed":
+            append(paths[1], b"1")
+        log.write(b"A"), append(paths[1], b"B")
+    assert stored("f") == {"f": b"01B" if saver == "followed" else b"0B"}
+
+
+def test_a_truncation_by_path_is_saved_although_a_writer_is_open(paths, stored):
+    with FileIO(paths[0], "a") as log:
+        subprocess.run([sys.executable, "-c", "import os, sys; os.truncate(sys.argv[1], 0)", paths[0]], check=True)
+        append(paths[1], b"B"), log.write(b"A")
+    assert stored("f") == {"f": b"BA"}

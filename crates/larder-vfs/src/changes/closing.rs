@@ -15,10 +15,7 @@
 //! A draft that has refused a write is abandoned too, and its close fails. So does a close that
 //! can't tell which row applies: doubt never uploads a rewrite.
 
-use std::{
-    pin::pin,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{mem::take, pin::pin, sync::Arc};
 
 use larder_client::{
     Caller,
@@ -65,7 +62,7 @@ impl Vfs {
     }
 
     async fn save_through(&self, handle: &DraftHandle) -> Result<()> {
-        if handle.has_emptied.swap(false, Ordering::Relaxed) {
+        if take(&mut *handle.has_emptied.lock()) && handle.last_writer().is_some() {
             handle.draft.mark_overwritten();
         }
         self.save_for_program(&handle.draft).await

@@ -10,7 +10,7 @@
 //! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
 //! `takeover` lets a writer share a file that the kernel reads directly, and `mappings` follows
-//! the mappings of that file. `truncation` keeps zeros from the readers of a shrinking file.
+//! the mappings of that file. `truncation` changes the length for `setattr`.
 //! `bulk` saves requests while a tree is unpacked or removed.
 
 mod bulk;

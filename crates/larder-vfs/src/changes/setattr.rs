@@ -8,7 +8,7 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -38,6 +38,8 @@ const BATCH_WINDOW: Duration = Duration::from_secs(1);
 pub struct AttributeChanges {
     /// The length in bytes.
     pub length: Option<u64>,
+    /// The handle of an ftruncate(2). The truncation that follows an open with `O_TRUNC` has none.
+    pub handle: Option<u64>,
     /// The twelve mode bits.
     pub permissions: Option<u16>,
     /// The owner.
@@ -52,8 +54,9 @@ pub struct AttributeChanges {
 
 /// [`AttributeChanges`] as they are stored.
 #[derive(Debug, Clone, Copy)]
-struct StoredChanges {
-    length: Option<u64>,
+pub(super) struct StoredChanges {
+    pub(super) length: Option<u64>,
+    pub(super) handle: Option<u64>,
     permissions: Option<u16>,
     modified: Option<SystemTime>,
     ownership: Ownership,
@@ -123,8 +126,8 @@ impl Vfs {
         number: u64,
         changes: AttributeChanges,
     ) -> Result<StoredChanges> {
-        let (inode, AttributeChanges { length, permissions, uid, gid, modified, accessed }) =
-            (self.inode(number)?, changes);
+        let AttributeChanges { length, permissions, uid, gid, modified, accessed, .. } = changes;
+        let inode = self.inode(number)?;
         if let Inode::Directory(path) = &*inode {
             self.prefetcher.refresh_time(path).await;
         }
@@ -142,12 +145,8 @@ impl Vfs {
         if ownership.uid.is_some() && request.user != 0 && !self.kernel_checks_modes() {
             return Err(Refusal::NotPermitted.error("only root can give a file to another user"));
         }
-        Ok(StoredChanges {
-            length,
-            permissions: permissions.map(|it| it & PERMISSIONS),
-            modified,
-            ownership,
-        })
+        let permissions = permissions.map(|it| it & PERMISSIONS);
+        Ok(StoredChanges { length, handle: changes.handle, permissions, modified, ownership })
     }
 
     async fn apply(
@@ -157,15 +156,7 @@ impl Vfs {
         changes: StoredChanges,
     ) -> Result<()> {
         if changes.length.is_some() {
-            let pin = self.finish_retry(request, number);
-            let draft = self.draft_of(number, pin).await?;
-            let _truncation = self.begin_truncation(number);
-            self.set_draft(&draft, changes).await?;
-            // The kernel sends `O_TRUNC` as a truncation after the open, without the handle.
-            let own = self.draft_handles.find(|it| it.opening_thread == request.task());
-            let last = own.iter().filter(|it| it.draft.id == draft.id).max_by_key(|it| it.number);
-            last.inspect(|it| _ = it.has_emptied.fetch_or(changes.length == Some(0), Relaxed));
-            return Ok(());
+            return self.truncate(request, number, changes).await;
         }
         if let Inode::Draft(draft) = &*self.inode(number)?
             && let Some(draft) = self.hold_or_release(draft)
@@ -316,7 +307,7 @@ impl Vfs {
         }
     }
 
-    async fn set_draft(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
+    pub(super) async fn set_draft(&self, draft: &Arc<Draft>, changes: StoredChanges) -> Result<()> {
         if draft.is_abandoned() {
             return Err(abandoned());
         }

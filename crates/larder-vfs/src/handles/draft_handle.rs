@@ -43,7 +43,7 @@ pub(crate) struct DraftHandle {
     /// The thread and process of the last write.
     writer: Mutex<Option<(ProcessTask, ProcessTask)>>,
     /// Whether the opener has truncated the file to zero, and not saved it since.
-    pub(crate) has_emptied: AtomicBool,
+    pub(crate) has_emptied: Mutex<bool>,
     has_writeback: AtomicBool,
     /// Whether the kernel wrote back mapped pages because the opener was killed.
     is_opener_killed: AtomicBool,
