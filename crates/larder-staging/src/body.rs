@@ -6,8 +6,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use larder_client::write::ByteStream;
-use larder_core::{Error, Result};
-use tokio::task::spawn_blocking;
+use larder_core::{Error, Result, unblock};
 
 use crate::staging::{CHUNK, StagedFile};
 
@@ -26,13 +25,13 @@ impl StagedFile {
                 if position == end {
                     return Ok(None);
                 }
-                let read = spawn_blocking(move || {
+                let read = unblock(move || {
                     let (staged, after_read) = &*source;
                     let chunk = staged.read_chunk(position..end)?;
                     let next = position + chunk.len() as u64;
                     after_read(next).map(|()| Some((chunk, next)))
                 });
-                read.await.map_err(Error::from_join)?
+                read.await?
             }
         });
         chunks.boxed()

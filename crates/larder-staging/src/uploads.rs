@@ -17,13 +17,12 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use larder_client::write::ByteStream;
-use larder_core::{Attributes, Clock, Error, MountName, Path, Random, Result};
+use larder_core::{Attributes, Clock, Error, MountName, Path, Random, Result, unblock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     fs::{self, File},
     io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt},
-    task::spawn_blocking,
 };
 use tokio_util::io::ReaderStream;
 
@@ -141,7 +140,7 @@ impl Uploads {
     pub async fn find(&self, id: &str, path: &Path) -> Option<Upload> {
         let is_id = !id.is_empty() && id.bytes().all(|c| c.is_ascii_hexdigit());
         let directory = is_id.then(|| self.directory.join(id))?;
-        let upload = spawn_blocking(move || Upload::load(directory)).await.ok()??;
+        let upload = unblock(move || Upload::load(directory)).await.ok()??;
         (upload.path == *path).then_some(upload)
     }
 
@@ -172,7 +171,7 @@ impl Uploads {
     /// Returns all uploads in progress on this node.
     pub async fn all(&self) -> Vec<Upload> {
         let directory = self.directory.clone();
-        spawn_blocking(move || uploads_in(&directory)).await.unwrap_or_default()
+        unblock(move || uploads_in(&directory)).await.unwrap_or_default()
     }
 
     /// Returns a page of this node's uploads, with one entry beyond the limit if more follow.
@@ -286,7 +285,7 @@ impl Upload {
     /// Returns the stored parts, ordered by number.
     pub async fn parts(&self) -> Result<Vec<Part>> {
         let directory = self.directory.clone();
-        let read = spawn_blocking(move || parts_in(&directory)).await;
+        let read = unblock(move || parts_in(&directory)).await;
         read.map_err(io::Error::other).flatten().map_err(disk_error)
     }
 

@@ -95,10 +95,8 @@ pub(crate) async fn unblock<T: Send + 'static>(
     path: &Path,
     parse: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T> {
-    let parsed = tokio::task::spawn_blocking(parse).await;
-    parsed
-        .unwrap_or_else(|_| Err("the parser failed".into()))
-        .map_err(|why| crate::corrupt(path, why))
+    let parsed = larder_core::unblock(parse).await.unwrap_or(Err("the parser failed".into()));
+    parsed.map_err(|why| crate::corrupt(path, why))
 }
 
 pub(crate) fn explain_missing(path: &Path, error: Error) -> Error {

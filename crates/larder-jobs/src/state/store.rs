@@ -47,8 +47,7 @@ impl JobStore {
         work: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let store = Arc::clone(self);
-        let done = tokio::task::spawn_blocking(move || work(&store)).await;
-        done.map_err(Error::from_join)?
+        larder_core::unblock(move || work(&store)).await?
     }
 
     /// Writes every job that has changed. The writes stay ordered even if the future is dropped.

@@ -27,7 +27,7 @@ use crate::{ByteStream, Condition, Content, ReadOutcome};
 
 use super::{
     root::{Fingerprint, OpenedFile, errno_to_error},
-    store::{LocalStore, join_blocking, with_timeout},
+    store::{LocalStore, with_timeout},
 };
 
 /// The size of one read, in bytes.
@@ -163,7 +163,9 @@ fn body(reader: Arc<ChunkReader>, range: ByteRange, first: Bytes, clock: Clock) 
             state.start();
             return Some((Ok(first), (state, None)));
         }
-        let chunk = with_timeout(&state.clock, join_blocking(state.ahead.take()?)).await;
+        let ahead = state.ahead.take()?;
+        let chunk =
+            with_timeout(&state.clock, async { ahead.await.map_err(Error::from_join)? }).await;
         if chunk.is_ok() {
             state.start();
         }

@@ -9,7 +9,6 @@ use larder_core::{
     link::{EntryOperation, SymlinkEntry},
     tree::{TreePage, TreeRequest},
 };
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::{
     Condition, ListPage, ListRequest, NewFile, PartInfo, ReadOutcome, UnderStorage,
@@ -94,15 +93,8 @@ impl LocalStore {
     ) -> Result<T> {
         let root = Arc::clone(&self.root);
         let work = fence::inherit_blocking(move || work(&root));
-        with_timeout(&self.clock, join_blocking(spawn_blocking(work))).await
+        with_timeout(&self.clock, larder_core::unblock(work)).await?
     }
-}
-
-/// Waits for a blocking task, converting a panic or cancellation to an error.
-pub(super) async fn join_blocking<T>(work: JoinHandle<Result<T>>) -> Result<T> {
-    work.await.unwrap_or_else(|error| {
-        Err(Error::internal("a file system call was aborted").with_source(error))
-    })
 }
 
 /// Waits for `work`, for at most `CALL_TIMEOUT`.

@@ -3,10 +3,9 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use larder_core::Clock;
+use larder_core::{Clock, unblock};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
-use tokio::task::spawn_blocking;
 
 use crate::process::{INSPECTION_TIMEOUT, ProcessTask};
 
@@ -58,7 +57,7 @@ impl SystemCall {
     pub(crate) async fn of(thread: ProcessTask, clock: &Clock) -> Option<Self> {
         let inspect = async {
             loop {
-                match spawn_blocking(move || thread.system_call()).await.ok()?.trim() {
+                match unblock(move || thread.system_call()).await.ok()?.trim() {
                     "running" => clock.sleep(RUNNING_PAUSE).await,
                     line => return Self::parse(line),
                 }

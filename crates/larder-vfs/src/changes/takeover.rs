@@ -8,8 +8,7 @@
 use std::{fs::File, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
 use larder_client::FileHandle;
-use larder_core::{Error, Path, Result};
-use tokio::task::spawn_blocking;
+use larder_core::{Error, Path, Result, unblock};
 
 use crate::{
     Refusal, Request, Vfs,
@@ -88,11 +87,11 @@ impl Vfs {
             (BackingOwner::new(&staging, &handle.path().mount), file.metadata().ok()?.ino());
         let is_exclusive = || owner.owns(&file) && modes.is_exclusive(number, on_disk);
         let linked = is_exclusive().then(|| Arc::clone(&file))?;
-        let staged = spawn_blocking(move || staging.link(&linked)).await.ok()?.ok()?;
+        let staged = unblock(move || staging.link(&linked)).await.ok()?.ok()?;
         for pause in (0..CHECKS_MAX).map(Duration::from_millis) {
             modes.backing(number).inspect(|it| it.unpin());
             let (cache, cached) = (Arc::clone(filesystem), Arc::clone(&file));
-            if spawn_blocking(move || cache.give_up_local_file(&cached)).await.ok()?.ok()? {
+            if unblock(move || cache.give_up_local_file(&cached)).await.ok()?.ok()? {
                 return is_exclusive().then_some((staged, on_disk));
             }
             filesystem.clock().sleep(pause).await;

@@ -11,7 +11,7 @@
 use std::{ops::Range, pin::pin, sync::Arc, time::SystemTime};
 
 use larder_client::{ChangeListener, FileHandle, Grant};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX, unblock};
 use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::{FallocateFlags, OFlags};
 
@@ -255,8 +255,7 @@ impl Vfs {
         loop {
             let (changed, now) = (Arc::clone(draft), self.now());
             let (change, guard) = (Arc::clone(&change), cancellation.clone());
-            let done = tokio::task::spawn_blocking(move || guard.run(|| change(&changed, now)));
-            if done.await.map_err(Error::from_join)??.is_some() {
+            if unblock(move || guard.run(|| change(&changed, now))).await??.is_some() {
                 return Ok(());
             }
             draft.ready(length, &cancellation).await?;

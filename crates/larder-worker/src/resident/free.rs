@@ -50,11 +50,7 @@ impl Evictor {
     }
 
     /// Frees cached data on this node only. Runs to completion even if the future is dropped.
-    pub(crate) async fn free_locally(self: &Arc<Self>, request: FreeRequest) -> Result<FreeReply> {
-        self.free_while(request, || true).await
-    }
-
-    async fn free_while(
+    pub(crate) async fn free_while(
         self: &Arc<Self>,
         request: FreeRequest,
         is_wanted: impl Fn() -> bool + Send + 'static,

@@ -61,7 +61,7 @@ impl PeerService for Worker {
                 Ok(PeerResponse::Ack)
             }
             PeerOperation::Free(request) => {
-                self.evictor.free_locally(request).await.map(PeerResponse::Freed)
+                self.evictor.free_while(request, || true).await.map(PeerResponse::Freed)
             }
             PeerOperation::Changed(keys) => {
                 self.publisher.apply_changes_of_peer(&mount, &keys).await;

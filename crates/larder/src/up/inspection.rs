@@ -124,7 +124,7 @@ impl Inspector {
         if depth == Depth::Routine && (is_known || is_stream) {
             return Vec::new();
         }
-        let pending = self.reloader.read_changes();
+        let pending = self.reloader.read_plan().map(|it| it.changes);
         *validated = pending.is_ok().then_some((stamp, now));
         let mut checks = describe_pending(pending);
         if let Some(file) = running.absolute_file().filter(|_| checks.is_empty()) {

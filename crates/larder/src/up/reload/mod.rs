@@ -111,11 +111,6 @@ impl Reloader {
         Ok(self.plan().await?.changes)
     }
 
-    /// Like [`Self::pending_changes`], but blocks for as long as the files take.
-    pub(super) fn read_changes(&self) -> Result<Vec<SettingChange>> {
-        Ok(self.read_plan()?.changes)
-    }
-
     async fn reload_in_turn(self: Arc<Self>) -> ReloadReport {
         let mut caches = self.caches.lock().await;
         let mut report = match self.plan().await {
@@ -141,7 +136,7 @@ impl Reloader {
         })
     }
 
-    fn read_plan(&self) -> Result<ReloadPlan> {
+    pub(super) fn read_plan(&self) -> Result<ReloadPlan> {
         let server = self.targets.server.borrow().clone();
         ReloadPlan::read(&self.running(), &server)
     }

@@ -11,9 +11,9 @@ use crate::{
 };
 
 /// A valid configuration, and how it differs from the running one.
-pub(super) struct ReloadPlan {
+pub(crate) struct ReloadPlan {
     pub(super) new: EffectiveConfig,
-    pub(super) changes: Vec<SettingChange>,
+    pub(crate) changes: Vec<SettingChange>,
     /// The keys in the file that have no effect, because of a flag or an environment variable.
     pub(super) overridden: Vec<String>,
     pub(super) keys: AccessKeys,
