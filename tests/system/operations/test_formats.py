@@ -16,6 +16,7 @@ from support.pins import pinned
 def test_keys_jobs_uploads_attributes_snapshots_and_history_open(make_larder, origin, bucket, stored, tmp_path):
     subprocess.run(["tar", "--xattrs", "-xf", ROOT / "tests/system/formats/formats-0.1.tar.gz", "-C", tmp_path], check=True)
     told = json.loads((tmp_path / "told.json").read_text())
+    (tmp_path / "state/uploads" / told["upload"]).touch()  # It expires after a week.
     for file in filter(lambda it: it.is_file(), (tmp_path / "bucket").rglob("*")):
         origin.s3.put_object(Bucket=bucket, Key=str(file.relative_to(tmp_path / "bucket")), Body=file.read_bytes())
     [hour] = tmp_path.glob("state/history/3600-*")
