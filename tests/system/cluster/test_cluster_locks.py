@@ -169,7 +169,8 @@ def test_a_resent_create_does_not_take_the_lock_file_of_another_node(nodes, lake
     loser = spawn("sh", "-Cc", ": > x.lock", cwd=lakes[0], stderr=subprocess.STDOUT)
     until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
     nodes[0].crash()
-    (lakes[1] / "x.lock").touch(exist_ok=False)
+    # The name is free once the lease of the crashed node has expired.
+    until(lambda: subprocess.run(["sh", "-Cc", ": > x.lock"], cwd=lakes[1]).returncode == 0)
     nodes[0].start()
     assert "exist" in loser.communicate(timeout=WAIT_S)[0]
 
