@@ -112,3 +112,14 @@ def test_no_directory_takes_the_name_of_an_unsaved_exclusive_file(lakes, stored)
     with open(lakes[0] / "name", "x"), pytest.raises(FileExistsError):
         (lakes[1] / "name").mkdir()
     assert stored("name") == {"name": b""}
+
+
+def test_a_directory_that_has_replaced_a_file_is_probed_once(lakes, proxy):
+    paths = [lakes[it % 2] / str(it) for it in range(30)]
+    for change in "touch", "unlink":
+        for path in paths:
+            getattr(path, change)()
+    proxy.reset()
+    for path in paths:
+        path.mkdir()
+    assert proxy.requests() <= 8 * len(paths)

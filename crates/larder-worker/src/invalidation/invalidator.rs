@@ -36,7 +36,7 @@ pub(crate) struct Invalidator {
     pub(super) router: Arc<PeerRouter>,
     pub(crate) interests: Arc<Interests>,
     /// When peers reported that they had changed a file.
-    pub(super) peer_writes: Cache<Path, UnixMillis>,
+    pub(crate) peer_writes: Cache<Path, UnixMillis>,
 }
 
 impl Invalidator {

@@ -416,9 +416,12 @@ impl Lister {
                 && page.entries.binary_search_by(|it| it.key.cmp(&path.key)).is_err()
                 && let probe = ListRequest::probe_directory(&path)
                 && let Ok(below) = self.fetch_listing_from_store(mount, &probe, &priority).await
-                && below.page.is_leaf(path.key.as_str()) == Some(true)
             {
-                Arc::make_mut(page).prefixes.retain(|it| it != prefix);
+                match below.page.is_leaf(path.key.as_str()) {
+                    Some(true) => Arc::make_mut(page).prefixes.retain(|it| it != prefix),
+                    // A directory has replaced the file, so later pages need no probe.
+                    _ => _ = self.invalidator.peer_writes.remove(&path),
+                }
             }
         }
     }
