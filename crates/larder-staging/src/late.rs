@@ -33,7 +33,7 @@ impl Draft {
             .then(|| state.base().cloned().map_or(Precondition::Absent, Precondition::Matches))
     }
 
-    /// Lets the data so far replace any version, though another writer has saved the truncation.
+    /// Makes the next upload unconditional for an `O_TRUNC` writer, unless it is an edit by now.
     pub fn mark_overwritten(&self) {
         let mut state = self.lock();
         let DraftState { edits, bytes, .. } = &mut *state;

@@ -50,7 +50,7 @@ pub(crate) struct EditLog {
     pub(crate) seed: u64,
     /// When it was last truncated to zero.
     pub(crate) emptied: u64,
-    /// When a writer that had done so last asked for a save.
+    /// When an `O_TRUNC` writer last asked for an unconditional upload.
     pub(crate) overwritten: u64,
     /// When it last took over another node's version.
     pub(crate) rebased: Option<u64>,

@@ -72,7 +72,7 @@ impl Vfs {
         Ok(())
     }
 
-    /// Lets only one node remove or move a stored file. An object store reports success to all.
+    /// Lets only one node remove or move a stored file, since a DELETE of a missing key succeeds.
     /// Also gives its directory a marker, if that would vanish with the file.
     async fn claim_removal(&self, location: &EntryLocation<'_>) -> Result<Option<MoveGuard>> {
         let (filesystem, file) = (&self.namespace.filesystem, &location.file);
