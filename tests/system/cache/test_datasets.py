@@ -58,11 +58,13 @@ def test_a_pinned_directory_survives_other_loads_and_the_loss_of_a_node(make_clu
 
 def test_a_load_waits_for_an_owner_that_stalls(make_cluster, fill, proxy):
     (one, two, three), keys = make_cluster(3).nodes, fill("set", 30)
+    proxy.delay(delay_ms=400)  # A node that steals the range would share the fetches in flight.
     three.process.send_signal(signal.SIGSTOP)
     threading.Timer(2, three.process.send_signal, [signal.SIGCONT]).start()
     one.cli("load", "/lake/set")
     until(lambda: is_warm(two, "/lake/set"))
     assert lines(two, "jobs")[0]["tally"]["fetched_bytes"] == 15 * MIB
+    proxy.delay(delay_ms=0)
     assert all(three.s3.get_object(Bucket="lake", Key=it)["Body"].read() for it in keys) and proxy.bytes() < 15.5 * MIB
 
 

@@ -146,12 +146,8 @@ impl JobRunner {
         loop {
             changes.borrow_and_update();
             let nodes = scheduler.candidate_nodes(&run.job);
-            let next = scheduler
-                .registry
-                .with_job(id, |tracked| NextAction::of(tracked, run, &nodes, &mine));
-            let Some(next) = next else { return };
-            let now = scheduler.clock().elapsed();
-            let may_take = steal_timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
+            let next = run.next_action(&nodes, &mine, &mut steal_timer).await;
+            let Some((next, may_take)) = next else { return };
             let NextAction { state, round, is_listed, range, blocker, .. } = next;
             // Moves that started at the same time have not seen each other.
             let cycle = scheduler.check_no_cycle(&run.job).await.err();
@@ -202,6 +198,32 @@ impl JobRunner {
                 _ => 0,
             };
         }
+    }
+
+    /// Returns the next action, and whether its range may be claimed. Before a steal, this asks the
+    /// nodes with an earlier turn, because a stalled peer can delay the push of their claim.
+    async fn next_action(
+        &self,
+        nodes: &[WorkerId],
+        mine: &BTreeSet<RangeId>,
+        timer: &mut StealTimer,
+    ) -> Option<(NextAction, bool)> {
+        let (Self { scheduler, job, .. }, now) = (self, self.scheduler.clock().elapsed());
+        let find = |tracked: &TrackedJob| NextAction::of(tracked, self, nodes, mine);
+        let mut next = scheduler.registry.with_job(&job.id, find)?;
+        let mut may_claim = timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
+        let is_working =
+            next.state == JobState::Running && self.handle.is_in_window(self.work.task().window);
+        if let Some(range) =
+            next.range.as_ref().filter(|_| is_working && may_claim && next.turn > 0)
+        {
+            let mut earlier = nodes.to_vec();
+            earlier.retain(|node| turn_of(range, *node, nodes) < next.turn);
+            scheduler.exchange_state(std::slice::from_ref(&job.id), &earlier).await;
+            next = scheduler.registry.with_job(&job.id, find)?;
+            may_claim = timer.may_claim(&next, mine.is_empty(), nodes.len(), now);
+        }
+        Some((next, may_claim))
     }
 
     /// Marks a finished job as done. The nodes wait by rank, so usually only one broadcasts this.
