@@ -100,6 +100,30 @@ impl Draft {
         Ok(())
     }
 
+    /// Returns whether the draft's data was given up, and its name belongs to the stored file.
+    pub fn is_set_aside(&self) -> bool {
+        self.is_abandoned() || matches!(self.claim.get(), ClaimState::Lost | ClaimState::LostEmpty)
+    }
+
+    /// Makes a draft that was set aside read `next`, and returns whether its data has changed. Its
+    /// saves keep failing. Fails if the kernel reads the kept file directly.
+    pub async fn read_stored(&self, next: StoredFile, stat: StatFields) -> Result<bool> {
+        let _lock = self.operation_lock.lock().await;
+        if self.backing_number().is_some() {
+            return Err(Error::stale("its changes were set aside; open it again"));
+        }
+        let (mut state, found) = (self.lock(), next.handle.status().clone());
+        if state.bytes.are_saved() && state.base() == Some(&found.version) {
+            return Ok(false);
+        }
+        if let DataSource::Staged(staged) = &state.source {
+            staged.remove();
+        }
+        state.source = DataSource::Stored(Arc::new(next));
+        (state.stored, state.stat, state.bytes.saved) = (Some(found), stat, state.bytes.made);
+        Ok(true)
+    }
+
     /// Copies the bytes of `found` around the unsaved ranges, and returns whether it could.
     /// The caller holds the operation lock.
     pub(crate) async fn merge(&self, found: &FileStatus) -> Result<bool> {

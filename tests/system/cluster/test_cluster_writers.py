@@ -10,6 +10,7 @@ from io import FileIO
 from subprocess import PIPE
 
 import pytest
+from support.harness import contents, until
 
 
 @pytest.fixture
@@ -86,6 +87,27 @@ def test_a_lock_file_that_was_set_aside_still_excludes(paths):
         with fails(errno.EAGAIN):
             fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
         fcntl.flock(waiter, fcntl.LOCK_UN)
+
+
+@pytest.mark.parametrize("cause", ["conflict", "kill", "creation"])
+def test_a_lock_shows_the_stored_file_instead_of_data_that_was_set_aside(cluster, paths, cause):
+    one, two = (it.with_name("new" if cause == "creation" else "f") for it in paths)
+    program = "import sys; f = open(*sys.argv[1:], 0); f.write(b'lost'); input('\\n'); f.close()"
+    command = [sys.executable, "-c", program, one, "wb" if cause == "kill" else "ab"]
+    with subprocess.Popen(command, stdin=PIPE, stdout=PIPE) as writer:
+        writer.stdout.readline()
+        reader = FileIO(one)
+        assert reader.read().endswith(b"lost")
+        two.write_bytes(b"0")
+        writer.kill() if cause == "kill" else writer.communicate(b"\n")
+    assert writer.returncode != 0
+    until(kept := lambda: contents(cluster.nodes[0].state, "**/kept/*/*"))
+    with reader:
+        for expected in b"0", b"01", b"011":
+            fcntl.flock(reader, fcntl.LOCK_SH)
+            assert os.pread(reader.fileno(), 99, 0) == expected
+            fcntl.flock(reader, fcntl.LOCK_UN), append(two if expected == b"0" else one, b"1")
+    assert kept()[0].endswith(b"lost")
 
 
 @pytest.mark.parametrize(("flags", "saver"), [(os.O_APPEND, "itself"), (os.O_APPEND, "neighbour"), (0, "followed")])

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | a lookup, `stat`, read or write | an append or an edit |
 //! | a lock | also an overwrite, since the writer has waited for the readers' locks |
+//! | a lock on data that was set aside | any version |
 //! | an append | also an overwrite, as by the `copytruncate` of logrotate |
 //! | an open without a lookup, as of a bind mount | any version, unless the inode is open |
 //!
@@ -14,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use larder_client::{Caller, message::StatRequest};
-use larder_core::{Error, ErrorKind, FileStatus, Path, Result};
+use larder_core::{Error, ErrorKind, FileStatus, Path, Result, optional};
 use larder_staging::{Lineage, Succession, has_same_content};
 
 use crate::{
@@ -143,6 +144,24 @@ impl Vfs {
                 }
             }
         })
+    }
+
+    /// Moves an inode whose data was set aside to the stored file, if there is one.
+    pub(crate) async fn follow_set_aside(&self, number: u64) -> Result<()> {
+        let draft = match self.inodes.get(number).as_deref() {
+            Some(Inode::Draft(draft)) if draft.is_set_aside() => Arc::clone(draft),
+            _ => return Ok(()),
+        };
+        let (filesystem, path, larder) =
+            (&self.namespace.filesystem, draft.path(), &Caller::larder());
+        let request = StatRequest::with_user_metadata(path.clone());
+        let Some(found) = optional(filesystem.stat(larder, request).await)? else { return Ok(()) };
+        let stat = self.defaults.stat(&found.status, UsePosixMetadata::Yes);
+        let file = self.files.stored_file(filesystem.reopen(larder, &path, found.status)?);
+        if draft.read_stored(file, stat).await? {
+            self.on_followed(number);
+        }
+        Ok(())
     }
 
     /// Moves the inodes of `path` to `found` if it is an edit of theirs. Returns the inode that

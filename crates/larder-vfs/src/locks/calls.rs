@@ -191,6 +191,7 @@ impl Vfs {
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
             self.check_not_set_aside(&lock)?;
+            self.follow_set_aside(lock.inode).await?;
             self.drop_outdated_pages(lock.inode).await;
             self.guard_directory(&session, lock).await?;
             undo.0.take();
