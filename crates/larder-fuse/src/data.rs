@@ -81,9 +81,9 @@ impl FuseServer {
         };
         let vfs = Arc::clone(&self.vfs);
         let reply = move |result: Result<Option<ReplyBuffer>, _>| match result {
-            // The kernel asks for a whole page beyond the end only if it has an outdated length.
-            Ok(Some(it)) if args.is_buffered && it.as_slice().len() + 4096 <= args.length => {
-                vfs.after_truncation(args.handle, move || reply.data(it.as_slice()));
+            Ok(Some(it)) if args.is_buffered && it.as_slice().len() < args.length => {
+                let read = args.offset..args.offset + it.as_slice().len() as u64;
+                vfs.after_truncation(args.handle, read, move || reply.data(it.as_slice()));
             }
             result => reply_data(reply)(result),
         };

@@ -85,6 +85,11 @@ impl ProcessTask {
         Duration::from_nanos(nanoseconds.unwrap_or(0))
     }
 
+    /// Returns whether this thread is running, or waiting for a CPU.
+    pub(crate) fn is_runnable(self) -> bool {
+        field(&self.read("status"), "State:").is_some_and(|it| it.starts_with('R'))
+    }
+
     /// Returns the process of this thread, or the thread itself if it is not visible.
     pub(crate) fn process(self) -> Self {
         field(&self.read("status"), "Tgid:").and_then(|id| id.parse().ok()).map_or(self, Self)

@@ -19,7 +19,7 @@ use tokio::{runtime, sync::SetOnce};
 
 use crate::{
     cached_names::{NameLeases, TraceableThreads},
-    changes::BulkChanges,
+    changes::{BulkChanges, Truncation},
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
     in_place::NameIndex,
@@ -59,8 +59,8 @@ pub struct Vfs {
     pub(crate) lock_renaming: tokio::sync::Mutex<()>,
     /// The threads whose changes under a lock are in progress.
     pub(crate) fenced_calls: Mutex<Vec<ProcessTask>>,
-    /// The inodes that are being truncated, once for each call.
-    pub(crate) truncating: tokio::sync::watch::Sender<Vec<u64>>,
+    /// The truncations that short reads wait for.
+    pub(crate) truncating: tokio::sync::watch::Sender<Vec<Truncation>>,
     /// Each task that brings a backing file up to date holds a clone.
     pub(crate) following: Arc<()>,
     pub(crate) name_index: Mutex<NameIndex>,
@@ -260,6 +260,7 @@ impl Vfs {
     /// Records that the kernel has the reply to a mutation, and will not resend it.
     pub fn answered(&self, request: Request) {
         self.requests.end(request.id);
+        self.end_truncation(request);
     }
 
     /// Returns the monotonic time.

@@ -268,11 +268,12 @@ def test_a_lock_follows_an_edit_that_is_replaced_while_it_is_fetched(lake, relay
     assert lake.stored()["f"] == b"0123"
 
 
-def test_a_read_during_a_truncation_gets_no_zeros(lake, relay, nodes, pool):
-    lake.put("f", b"x" * (1 << 20))
+@pytest.mark.parametrize("length", [0, (1 << 20) - 10])
+def test_a_read_during_a_truncation_gets_no_zeros(lake, relay, nodes, pool, length):
+    lake.put("f", b"x" * (last := (1 << 20) - 1) + b"x")
     gate, read = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "f")), []
     with FileIO(path := nodes[0].fuse / "lake/f") as file:
-        gate.let_pass(pool, lambda: os.truncate(path, 0), lambda: read.append(os.pread(file.fileno(), 1, 1 << 19)))
+        gate.let_pass(pool, lambda: os.truncate(path, length), lambda: read.append(os.pread(file.fileno(), 1, last)))
     assert read in ([b""], [b"x"])
 
 

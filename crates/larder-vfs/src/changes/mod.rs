@@ -33,4 +33,5 @@ mod writing;
 
 pub(crate) use bulk::BulkChanges;
 pub use setattr::AttributeChanges;
+pub(crate) use truncation::Truncation;
 pub use writing::WriteArgs;

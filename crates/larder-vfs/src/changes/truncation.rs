@@ -1,19 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Truncates files. The kernel pads a short read with zeros until the truncating thread has set the
-//! new length, so such a read waits. No request tells when that thread is done.
+//! new length, so such a read waits. No request tells when that thread is done, but /proc does.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use larder_core::Result;
 use larder_staging::SaveTrigger;
 
-use crate::{changes::setattr::StoredChanges, request::Request, vfs::Vfs};
+use crate::{
+    changes::setattr::StoredChanges, pending_requests::RequestId, request::Request, vfs::Vfs,
+};
 
-/// How long that thread may take to wake up after its reply.
+/// How long a thread that Larder can't see may take to wake up after its reply.
 const WAKE_UP: Duration = Duration::from_millis(50);
+/// How often any other thread is checked. It is done once it has slept, or run for this long.
+const POLL: Duration = Duration::from_millis(1);
+const POLLS_MAX: u32 = 10_000;
+
+/// A new length that the kernel may not have yet.
+#[derive(Debug)]
+pub(crate) struct Truncation {
+    request: RequestId,
+    inode: u64,
+    length: u64,
+}
 
 impl Vfs {
-    /// Changes the length of a file, which counts as being truncated until shortly afterwards.
+    /// Changes the length of a file.
     pub(super) async fn truncate(
         self: &Arc<Self>,
         request: Request,
@@ -21,13 +34,10 @@ impl Vfs {
         changes: StoredChanges,
     ) -> Result<()> {
         let draft = self.draft_of(number, self.finish_retry(request, number)).await?;
-        let (vfs, (_running, ended)) = (Arc::clone(self), tokio::sync::oneshot::channel::<()>());
-        self.truncating.send_modify(|all| all.push(number));
-        self.runtime.spawn(async move {
-            _ = ended.await;
-            vfs.clock().sleep(WAKE_UP).await;
-            vfs.truncating.send_modify(|all| _ = all.extract_if(.., |it| *it == number).next());
-        });
+        if let Some(length) = changes.length.filter(|it| *it < draft.stat().length) {
+            let truncation = Truncation { request: request.id, inode: number, length };
+            self.truncating.send_modify(|all| all.push(truncation));
+        }
         self.set_draft(&draft, changes).await?;
         let own = self.draft_handles.find(|it| match changes.handle {
             Some(handle) => it.number == handle,
@@ -42,11 +52,39 @@ impl Vfs {
         Ok(())
     }
 
-    /// Calls `reply` once the file of `handle` is not being truncated.
-    pub fn after_truncation(&self, handle: u64, reply: impl FnOnce() + Send + 'static) {
-        let (number, mut all) = (self.inode_of(handle).unwrap_or(0), self.truncating.subscribe());
+    /// Ends the truncation of an answered request, if it has one, once its thread has resumed.
+    pub(crate) fn end_truncation(&self, request: Request) {
+        if self.truncating.borrow().iter().all(|it| it.request != request.id) {
+            return;
+        }
+        let (all, clock, thread) = (self.truncating.clone(), self.clock().clone(), request.task());
         self.runtime.spawn(async move {
-            _ = all.wait_for(|all| !all.contains(&number)).await;
+            let before = thread.cpu_time();
+            for _ in 0..POLLS_MAX {
+                clock.sleep(if before.is_zero() { WAKE_UP } else { POLL }).await;
+                if before.is_zero() || !thread.is_runnable() || thread.cpu_time() > before + POLL {
+                    break;
+                }
+            }
+            all.send_modify(|all| all.retain(|it| it.request != request.id));
+        });
+    }
+
+    /// Calls `reply` for a short read of the bytes `read`, once the kernel knows where they end.
+    pub fn after_truncation(
+        &self,
+        handle: u64,
+        read: Range<u64>,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        let (inode, mut all) = (self.inode_of(handle).unwrap_or(0), self.truncating.subscribe());
+        let is_cut =
+            move |it: &Truncation| it.inode == inode && it.length.max(read.start) == read.end;
+        if !all.borrow().iter().any(is_cut) {
+            return reply();
+        }
+        self.runtime.spawn(async move {
+            _ = all.wait_for(|all| !all.iter().any(is_cut)).await;
             reply();
         });
     }
