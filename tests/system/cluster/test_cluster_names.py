@@ -108,9 +108,14 @@ def test_a_directory_that_keeps_an_entry_gets_no_marker(lakes, stored, origin, b
     assert stored("d") == {"d/g": b""}
 
 
-def test_no_directory_takes_the_name_of_an_unsaved_exclusive_file(lakes, stored):
-    with open(lakes[0] / "name", "x"), pytest.raises(FileExistsError):
-        (lakes[1] / "name").mkdir()
+@pytest.mark.parametrize(("first", "mode"), [("name", "x"), ("name", "w"), ("name", "a"), ("other", "w")])
+def test_no_directory_takes_the_name_of_an_unsaved_file(lakes, stored, first, mode):
+    (lakes[1] / "d").mkdir()
+    with open(lakes[0] / first, mode):
+        (lakes[0] / first).rename(lakes[0] / "name")
+        for take in os.mkdir, (lakes[1] / "d").rename:
+            with pytest.raises((FileExistsError, NotADirectoryError)):
+                take(lakes[1] / "name")
     assert stored("name") == {"name": b""}
 
 

@@ -8,6 +8,7 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
 from io import FileIO
 
 import pytest
@@ -275,6 +276,22 @@ def test_a_read_during_a_truncation_gets_no_zeros(lake, relay, nodes, pool, leng
     with FileIO(path := nodes[0].fuse / "lake/f") as file:
         gate.let_pass(pool, lambda: os.truncate(path, length), lambda: read.append(os.pread(file.fileno(), 1, last)))
     assert read in ([b""], [b"x"])
+
+
+@pytest.mark.parametrize("is_directory_first", [False, True])
+def test_a_name_goes_to_a_file_or_to_a_directory(lake, relay, nodes, pool, is_directory_first):
+    lake.put("source", b"x")
+    one, two = (node.fuse / "lake" for node in nodes)
+    creators = {"file": lambda it: it.write_bytes(b"x"), "pipe": os.mkfifo, "symlink": partial(os.symlink, "x"),
+                "link": partial(os.link, one / "source"), "rename": partial(os.rename, one / "source")}
+    outcomes, expected = {}, {}
+    for name, create in creators.items():
+        calls, key = [partial(create, one / name), (two / name).mkdir], name + "/" * is_directory_first
+        gate = Gate(relay, lambda request, key=key: (request.command, request.key) == ("PUT", key))
+        errors, _ = gate.let_pass(pool, *(calls[::-1] if is_directory_first else calls))
+        outcomes[name] = [it and it.errno for it in errors]
+        expected[name] = [None, errno.EISDIR if is_directory_first and name in ("file", "rename") else errno.EEXIST]
+    assert outcomes == expected
 
 
 def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):

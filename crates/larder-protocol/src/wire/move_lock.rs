@@ -25,6 +25,8 @@ pub enum MoveKind {
     /// A new file with `O_EXCL`, until it is saved. Other nodes' creations of its name fail.
     /// For a new directory, `from` is its marker.
     Creation,
+    /// Any other new file or link, until it is saved. Excludes only a directory of that name.
+    SharedCreation,
 }
 
 /// A lock, as its holder sends it to a peer.

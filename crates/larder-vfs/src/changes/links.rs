@@ -12,7 +12,7 @@ use larder_core::{
     Error, FileStatus, Path, PosixMetadata, Result,
     link::{EntryOperation, TARGET_MAX},
 };
-use larder_staging::SaveTrigger;
+use larder_staging::{SaveTrigger, name_conflict};
 
 use super::copied_links::refused;
 use crate::{
@@ -81,6 +81,7 @@ impl Vfs {
 
     async fn make_link(&self, name: &EntryName, target: OsString) -> Result<Inode> {
         let location = self.locate(name)?;
+        let _lock = Box::pin(self.lock_new_file(&location, name_conflict)).await?;
         let path = location.file.clone();
         let owners = self.new_ownership(&location.directory, InodeKind::Symlink, 0);
         let status = if self.namespace.is_object_store(&path) {
@@ -127,6 +128,7 @@ impl Vfs {
         // A save replaces the stored file, so a native link would miss later writes.
         let is_written = matches!(&*source, Inode::Draft(draft) if !draft.has_no_writer());
         let inode = if is_written || self.namespace.is_object_store(&from) {
+            let _lock = Box::pin(self.lock_new_file(&location, name_conflict)).await?;
             let status = Box::pin(self.link_by_copy(&source, &location, user)).await?;
             Inode::File(location.file.clone(), status)
         } else {

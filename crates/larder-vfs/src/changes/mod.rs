@@ -7,6 +7,7 @@
 //! `publish` uploads a draft as part of its rename.
 //! `links` creates symbolic and hard links, and `copied_links` emulates hard links with copies.
 //! `placeholders` reserves the names of temporary files that machines could share.
+//! `creation_locks` keeps two nodes from giving one name to a file and a directory.
 //! `displace` keeps a saved draft from hiding the changes of other writers.
 //! `repeats` completes the changes that a previous process began.
 //! `takeover` lets a writer share a file that the kernel reads directly, and `mappings` follows
@@ -16,6 +17,7 @@
 mod bulk;
 mod closing;
 mod copied_links;
+mod creation_locks;
 mod displace;
 mod links;
 mod mappings;

@@ -16,6 +16,7 @@ use larder_staging::{
 };
 use rustix::fs::OFlags;
 
+use super::creation_locks::is_a_directory;
 use crate::{
     authorization::EntryAction,
     cached_names::SystemCall,
@@ -180,6 +181,9 @@ impl Vfs {
                 ClaimState::Exclusive
             }
         };
+        if !is_exclusive {
+            lock = Box::pin(self.lock_new_file(&location, is_a_directory)).await?;
+        }
         self.write_probe.check(&location.file).await?;
         let stat = StatFields { length: 0, permissions: permissions & 0o777, modified: self.now() };
         let draft =
@@ -211,15 +215,6 @@ impl Vfs {
             self.set_length(&draft, 0).await?;
         }
         Ok(draft)
-    }
-
-    /// Locks the names of unsaved `O_EXCL` files again, after a restart or a directory's rename.
-    pub(crate) async fn relock_creations(self: Arc<Self>, drafts: Vec<(Path, Arc<Draft>)>) {
-        for (path, draft) in drafts.iter().filter(|it| self.is_shared && it.1.claim.is_exclusive())
-        {
-            let lock = self.namespace.filesystem.lock_move(MoveKind::Creation, path, path).await;
-            draft.hold_name(lock.ok().filter(|_| draft.path() == *path));
-        }
     }
 
     /// Creates a file for open(2). In a cluster, a lock file with `O_EXCL` is saved at once, so
@@ -341,7 +336,9 @@ impl Vfs {
     ) -> Result<Entry> {
         let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
         let creation = Box::pin(async {
-            let EntryLocation { directory, file, .. } = self.locate(name)?;
+            let location = self.locate(name)?;
+            let _lock = self.lock_new_file(&location, name_conflict).await?;
+            let EntryLocation { directory, file, .. } = location;
             if !self.namespace.is_object_store(&file) {
                 return Err(Refusal::NotPermitted.error("only an object store holds special files"));
             }
@@ -377,8 +374,7 @@ impl Vfs {
     async fn create_marker(&self, name: &EntryName, permissions: u16) -> Result<Inode> {
         let location = self.locate(name)?;
         let path = location.as_directory()?;
-        let lock = self.namespace.filesystem.lock_move(MoveKind::Creation, &path, &location.file);
-        let _lock = if self.is_shared { Some(lock.await?) } else { None };
+        let _lock = self.lock_new_directory(&location).await?;
         if !self.is_repeat() {
             self.check_unused(&location).await?;
         }

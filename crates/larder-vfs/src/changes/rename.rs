@@ -15,6 +15,7 @@ use larder_core::{
 };
 use larder_staging::{ClaimState, Draft, name_conflict};
 
+use super::creation_locks::is_a_directory;
 use super::names::EntryLocation;
 use crate::{
     handles::DraftHold,
@@ -74,11 +75,15 @@ impl Vfs {
         let (inode, _hold) = self.lookup_held(old).await?;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
-        let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
+        let lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
+        if lock.is_some() && Box::pin(self.is_new_directory(&to)).await? {
+            return Err(is_a_directory(&to.file));
+        }
         self.check_not_locked(&from.file, inode.file_path().as_slice()).await?;
         Box::pin(self.reserve_locks(number, &to.file, current_request().number())).await?;
         match &inode {
             Inode::Directory(path) => {
+                let _name = self.lock_new_directory(&to).await?;
                 // Fail if the destination is a file, because the renamed directory would hide it.
                 self.namespace.check_absent(&to.file).await?;
                 self.move_directory(path, &to.as_directory()?, only_if).await?;
@@ -109,6 +114,7 @@ impl Vfs {
                     self.save_metadata_now(draft).await;
                 }
                 renamed?;
+                Arc::clone(self).relock_creations(vec![(draft.path(), Arc::clone(draft))]).await;
             }
             Inode::File(_, status) => {
                 self.remove_destination_symlink(&to, only_if.as_ref()).await?;

@@ -98,17 +98,19 @@ fn holds_back(lock: &MoveLock, kind: ChangeKind, files: &[String]) -> bool {
 
 fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
+    let is_mkdir = |it: &MoveLock| it.kind == MoveKind::Creation && it.from.ends_with('/');
+    let is_rival = held.to == new.to && held.node != new.node;
     match (held.kind, new.kind) {
         (MoveKind::File, MoveKind::File) => {
             held.from == new.from || held.from == new.to || held.to == new.from
         }
         // The store decides between two directories, and the loser must find the winner's.
-        (MoveKind::Creation, MoveKind::Creation) => {
-            let are_directories = held.from.ends_with('/') && new.from.ends_with('/');
-            held.to == new.to && held.node != new.node && !are_directories
-        }
-        (MoveKind::Creation, _) | (_, MoveKind::Creation) => false,
+        (MoveKind::Creation, MoveKind::Creation) => is_rival && !(is_mkdir(held) && is_mkdir(new)),
         (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
+        (MoveKind::Creation | MoveKind::SharedCreation, _)
+        | (_, MoveKind::Creation | MoveKind::SharedCreation) => {
+            is_rival && (is_mkdir(held) || is_mkdir(new))
+        }
         (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
         // The directory's lock is draining until the file has moved.
         (MoveKind::File, MoveKind::Directory) => false,

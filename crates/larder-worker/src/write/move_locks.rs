@@ -145,7 +145,8 @@ impl MoveLocks {
             nodes.dedup();
             // The release of an earlier attempt may still be on its way.
             lock.id = self.random.next();
-            let new = (kind == MoveKind::Creation).then(|| to.clone());
+            let new =
+                matches!(kind, MoveKind::Creation | MoveKind::SharedCreation).then(|| to.clone());
             if let Some(attempt) = waiting(Wait::Peer, self.try_lock(&lock, nodes, new)).await? {
                 return Ok(MoveGuard::new(attempt));
             } else if kind == MoveKind::Creation && self.clock.elapsed() > began + CREATION_WAIT_MAX
