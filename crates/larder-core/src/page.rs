@@ -57,12 +57,6 @@ impl PageIndex {
     pub fn in_segment(self) -> u32 {
         self.0 % SEGMENT_PAGES
     }
-
-    /// Returns the following page.
-    #[must_use]
-    pub fn next(self) -> Self {
-        Self(self.0 + 1)
-    }
 }
 
 impl SegmentIndex {

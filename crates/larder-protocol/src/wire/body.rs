@@ -29,16 +29,6 @@ pub struct StreamedBytes {
     pub lease: Option<std::sync::Arc<Lease>>,
 }
 
-impl Chunk {
-    /// Returns the number of response bytes in this chunk.
-    pub fn length(&self) -> u64 {
-        match self {
-            Self::Bytes(streamed) => streamed.bytes.len() as u64,
-            Self::Resident { part, .. } => part.length(),
-        }
-    }
-}
-
 /// An ordered stream of chunks. An error ends the stream, and a truncated stream always ends with
 /// an error.
 pub type Body = BoxStream<'static, Result<Chunk>>;

@@ -70,11 +70,6 @@ impl OpenS3Upload {
         })
     }
 
-    /// Returns the store's upload id.
-    pub fn id(&self) -> &str {
-        self.unfinished.id()
-    }
-
     /// Returns how many parts should be in flight.
     pub fn concurrency(&self) -> usize {
         self.flow.window.lock().size()
@@ -87,7 +82,7 @@ impl OpenS3Upload {
     pub async fn send(&self, part: &FilePart) -> Result<()> {
         self.sent.lock().remove(&part.number);
         let (store, target) = (&*self.store, target(&self.name, &self.uri));
-        let to = ActiveUpload { target: &target, id: self.id(), flow: &self.flow };
+        let to = ActiveUpload { target: &target, id: self.unfinished.id(), flow: &self.flow };
         let (number, length) = (u64::from(part.number), part.range.length());
         let put = || async move {
             if !store.supports_trailers() {

@@ -239,3 +239,10 @@ pub(crate) async fn drain(mut body: Body) -> Result<Vec<u8>> {
 pub(crate) fn random_bytes(length: usize, seed: u64) -> Vec<u8> {
     Random::seeded(seed).bytes(length)
 }
+
+pub(crate) fn chunk_length(chunk: &Chunk) -> u64 {
+    match chunk {
+        Chunk::Bytes(streamed) => streamed.bytes.len() as u64,
+        Chunk::Resident { part, .. } => part.length(),
+    }
+}

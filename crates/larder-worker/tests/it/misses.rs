@@ -11,7 +11,9 @@ use larder_protocol::wire::{
     service::{AdminService, MetadataService, ReadService},
 };
 
-use crate::fixture::{FixtureOptions, WorkerFixture, drain, path, random_bytes, request};
+use crate::fixture::{
+    FixtureOptions, WorkerFixture, chunk_length, drain, path, random_bytes, request,
+};
 
 const PAGE: usize = PAGE_SIZE as usize;
 
@@ -232,7 +234,7 @@ async fn reader_slower_than_the_disk_needs_one_request() {
     let mut body = fixture.worker.read(request("cold", RangeSpec::All)).await.unwrap().body;
     let mut length = 0;
     while let Some(chunk) = body.next().await {
-        length += chunk.unwrap().length();
+        length += chunk_length(&chunk.unwrap());
         Clock::system().sleep(Duration::from_millis(3)).await;
     }
     assert_eq!(length, 12 << 20);

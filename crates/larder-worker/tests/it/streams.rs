@@ -15,7 +15,7 @@ use larder_protocol::wire::{
 
 use crate::{
     counting::SimulatedLink,
-    fixture::{FixtureOptions, WorkerFixture, path, random_bytes, request},
+    fixture::{FixtureOptions, WorkerFixture, chunk_length, path, random_bytes, request},
 };
 
 const MIB: u64 = 1 << 20;
@@ -159,7 +159,7 @@ async fn a_slow_reader_is_not_split() {
             }
         }
         let Some(chunk) = body.next().await else { break };
-        taken += chunk.unwrap().length();
+        taken += chunk_length(&chunk.unwrap());
     }
     assert_eq!((taken, fixture.store.bytes() - before), (48 * MIB, 48 * MIB));
     let read_log = fixture.store.read_log.lock().unwrap().split_off(requests as usize);
@@ -295,7 +295,7 @@ async fn reader_far_ahead_of_a_fetch_starts_its_own() {
     assert_eq!(fixture.store.requests(), requests, "that range is already in flight");
     let mut rest = 0;
     while let Some(chunk) = slow.next().await {
-        rest += chunk.unwrap().length();
+        rest += chunk_length(&chunk.unwrap());
     }
     assert!(rest < 64 * MIB && rest > 63 * MIB);
     assert_eq!(fixture.store.bytes(), 64 * MIB, "each byte is fetched once");
