@@ -82,9 +82,7 @@ impl MetadataCache {
 
     /// Removes a file's metadata entry, so that the next access queries the store.
     pub(crate) fn invalidate_metadata(&self, path: &Path) {
-        if let Some(MetadataEntry { state: PathState::Present(status), .. }) =
-            self.cached_metadata(path)
-        {
+        if let Some(status) = self.last_status(path) {
             self.write_trace(path, &status);
         }
         if let Err(error) = self.meta.remove_status(path) {

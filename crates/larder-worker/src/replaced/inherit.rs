@@ -19,7 +19,6 @@ use larder_core::{
     ByteRange, ContentId, Extent, FileContent, FileStatus, PAGE_SIZE, Path, RangeSpec, crc32c,
     page::SMALL_FILE_MAX,
 };
-use larder_meta::PathState;
 use larder_pages::{PageStore, RangePart};
 use larder_ufs::{ByteStream, Condition, Fingerprint, ReadOutcome};
 
@@ -105,9 +104,7 @@ impl PageInheritance {
         if new.length <= SMALL_FILE_MAX || !mount.record.uri.starts_with("file:") {
             return None;
         }
-        let PathState::Present(old) = self.metadata.cached_metadata(path)?.state else {
-            return None;
-        };
+        let old = self.metadata.last_status(path)?;
         if old.version == new.version {
             return None;
         }

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use larder_core::{Clock, ContentId, FileStatus, Listeners, Path};
-use larder_meta::PathState;
 use larder_pages::PageStore;
 use larder_protocol::wire::service::ChangeListener;
 
@@ -69,12 +68,7 @@ impl ReplacedVersions {
                 }
             };
             // The version may have become current again.
-            let is_current =
-                this.metadata.cached_metadata(&path).is_some_and(|known| match known.state {
-                    PathState::Present(now) => now.version == old.version,
-                    PathState::Absent => false,
-                });
-            if !is_current {
+            if this.metadata.last_status(&path).is_none_or(|now| now.version != old.version) {
                 this.remove_replaced_pages(file).await;
             }
         });

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Serves requests for one part of a multipart object.
 
-use larder_core::{ErrorKind, MissingAttributes, Path, Result, Version};
+use larder_core::{ErrorKind, MissingAttributes, Result};
 use larder_meta::PathState;
 use larder_protocol::wire::message::{PartReply, PartRequest};
 
@@ -12,7 +12,7 @@ impl StatResolver {
     pub(crate) async fn handle_part(&self, request: PartRequest) -> Result<Option<PartReply>> {
         let PartRequest { path, number } = request;
         let mount = self.mounts.get(&path.mount)?;
-        let version = self.version_of(&path);
+        let version = self.metadata.last_status(&path).map(|status| status.version);
         let content = version.map(|version| mount.content_id(&path.key, &version));
         if let Some(content) = content
             && let Some(found) = self.parts.get(content, number)
@@ -44,12 +44,5 @@ impl StatResolver {
             self.parts.put(content, number, part);
         }
         Ok(found.map(|(status, part)| PartReply { status, range: part.range, count: part.count }))
-    }
-
-    fn version_of(&self, path: &Path) -> Option<Version> {
-        match self.metadata.cached_metadata(path)?.state {
-            PathState::Present(status) => Some(status.version),
-            PathState::Absent => None,
-        }
     }
 }

@@ -7,7 +7,6 @@ use larder_core::{
     ByteRange, Clock, ErrorKind, MissingAttributes, Path, Predictor, PrefetchScheduler, RangeSpec,
     Result, prefetch::StatPredictor,
 };
-use larder_meta::PathState;
 use larder_protocol::wire::message::{StatReply, StatRequest};
 use tokio::runtime::Handle;
 
@@ -74,11 +73,7 @@ impl StatResolver {
                 reply => return reply,
             }
         } else if intent.attributes == Some(MissingAttributes::Checksums) {
-            let length =
-                self.metadata.cached_metadata(&request.path).and_then(|known| match known.state {
-                    PathState::Present(status) => Some(status.length),
-                    PathState::Absent => None,
-                });
+            let length = self.metadata.last_status(&request.path).map(|status| status.length);
             if let span @ Some(_) = self.scheduler.stats.record_head(&request.path, length) {
                 let prediction = (Predictor::Head, span);
                 return self.stat_and_load(&mount, &request.path, intent, prediction).await;
