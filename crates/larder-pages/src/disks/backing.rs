@@ -53,12 +53,16 @@ pub(crate) fn content_of(fan: &OsStr, rest: &OsStr) -> Option<ContentId> {
     (content.to_string() == name && fan.len() == 2).then_some(content)
 }
 
+/// Returns options that refuse to open a symbolic link.
+pub(crate) fn no_follow() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.custom_flags(OFlags::NOFOLLOW.bits() as i32);
+    options
+}
+
 /// Opens a backing file for readers.
 pub(crate) fn open_for_reading(root: &Path, content: ContentId) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-        .open(path(root, content))
+    no_follow().read(true).open(path(root, content))
 }
 
 /// A block-aligned buffer for direct I/O.
@@ -121,8 +125,7 @@ fn read_to_end(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize>
 
 /// Drops the clean pages in `ranges` from the kernel's page cache.
 pub(crate) fn drop_page_cache(path: &Path, ranges: &[Range<u64>]) {
-    let flags = OFlags::NOFOLLOW.bits() as i32;
-    let Ok(file) = OpenOptions::new().read(true).custom_flags(flags).open(path) else { return };
+    let Ok(file) = no_follow().read(true).open(path) else { return };
     let block = ALIGNMENT as u64;
     for range in ranges {
         let start = range.start / block * block;
@@ -135,11 +138,16 @@ pub(crate) fn drop_page_cache(path: &Path, ranges: &[Range<u64>]) {
 
 /// Opens an existing backing file for writing.
 pub(crate) fn open_for_writing(root: &Path, content: ContentId) -> io::Result<File> {
-    OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-        .open(path(root, content))
+    no_follow().read(true).write(true).open(path(root, content))
+}
+
+/// Opens `file` for writing, and creates its folder if needed. A new file is closed to other users.
+pub(crate) fn create_private(root: &Path, file: &Path, how: &mut OpenOptions) -> io::Result<File> {
+    match how.write(true).mode(0o600).open(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => create_parent(root, file)?,
+        opened => return opened,
+    }
+    how.open(file)
 }
 
 /// Creates the folder of `file`. Fails if the cache directory was removed or unmounted, because
@@ -155,24 +163,7 @@ pub(crate) fn create_parent(root: &Path, file: &Path) -> io::Result<()> {
 pub(crate) fn create(root: &Path, content: ContentId, length: u64) -> io::Result<File> {
     fail_io!("pages::create");
     fail::fail_point!(&format!("pages::disk {}", root.display()));
-    let path = path(root, content);
-    let open = || {
-        OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-            .open(&path)
-    };
-    let file = match open() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            create_parent(root, &path)?;
-            open()?
-        }
-        opened => opened?,
-    };
+    let file = create_private(root, &path(root, content), no_follow().read(true).create(true))?;
     if file.metadata()?.len() != length {
         file.set_len(length)?;
     }

@@ -4,21 +4,19 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, ErrorKind},
     ops::Range,
-    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
 };
-
-use rustix::fs::OFlags;
 
 use super::{
     class::{ENTRY_BYTES, HEADER_BYTES, SizeClass},
     entry::{SlabHeader, SlotEntry},
 };
 use crate::{
-    disks::backing::{self, fail_io},
+    disks::backing::{self, fail_io, no_follow},
     page_set::BLOCK,
 };
 
@@ -38,34 +36,18 @@ pub(super) fn parse_name(file: &OsStr) -> Option<u64> {
 }
 
 pub(super) fn open_for_reading(root: &Path, name: u64) -> io::Result<File> {
-    let flags = OFlags::NOFOLLOW.bits() as i32;
-    OpenOptions::new().read(true).custom_flags(flags).open(path(root, name))
+    no_follow().read(true).open(path(root, name))
 }
 
 pub(crate) fn open_for_writing(root: &Path, name: u64) -> io::Result<File> {
     fail::fail_point!(&format!("pages::disk {}", root.display()));
-    let flags = OFlags::NOFOLLOW.bits() as i32;
-    OpenOptions::new().read(true).write(true).custom_flags(flags).open(path(root, name))
+    no_follow().read(true).write(true).open(path(root, name))
 }
 
 /// Creates an empty slab file.
 pub(crate) fn create(root: &Path, name: u64, header: &SlabHeader) -> io::Result<()> {
     fail_io!("pages::slab");
-    let open = || {
-        OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-            .open(path(root, name))
-    };
-    let file = match open() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            backing::create_parent(root, &path(root, name))?;
-            open()?
-        }
-        opened => opened?,
-    };
+    let file = backing::create_private(root, &path(root, name), no_follow().create_new(true))?;
     let written = file
         .set_len(header.class.file_bytes())
         .and_then(|()| file.write_all_at(&header.encode(), 0));
