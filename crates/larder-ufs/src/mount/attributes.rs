@@ -6,7 +6,7 @@ use larder_core::{
     attribute::{Lookups, StoreDefaults},
 };
 
-use super::store::{Layers, MountedStore};
+use super::store::MountedStore;
 use crate::layer::budget::Access;
 use crate::priority::{Priority, Urgency};
 
@@ -19,9 +19,7 @@ impl MountedStore {
         known: Option<&FileStatus>,
         lookups: Lookups,
     ) -> Result<Attributes> {
-        let Layers::Budgeted { share, .. } = &self.layers else {
-            return Ok(Attributes::default());
-        };
+        let Some(share) = self.share() else { return Ok(Attributes::default()) };
         let urgency = if lookups.is_bulk { Urgency::Bulk } else { Urgency::Foreground };
         let priority = &Priority::new(urgency);
         if let Some((local, _)) = &self.local {

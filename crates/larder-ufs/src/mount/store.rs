@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The opened store of a mount: its layers, and the operations that only some stores support.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use larder_core::{
     Attributes, Clock, Error, FileStatus, Key, Random, Result, UnixMillis,
@@ -32,9 +32,11 @@ use crate::{
 };
 
 /// The opened backing store of a mount. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("MountedStore({inner:?})")]
 pub struct MountedStore {
-    pub(super) layers: Layers,
+    pub(super) inner: Arc<dyn UnderStorage>,
+    pub(super) layers: Option<Layers>,
     pub(super) skipped: SkippedNames,
     pub(super) own_directories: OwnDirectories,
     /// Set if this is an S3 store.
@@ -54,16 +56,12 @@ pub struct MountedStore {
 /// A function that wraps a store to present a different view of its contents.
 pub type StoreView = Arc<dyn Fn(Arc<dyn UnderStorage>) -> Arc<dyn UnderStorage> + Send + Sync>;
 
+/// Each attempt is admitted by the store's request budget, and failed attempts are retried.
 #[derive(Clone)]
-pub(super) enum Layers {
-    /// Each attempt is admitted by the store's request budget, and failed attempts are retried.
-    Budgeted {
-        store: Arc<dyn UnderStorage>,
-        share: BudgetShare,
-        clock: Clock,
-        random: Arc<Random>,
-    },
-    None(Arc<dyn UnderStorage>),
+pub(super) struct Layers {
+    share: BudgetShare,
+    clock: Clock,
+    random: Arc<Random>,
 }
 
 impl MountedStore {
@@ -74,20 +72,21 @@ impl MountedStore {
         clock: Clock,
         random: Arc<Random>,
     ) -> Self {
-        Self::from_layers(Layers::Budgeted { store, share, clock, random })
+        Self::from_layers(store, Some(Layers { share, clock, random }))
     }
 
     /// Wraps a store without any layers, for testing the code above it.
     pub fn bare(store: Arc<dyn UnderStorage>) -> Self {
-        Self::from_layers(Layers::None(store))
+        Self::from_layers(store, None)
     }
 
-    fn from_layers(layers: Layers) -> Self {
+    fn from_layers(inner: Arc<dyn UnderStorage>, layers: Option<Layers>) -> Self {
         let (skipped, own_directories) = (SkippedNames::default(), OwnDirectories::default());
         let write_permits =
             Arc::new(Semaphore::new(max_write_permits(DEFAULT_MAX_CONCURRENT_REQUESTS)));
         let (s3, local, remote, locks) = (None, None, None, KeyLocks::default());
         Self {
+            inner,
             layers,
             skipped,
             own_directories,
@@ -104,7 +103,7 @@ impl MountedStore {
     /// Returns a view of this store that shares its budget.
     #[must_use]
     pub fn with_view(&self, view: StoreView) -> Self {
-        Self { view: Some(view), ..Self::from_layers(self.layers.clone()) }
+        Self { view: Some(view), ..Self::from_layers(Arc::clone(&self.inner), self.layers.clone()) }
     }
 
     /// Creates or deletes a native snapshot, if the store supports them. Returns whether it
@@ -239,7 +238,7 @@ impl MountedStore {
         {
             return remote.rename(from, &key, *replaces).await.map(|()| Vec::new());
         }
-        let (Some((local, _)), Layers::Budgeted { share, .. }) = (&self.local, &self.layers) else {
+        let (Some((local, _)), Some(share)) = (&self.local, self.share()) else {
             return Err(Error::unsupported(
                 "the store of this mount does not support symbolic links",
             ));
@@ -257,8 +256,7 @@ impl MountedStore {
     /// Fails with `Unsupported` if the store is not a local directory; otherwise any file system
     /// error.
     pub async fn list_tree(&self, request: TreeRequest) -> Result<TreePage> {
-        let (Some((local, meter)), Layers::Budgeted { share, .. }) = (&self.local, &self.layers)
-        else {
+        let (Some((local, meter)), Some(share)) = (&self.local, self.share()) else {
             return Err(Error::unsupported("the store of this mount is not a directory"));
         };
         let listing = meter.count("list", local.list_tree(request));
@@ -266,16 +264,17 @@ impl MountedStore {
     }
 
     pub(super) fn s3(&self) -> Result<(&Arc<S3Store>, &BudgetShare)> {
-        match (&self.s3, &self.layers) {
-            (Some(s3), Layers::Budgeted { share, .. }) => Ok((s3, share)),
-            _ => Err(Error::unsupported("the store of this mount does not support the S3 API")),
-        }
+        let s3 = self.s3.as_ref().zip(self.share());
+        s3.ok_or_else(|| Error::unsupported("the store of this mount does not support the S3 API"))
+    }
+
+    pub(super) fn share(&self) -> Option<&BudgetShare> {
+        self.layers.as_ref().map(|layers| &layers.share)
     }
 
     /// Returns the error of the last attempt at a request, if that was transient.
     pub fn last_failure(&self) -> Option<String> {
-        let Layers::Budgeted { share, .. } = &self.layers else { return None };
-        share.last_failure.lock().clone()
+        self.share()?.last_failure.lock().clone()
     }
 
     /// Starts journaling the adapter's own multipart uploads in `directory`. The returned future
@@ -309,14 +308,11 @@ impl MountedStore {
 
     /// Returns a handle to the store whose requests run at `priority`.
     pub fn with_priority(&self, priority: &Priority) -> Arc<dyn UnderStorage> {
-        let store: Arc<dyn UnderStorage> = match &self.layers {
-            Layers::None(store) => Arc::clone(store),
-            Layers::Budgeted { store, share, clock, random } => {
-                let budgeted = Budgeted::new(Arc::clone(store), share.clone(), priority.clone());
-                let (priority, random) = (priority.clone(), Arc::clone(random));
-                Arc::new(Retried::with_priority(budgeted, priority, clock.clone(), random))
-            }
-        };
+        let mut store = Arc::clone(&self.inner);
+        if let Some(Layers { share, clock, random }) = self.layers.clone() {
+            let budgeted = Budgeted::new(store, share, priority.clone());
+            store = Arc::new(Retried::with_priority(budgeted, priority.clone(), clock, random));
+        }
         self.view.iter().fold(store, |store, view| view(store))
     }
 
@@ -328,43 +324,24 @@ impl MountedStore {
     /// Returns the address that requests go to, if any. Stores with the same address share a
     /// budget.
     pub fn address(&self) -> Option<&str> {
-        match &self.layers {
-            Layers::Budgeted { share, .. } => Some(share.address()),
-            Layers::None(_) => None,
-        }
+        self.share().map(BudgetShare::address)
     }
 
     /// Returns whether there is spare capacity for `more` opportunistic requests for `key`: no
     /// request is queued, the next would be admitted immediately, its prefix is not throttled, and
     /// at most half of the mount's permits would then be in use.
     pub fn has_spare_capacity(&self, key: &Key, more: u32, urgency: Urgency) -> bool {
-        match &self.layers {
-            Layers::Budgeted { share, .. } => {
-                share.has_spare_capacity(Access::Read(key.name()), more, urgency)
-            }
-            Layers::None(_) => true,
-        }
+        self.share().is_none_or(|it| it.has_spare_capacity(Access::Read(key.name()), more, urgency))
     }
 
     /// Returns whether requests are waiting for one of this mount's permits. Holders that can pause
     /// should then release theirs.
     pub fn has_permit_waiters(&self) -> bool {
-        match &self.layers {
-            Layers::Budgeted { share, .. } => share.has_permit_waiters(),
-            Layers::None(_) => false,
-        }
+        self.share().is_some_and(BudgetShare::has_permit_waiters)
     }
 
     /// Returns the URI of `key`; see [`UnderStorage::uri`].
     pub fn uri(&self, key: &Key) -> String {
-        let (Layers::Budgeted { store, .. } | Layers::None(store)) = &self.layers;
-        store.uri(key)
-    }
-}
-
-impl fmt::Debug for MountedStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Layers::Budgeted { store, .. } | Layers::None(store)) = &self.layers;
-        f.debug_tuple("MountedStore").field(store).finish()
+        self.inner.uri(key)
     }
 }
