@@ -1,8 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Snapshot requests and responses.
 
-use larder_core::{ErrorKind, MountName, UnixMillis};
+use std::{pin::pin, time::Duration};
+
+use larder_core::{ErrorKind, MountName, Result, UnixMillis};
 use serde::{Deserialize, Serialize};
+use tokio::{sync::mpsc, time::timeout};
+
+/// Interval between heartbeats while a request runs. Clients time out on silence.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A snapshot operation. Snapshots are identified by their mount names; see
 /// [`SnapshotName`](larder_core::SnapshotName).
@@ -127,8 +133,22 @@ impl Finding {
     }
 }
 
+impl SnapshotEvent {
+    /// Sends heartbeats while `work` runs, and then its result.
+    pub async fn report(work: impl Future<Output = Result<()>>, events: &mpsc::Sender<Self>) {
+        let mut work = pin!(work);
+        let result = loop {
+            match timeout(HEARTBEAT_INTERVAL, &mut work).await {
+                Ok(result) => break result,
+                Err(_) => drop(events.try_send(Self::Working)),
+            }
+        };
+        let _ = events.send(Self::End(result.err().map(|it| (it.kind(), it.to_string())))).await;
+    }
+}
+
 /// Sends response events to the client. The operation continues if the client disconnects.
-pub(crate) struct EventSender(pub(crate) tokio::sync::mpsc::Sender<SnapshotEvent>);
+pub(crate) struct EventSender(pub(crate) mpsc::Sender<SnapshotEvent>);
 
 impl EventSender {
     pub(crate) async fn send(&self, event: SnapshotEvent) {

@@ -6,7 +6,6 @@ use std::{
     fmt::Debug,
     fs,
     path::PathBuf,
-    pin::pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -39,7 +38,6 @@ use crate::{
 };
 
 const MOUNTED_FILE: &str = "snapshots";
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a purge waits to find out which snapshots of a mount keep copies.
 const RETAINED_COPIES_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to check whether a mounted snapshot was removed elsewhere.
@@ -182,16 +180,7 @@ impl Snapshots {
         let (sender, mut receiver) = mpsc::channel(256);
         tokio::spawn(async move {
             let listener = EventSender(sender);
-            let mut work = pin!(self.execute(request, &listener).boxed());
-            let done = loop {
-                match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut work).await {
-                    Ok(done) => break done,
-                    Err(_) => drop(listener.0.try_send(SnapshotEvent::Working)),
-                }
-            };
-            listener
-                .send(SnapshotEvent::End(done.err().map(|it| (it.kind(), it.to_string()))))
-                .await;
+            SnapshotEvent::report(self.execute(request, &listener).boxed(), &listener.0).await;
         });
         stream::poll_fn(move |context| receiver.poll_recv(context))
     }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The control route for snapshots: takes one request and streams events as JSON lines.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use axum::body::Body;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -21,8 +21,6 @@ use crate::{
 
 /// Maximum number of lines buffered for the client.
 const QUEUED_MAX: usize = 16;
-/// Interval between heartbeats while a snapshot is created. Clients time out on silence.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A request to create a snapshot, which runs as a job.
 struct Creation {
@@ -69,17 +67,7 @@ impl Creation {
     /// Starts the snapshot job and streams its events: findings, heartbeats and finally the result.
     fn events(self) -> impl Stream<Item = SnapshotEvent> {
         let (sender, mut receiver) = mpsc::channel(QUEUED_MAX);
-        tokio::spawn(async move {
-            let mut running = pin!(self.run(&sender));
-            let result = loop {
-                match tokio::time::timeout(HEARTBEAT_INTERVAL, &mut running).await {
-                    Ok(result) => break result,
-                    Err(_) => drop(sender.try_send(SnapshotEvent::Working)),
-                }
-            };
-            let failure = result.err().map(|error| (error.kind(), error.to_string()));
-            let _ = sender.send(SnapshotEvent::End(failure)).await;
-        });
+        tokio::spawn(async move { SnapshotEvent::report(self.run(&sender), &sender).await });
         stream::poll_fn(move |context| receiver.poll_recv(context))
     }
 
