@@ -2,7 +2,7 @@
 //! The routes that the CSI node plugin calls. The plugin and the server are upgraded separately, so
 //! both ignore unknown fields.
 
-use std::{fmt, path::PathBuf};
+use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 use larder_core::Result;
@@ -18,9 +18,10 @@ pub trait VolumeControl: Send + Sync {
 }
 
 /// Asks for a directory with the rights of a token's key: the body of `POST /v1/volumes`.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(derive_more::Debug, Clone, Serialize, Deserialize)]
 pub struct VolumeRequest {
     /// The pod's service account token.
+    #[debug(skip)]
     pub token: String,
     /// The key to assume, if the token's subject may assume several.
     pub key: Option<String>,
@@ -29,6 +30,7 @@ pub struct VolumeRequest {
     /// Whether the pod has a user namespace, so that its runtime binds the volume with an id
     /// mapping.
     #[serde(default)]
+    #[debug(skip)]
     pub user_namespace: bool,
 }
 
@@ -48,11 +50,4 @@ pub struct VolumeSource {
 pub struct VolumesInUse {
     /// Their device numbers. The server may unmount all others.
     pub devices: Vec<u64>,
-}
-
-impl fmt::Debug for VolumeRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("VolumeRequest");
-        shown.field("key", &self.key).field("path", &self.path).finish_non_exhaustive()
-    }
 }

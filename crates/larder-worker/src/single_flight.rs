@@ -49,10 +49,7 @@ where
     {
         let (mut result, waits) = self.join_or_start(key, urgency, work);
         let _following = waits.follow();
-        let result = match result.wait_for(Option::is_some).await {
-            Ok(result) => result.clone(),
-            Err(_) => None,
-        };
+        let result = result.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
         match result.as_deref() {
             Some(Ok(value)) => Ok(value.clone()),
             Some(Err(error)) => Err(error.duplicate()),

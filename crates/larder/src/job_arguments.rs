@@ -208,10 +208,8 @@ impl JobArgs {
     /// Creates the report file, if one was requested.
     pub(crate) fn create_report(&self) -> Result<Option<ReportWriter>, CliError> {
         let Some(path) = self.report.clone() else { return Ok(None) };
-        match File::create(&path) {
-            Ok(file) => Ok(Some(ReportWriter { path, file: BufWriter::new(file) })),
-            Err(error) => Err(write_error(&path, &error)),
-        }
+        let file = File::create(&path).map_err(|error| write_error(&path, &error))?;
+        Ok(Some(ReportWriter { path, file: BufWriter::new(file) }))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use larder_client::message::{ListRequest, ListStart, StatRequest};
 use larder_core::{
-    Error, ErrorKind, FileStatus, Key, Result,
+    Error, FileStatus, Key, Result, optional,
     path::snapshot_folder,
     tree::{Omitted, TreePage, TreeRequest},
 };
@@ -56,10 +56,8 @@ impl Location {
             && *start == ListStart::Beginning
         {
             let request = StatRequest { now: *now, ..StatRequest::new(self.path("")?) };
-            match filesystem.stat(caller, request).await {
-                Ok(it) => page.entries.insert(0, Entry { key: String::new(), status: it.status }),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
+            if let Some(it) = optional(filesystem.stat(caller, request).await)? {
+                page.entries.insert(0, Entry { key: String::new(), status: it.status });
             }
         }
         Ok(page)

@@ -10,7 +10,7 @@
 
 use std::ops::RangeInclusive;
 
-use globset::{Glob, GlobSet, GlobSetBuilder};
+use globset::{Glob, GlobSet};
 use larder_core::{ByteSize, Error, FileStatus, Result, UnixMillis, path::snapshot_folder};
 use larder_protocol::wire::job::{Hit, JobOptions, PatternHits};
 use parking_lot::Mutex;
@@ -183,11 +183,7 @@ impl Filter {
 }
 
 fn glob_set(globs: Vec<Glob>) -> Result<GlobSet> {
-    let mut builder = GlobSetBuilder::new();
-    for glob in globs {
-        builder.add(glob);
-    }
-    builder.build().map_err(|error| {
+    GlobSet::new(globs).map_err(|error| {
         Error::invalid("the combined patterns are too complex; use fewer wildcards")
             .with_source(error)
     })

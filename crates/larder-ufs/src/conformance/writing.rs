@@ -75,10 +75,8 @@ async fn broken_uploads(suite: &Suite) -> Result<(), String> {
     ];
     for (what, length, chunks) in bodies {
         for name in ["broken", "broken-new"] {
-            let chunks = chunks.iter().map(|chunk| match chunk {
-                Ok(chunk) => Ok(chunk.clone()),
-                Err(error) => Err(error.duplicate()),
-            });
+            let chunks =
+                chunks.iter().map(|chunk| chunk.as_ref().cloned().map_err(Error::duplicate));
             let body = stream::iter(chunks.collect::<Vec<_>>()).boxed();
             let key = suite.key(name);
             let written =

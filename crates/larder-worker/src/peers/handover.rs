@@ -5,17 +5,11 @@ use larder_protocol::wire::message::LeaveReport;
 use tokio::sync::{Notify, watch};
 
 /// Handover state. The report is `None` until the node starts leaving.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HandoverState {
     pub(crate) report: watch::Sender<Option<LeaveReport>>,
     /// Notified when completion has been reported to a client.
     pub(crate) reported: Notify,
-}
-
-impl Default for HandoverState {
-    fn default() -> Self {
-        Self { report: watch::Sender::new(None), reported: Notify::new() }
-    }
 }
 
 impl HandoverState {
