@@ -173,9 +173,22 @@ impl CacheDirectory {
         *lock(&self.size) = size;
     }
 
-    /// Returns `size`, capped at what the file system can hold.
-    pub(crate) fn usable_size(&self, size: ByteSize) -> Result<u64> {
-        clamp_capacity(&self.path, size)
+    /// Returns `wanted`, capped at what the file system can hold.
+    pub(crate) fn usable_size(&self, wanted: ByteSize) -> Result<u64> {
+        let space = statvfs(&self.path).map_err(|errno| unusable(&self.path, errno.into()))?;
+        let total = space.f_frsize.saturating_mul(space.f_blocks);
+        // Leave 5% for file system metadata and directories.
+        let usable = (total - total / 20).max(CAPACITY_MIN.0);
+        if wanted.0 > usable {
+            tracing::warn!(
+                directory = %self.path.display(),
+                wanted = %wanted,
+                usable = %ByteSize(usable),
+                "the file system is smaller than the configured cache size; reducing the size \
+                 to fit"
+            );
+        }
+        Ok(wanted.0.min(usable))
     }
 
     /// Returns the scrubber's saved progress, if it is readable.
@@ -398,22 +411,6 @@ pub(super) fn punch_hole(path: &Path, file: &File) -> Result<()> {
         )),
         errno => unusable(path, errno.into()),
     })
-}
-
-fn clamp_capacity(path: &Path, wanted: ByteSize) -> Result<u64> {
-    let space = statvfs(path).map_err(|errno| unusable(path, errno.into()))?;
-    let total = space.f_frsize.saturating_mul(space.f_blocks);
-    // Leave 5% for file system metadata and directories.
-    let usable = (total - total / 20).max(CAPACITY_MIN.0);
-    if wanted.0 > usable {
-        tracing::warn!(
-            directory = %path.display(),
-            wanted = %wanted,
-            usable = %ByteSize(usable),
-            "the file system is smaller than the configured cache size; reducing the size to fit"
-        );
-    }
-    Ok(wanted.0.min(usable))
 }
 
 /// Converts an I/O error on a cache directory into an error with a remedy.

@@ -21,7 +21,7 @@ use rustix::{
 
 use super::{
     destination::{WriteDestination, split},
-    directories::DIRECTORY,
+    directories::{DIRECTORY, create_explicit},
     native, ownership,
     resolve::OpenRoot,
     root::{Fingerprint, LocalRoot, check_fence, errno_to_error, is_valid_key},
@@ -83,7 +83,7 @@ fn change(
             unlinkat(directory, name, AtFlags::empty())?
         }
         EntryOperation::SetDirectory(attributes) if !destination.is_link() => {
-            native::set_directory(root_dir, key.as_str(), attributes)?
+            native::apply(create_explicit(root_dir, key.as_str())?, attributes)?
         }
         EntryOperation::HardLink(from) => {
             let (parent, from) = open_parent(root_dir, from)?;

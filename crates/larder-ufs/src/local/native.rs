@@ -18,9 +18,8 @@ use rustix::{
 };
 
 use super::{
-    directories::{DIRECTORY, create_explicit},
+    directories::DIRECTORY,
     inherit::ATTRIBUTE_MAX,
-    resolve::OpenRoot,
     root::{LocalRoot, errno_to_error, is_valid_key},
 };
 
@@ -126,15 +125,6 @@ pub(super) fn apply(file: impl AsFd, attributes: &Attributes) -> Result<()> {
         Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         changed => changed,
     }
-}
-
-/// Creates the directory `path` if it is missing, and gives it `attributes`.
-pub(super) fn set_directory(
-    root_dir: &OpenRoot<'_>,
-    path: &str,
-    attributes: &Attributes,
-) -> Result<()> {
-    apply(create_explicit(root_dir, path)?, attributes)
 }
 
 /// Returns the names of a file's extended attributes, except those that are not UTF-8.
