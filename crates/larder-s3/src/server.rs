@@ -55,20 +55,7 @@ pub struct S3FrontEnd {
 }
 
 impl S3FrontEnd {
-    /// Binds the port. Connections wait in the backlog until [`S3FrontEnd::run`] is called.
-    /// Fails with `Invalid` if there is no key and anonymous access is off; `Unavailable` if the
-    /// port is in use or not permitted.
-    pub async fn bind(
-        settings: Settings,
-        keys: AccessKeys,
-        filesystem: Arc<Filesystem>,
-    ) -> Result<Self> {
-        let listener = TcpListener::bind(settings.address).await.and_then(TcpListener::into_std);
-        let listener = listener.map_err(|error| bind_error(settings.address, error))?;
-        Self::with_listener(listener, settings, keys, filesystem)
-    }
-
-    /// Like [`S3FrontEnd::bind`], with a socket that is already listening. Needs a runtime.
+    /// Takes a listening socket, whose backlog waits for [`S3FrontEnd::run`]. Needs a runtime.
     /// Fails with `Invalid` if there is no key and anonymous access is off, or the socket is
     /// unusable.
     pub fn with_listener(
@@ -83,11 +70,10 @@ impl S3FrontEnd {
                  request would be denied; add a key or allow anonymous access",
             ));
         }
-        let wanted = settings.address;
-        let listener =
-            listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener));
-        let listener = listener.map_err(|error| bind_error(wanted, error))?;
-        let address = listener.local_addr().map_err(|error| bind_error(wanted, error))?;
+        let failed = |error| listen::bind_error("S3", "--s3", settings.address, error);
+        listener.set_nonblocking(true).map_err(failed)?;
+        let listener = TcpListener::from_std(listener).map_err(failed)?;
+        let address = listener.local_addr().map_err(failed)?;
         let clock = filesystem.clock().clone();
         let mounts = Arc::clone(&filesystem);
         let is_mounted =
@@ -253,10 +239,6 @@ async fn drain(mut connections: JoinSet<()>, clock: &Clock) {
             "shutdown timed out; aborting s3 replies in progress"
         );
     }
-}
-
-fn bind_error(address: SocketAddr, error: io::Error) -> Error {
-    listen::bind_error("S3", "--s3", address, error)
 }
 
 /// Returns the host names that clients on this machine or its network use to reach it.

@@ -163,20 +163,11 @@ async fn large_heads_are_answered() {
 }
 
 #[tokio::test]
-async fn bind_reports_port_conflict_and_missing_keys() {
-    let server = TestServer::new().await;
+async fn front_end_needs_a_key_or_anonymous_access() {
     let filesystem = worker::filesystem(Arc::new(MockWorker::default()));
-    let taken = Settings { address: server.address, anonymous: true, ..Settings::default() };
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let error =
-        S3FrontEnd::bind(taken, AccessKeys::new(), Arc::clone(&filesystem)).await.unwrap_err();
-    let port = server.address.port().to_string();
-    assert!(
-        error.to_string().contains(&port) && error.to_string().contains("already in use"),
-        "{error}"
-    );
-
-    let address = "127.0.0.1:0".parse().unwrap();
-    let closed = Settings { address, ..Settings::default() };
-    let error = S3FrontEnd::bind(closed, AccessKeys::new(), filesystem).await.unwrap_err();
+        S3FrontEnd::with_listener(listener, Settings::default(), AccessKeys::new(), filesystem)
+            .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
 }

@@ -294,7 +294,10 @@ impl TestServer {
         let filesystem = filesystem(Arc::clone(&memory));
         let mut keys = AccessKeys::new();
         keys.insert(ACCESS, SECRET.into()).unwrap();
-        let front_end = S3FrontEnd::bind(settings, keys, Arc::clone(&filesystem)).await.unwrap();
+        let listener =
+            tokio::net::TcpListener::bind(settings.address).await.unwrap().into_std().unwrap();
+        let front_end =
+            S3FrontEnd::with_listener(listener, settings, keys, Arc::clone(&filesystem)).unwrap();
         let address = front_end.local_addr();
         let (stop, stopped) = oneshot::channel::<()>();
         let task = tokio::spawn(front_end.run(Box::pin(async move { drop(stopped.await) })));
