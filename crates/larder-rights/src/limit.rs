@@ -40,8 +40,7 @@ impl RateLimiter {
         now: Duration,
         max_wait: Duration,
     ) -> Option<Duration> {
-        let mut bucket = self.0.lock();
-        bucket.reserve(amount as f64, now, max_wait)
+        self.0.lock().reserve(amount as f64, now, max_wait)
     }
 }
 

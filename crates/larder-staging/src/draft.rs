@@ -426,8 +426,7 @@ impl Draft {
 
     /// Unlinks the draft from its path. Programs that have it open can keep using it.
     pub fn detach(&self) {
-        let mut state = self.lock();
-        state.unlink();
+        self.lock().unlink();
     }
 
     /// Keeps the data aside instead of uploading it, and detaches the draft. Returns `false` if the

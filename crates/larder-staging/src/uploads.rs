@@ -164,8 +164,7 @@ impl Uploads {
 
     /// Returns the resulting version if the upload was recently completed.
     pub fn completed(&self, id: &str, path: &Path) -> Option<CompletedUpload> {
-        let completed = self.completed.lock();
-        completed.iter().find(|it| it.0 == id && it.1 == *path).map(|it| it.2.clone())
+        self.completed.lock().iter().find(|it| it.0 == id && it.1 == *path).map(|it| it.2.clone())
     }
 
     /// Returns all uploads in progress on this node.

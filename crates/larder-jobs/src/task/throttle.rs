@@ -51,10 +51,7 @@ impl Throttle {
 
     /// Sleeps for the time that it takes to transfer `bytes` at the rate limit.
     pub(crate) async fn spend(&self, bytes: u64) {
-        let wait = {
-            let mut bucket = self.bucket.lock();
-            bucket.reserve(bytes as f64, self.clock.elapsed(), Duration::MAX)
-        };
+        let wait = self.bucket.lock().reserve(bytes as f64, self.clock.elapsed(), Duration::MAX);
         self.clock.sleep(wait.unwrap_or_default()).await;
     }
 

@@ -135,10 +135,8 @@ impl S3Store {
     /// for a slow probe, because the caller has no other way to write.
     pub(crate) async fn confirms(self: &Arc<Self>, kind: PreconditionKind) -> bool {
         if self.enforces(kind).await.is_none() {
-            let finished = {
-                let attempts = self.probe_attempts.0.lock();
-                attempts.get(&kind).map(|attempt| attempt.finished.clone())
-            };
+            let finished =
+                { self.probe_attempts.0.lock().get(&kind).map(|attempt| attempt.finished.clone()) };
             self.client.http.clock().timeout(PROBE_ALL_TIMEOUT, OptionFuture::from(finished)).await;
         }
         self.known_enforcement(kind) == Some(true)

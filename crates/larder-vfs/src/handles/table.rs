@@ -24,8 +24,7 @@ impl<T> Default for OpenTable<T> {
 
 impl<T> OpenTable<T> {
     pub(crate) fn insert(&self, number: u64, value: impl Into<Arc<T>>) {
-        let mut open = self.open.write();
-        open.insert(number, value.into());
+        self.open.write().insert(number, value.into());
     }
 
     /// Returns the value with this handle number.
@@ -38,14 +37,12 @@ impl<T> OpenTable<T> {
 
     /// Returns all values that match `predicate`.
     pub(crate) fn find(&self, predicate: impl Fn(&T) -> bool) -> Vec<Arc<T>> {
-        let open = self.open.read();
-        open.values().filter(|value| predicate(value)).cloned().collect()
+        self.open.read().values().filter(|value| predicate(value)).cloned().collect()
     }
 
     /// Removes and returns a value. Other references to it may still exist.
     pub(crate) fn remove(&self, number: u64) -> Option<Arc<T>> {
-        let mut open = self.open.write();
-        open.remove(&number)
+        self.open.write().remove(&number)
     }
 }
 

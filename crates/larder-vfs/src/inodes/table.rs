@@ -271,8 +271,7 @@ impl InodeTable {
         if matches!(inode, Inode::Draft(_)) {
             return number;
         }
-        let aliases = self.aliases.read();
-        aliases.get(&number).map_or(number, |(aliased, _)| *aliased)
+        self.aliases.read().get(&number).map_or(number, |(aliased, _)| *aliased)
     }
 
     /// Rebinds `number` to `inode`, which must have the same content.

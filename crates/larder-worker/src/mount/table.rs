@@ -88,8 +88,7 @@ impl WorkerMounts {
 
     /// Returns a snapshot of all mounts.
     pub(crate) fn all(&self) -> impl Iterator<Item = Arc<Mount>> + use<> {
-        let mounts = self.by_name.read();
-        mounts.values().cloned().collect::<Vec<_>>().into_iter()
+        self.by_name.read().values().cloned().collect::<Vec<_>>().into_iter()
     }
 
     /// Returns the named mount, or an error if it is read-only.

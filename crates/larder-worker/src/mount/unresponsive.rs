@@ -24,7 +24,6 @@ impl UnresponsivePeers {
     }
 
     pub(crate) fn contains(&self, node: WorkerId, now: Duration) -> bool {
-        let peers = self.0.lock();
-        peers.get(&node).is_some_and(|since| now.saturating_sub(*since) < SKIP_DURATION)
+        self.0.lock().get(&node).is_some_and(|since| now.saturating_sub(*since) < SKIP_DURATION)
     }
 }

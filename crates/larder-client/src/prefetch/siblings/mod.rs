@@ -77,8 +77,7 @@ impl SiblingPrefetcher {
     /// Returns the start position of the listing page that contains `key`, or `None` if that page
     /// is the first one or is unknown.
     pub(crate) fn page_of(&self, directory: &Path, key: &str) -> Option<ListStart> {
-        let state = self.0.lock();
-        state.directories.iter().find(|known| known.path == *directory)?.page_of(key)
+        self.0.lock().directories.iter().find(|known| known.path == *directory)?.page_of(key)
     }
 
     /// Returns whether the listing page that would contain `key` was recorded recently.
