@@ -10,10 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use larder_client::{
-    Caller, FileHandle,
-    message::{CacheOutcome, StatRequest},
-};
+use larder_client::{Caller, FileHandle, message::StatRequest};
 use larder_core::{Error, FileStatus, Path, PosixMetadata, Result, StoreKind, Version, optional};
 use tokio::task::spawn_blocking;
 
@@ -128,12 +125,7 @@ impl Staging {
         path: &Path,
     ) -> Result<Option<FileStatus>> {
         let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        match optional(self.filesystem.stat(caller, request).await)? {
-            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => {
-                Err(Error::unavailable(format!("the store of {path} is unreachable")))
-            }
-            found => Ok(found.map(|it| it.status)),
-        }
+        optional(self.filesystem.stat(caller, request).await.and_then(|it| it.unless_stale(path)))
     }
 
     /// Returns whether `staged` starts with all the data of `stored`.

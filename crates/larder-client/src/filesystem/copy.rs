@@ -16,7 +16,7 @@ use larder_core::{
     attribute::{Carried, Distance, Lookups, Route, StoreFamily},
 };
 use larder_protocol::wire::{
-    message::{CacheOutcome, StatRequest},
+    message::StatRequest,
     write::{CopyRequest, Precondition, Receipt, WriteRequest},
 };
 use quick_cache::sync::Cache;
@@ -141,12 +141,7 @@ impl Filesystem {
     ) -> Result<FileStatus> {
         let request = StatRequest::with_attributes(path.clone());
         let reply = self.stat(grant, StatRequest { now: true, expects_read, ..request }).await?;
-        match reply.outcome {
-            CacheOutcome::StaleIfError => {
-                Err(Error::unavailable(format!("cannot copy {path}: its store is unreachable")))
-            }
-            _ => Ok(reply.status),
-        }
+        reply.unless_stale(path)
     }
 
     async fn copy_once(

@@ -14,7 +14,7 @@ use larder_core::{
     optional,
 };
 use larder_protocol::wire::{
-    message::{CacheOutcome, ListRequest, StatRequest},
+    message::{ListRequest, StatRequest},
     write::{AtomicCreate, ByteStream, CopyRequest, Precondition, Removal, WriteRequest},
 };
 
@@ -226,12 +226,9 @@ impl Filesystem {
     /// Asks the store for the file at `path`, and returns it if it has this `id`.
     async fn find_own(&self, path: &Path, id: u64) -> Result<Option<FileStatus>> {
         let stat = StatRequest { now: true, ..StatRequest::with_user_metadata(path.clone()) };
-        match optional(self.metadata.fetch_status(stat).await)? {
-            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => Err(Error::unavailable(
-                format!("cannot tell who created {path}: the store is unavailable"),
-            )),
-            found => Ok(found.map(|it| it.status).filter(|status| has_id(status, id))),
-        }
+        let found =
+            optional(self.metadata.fetch_status(stat).await)?.map(|it| it.unless_stale(path));
+        Ok(found.transpose()?.filter(|status| has_id(status, id)))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use larder_core::{FileStatus, MissingAttributes, Path};
+use larder_core::{Error, FileStatus, MissingAttributes, Path, Result};
 use serde::{Deserialize, Serialize};
 
 /// A request for one file's metadata.
@@ -69,6 +69,14 @@ pub struct StatReply {
     pub age: Duration,
     /// Whether the lookup needed the store.
     pub outcome: CacheOutcome,
+}
+
+impl StatReply {
+    /// Returns the metadata of `path` for a change, which must not rely on a stale answer.
+    pub fn unless_stale(self, path: &Path) -> Result<FileStatus> {
+        let status = (self.outcome != CacheOutcome::StaleIfError).then_some(self.status);
+        status.ok_or_else(|| Error::unavailable(format!("the store of {path} is unreachable")))
+    }
 }
 
 /// How a request was served: from the cache, the backing store, or both.

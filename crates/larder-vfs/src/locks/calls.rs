@@ -5,11 +5,7 @@
 use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use larder_client::{
-    Caller,
-    message::{CacheOutcome, StatRequest},
-    move_lock::MoveKind,
-};
+use larder_client::{Caller, message::StatRequest, move_lock::MoveKind};
 use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS, unblock};
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
@@ -227,13 +223,9 @@ impl Vfs {
     /// Asks the store for the version of a file, in case the news of its last change was lost.
     pub(super) async fn revalidate_locked(&self, path: Option<Path>) -> Result<()> {
         let Some(path) = path else { return Ok(()) };
-        let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path) };
-        match optional(self.namespace.filesystem.stat(&Caller::larder(), request).await)? {
-            Some(reply) if reply.outcome == CacheOutcome::StaleIfError => {
-                Err(Error::unavailable("its store is unreachable"))
-            }
-            _ => Ok(()),
-        }
+        let request = StatRequest { now: true, ..StatRequest::with_user_metadata(path.clone()) };
+        let found = self.namespace.filesystem.stat(&Caller::larder(), request).await;
+        optional(found.and_then(|it| it.unless_stale(&path))).map(drop)
     }
 
     /// Saves the data of a locked file. If that fails, the data must not arrive later.

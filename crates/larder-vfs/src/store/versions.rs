@@ -3,11 +3,11 @@
 
 use larder_client::{
     Caller, FileHandle,
-    message::{CacheOutcome, StatReply, StatRequest},
+    message::StatRequest,
     write::{CopyRequest, Receipt},
 };
 use larder_core::{
-    Attribute, Error, ErrorKind, FileStatus, Path, Result, Version, attribute::Lookups, optional,
+    Attribute, Error, FileStatus, Path, Result, Version, attribute::Lookups, optional,
 };
 use larder_staging::name_conflict;
 
@@ -19,12 +19,7 @@ impl Namespace {
     pub(crate) async fn open_current(&self, path: &Path) -> Result<(FileStatus, FileHandle)> {
         let filesystem = &self.filesystem;
         let request = StatRequest { now: true, ..StatRequest::with_attributes(path.clone()) };
-        let StatReply { status, outcome, .. } = filesystem.stat(&current_grant(), request).await?;
-        if outcome == CacheOutcome::StaleIfError {
-            return Err(Error::unavailable(format!(
-                "cannot modify {path} while its store is unreachable"
-            )));
-        }
+        let status = filesystem.stat(&current_grant(), request).await?.unless_stale(path)?;
         Ok((status.clone(), filesystem.reopen(&current_grant(), path, status)?))
     }
 
@@ -91,12 +86,8 @@ impl Namespace {
         saved: &FileStatus,
         is_exact: bool,
     ) -> Result<bool> {
-        self.is_replaced(
-            StatRequest { now: true, ..StatRequest::new(path.clone()) },
-            saved,
-            is_exact,
-        )
-        .await
+        let request = StatRequest { now: true, ..StatRequest::new(path.clone()) };
+        self.is_replaced(request, saved, is_exact).await
     }
 
     /// In a directory, a new mode or link changes the version too. That counts only if `is_exact`.
@@ -106,17 +97,12 @@ impl Namespace {
         saved: &FileStatus,
         is_exact: bool,
     ) -> Result<bool> {
-        let is_exact = is_exact || self.is_object_store(&request.path);
-        match self.filesystem.stat(&Caller::larder(), request).await {
-            Ok(found) if found.outcome == CacheOutcome::StaleIfError => {
-                Err(Error::unavailable("cannot modify a file while its store is unreachable"))
-            }
-            Ok(found) if is_exact => Ok(found.status.version != saved.version),
-            Ok(found) => {
-                Ok((found.status.length, found.status.modified) != (saved.length, saved.modified))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-            Err(error) => Err(error),
-        }
+        let path = &request.path.clone();
+        let found = self.filesystem.stat(&Caller::larder(), request).await;
+        Ok(match optional(found.and_then(|it| it.unless_stale(path)))? {
+            Some(it) if is_exact || self.is_object_store(path) => it.version != saved.version,
+            Some(it) => (it.length, it.modified) != (saved.length, saved.modified),
+            None => true,
+        })
     }
 }
