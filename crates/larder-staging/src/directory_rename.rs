@@ -325,15 +325,9 @@ impl Staging {
     async fn list_beyond(&self, caller: &Grant, directory: &Path, max: usize) -> Result<Listing> {
         let (mut files, mut start) = (Listing::new(), ListStart::Beginning);
         loop {
-            let request = ListRequest {
-                mount: directory.mount.clone(),
-                prefix: directory.key.to_string(),
-                delimiter: None,
-                start,
-                max: PAGE,
-                current: true,
-                now: true,
-            };
+            let all = ListRequest::for_directory(directory, start);
+            let request =
+                ListRequest { delimiter: None, max: PAGE, current: true, now: true, ..all };
             let page = self.filesystem.list(caller, request).await?.page;
             files.extend(page.entries.iter().map(|it| {
                 (it.key.as_str()[directory.key.as_str().len()..].to_owned(), it.status.clone())

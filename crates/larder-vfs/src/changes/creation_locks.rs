@@ -4,10 +4,7 @@
 
 use std::sync::Arc;
 
-use larder_client::{
-    message::ListRequest,
-    move_lock::{MoveGuard, MoveKind},
-};
+use larder_client::move_lock::{MoveGuard, MoveKind};
 use larder_core::{Error, Path, Result};
 use larder_staging::Draft;
 
@@ -46,7 +43,7 @@ impl Vfs {
         {
             return Ok(false);
         }
-        let request = ListRequest { now: true, ..first_two(&at.as_directory()?) };
+        let request = first_two(&at.as_directory()?);
         Ok(self.namespace.filesystem.list(&current_grant(), request).await?.page.first().is_some())
     }
 

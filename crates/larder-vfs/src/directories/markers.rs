@@ -369,13 +369,6 @@ fn new_marker(permissions: u16, time: SystemTime, ownership: Ownership) -> Attri
 
 /// Builds an uncached request for the first two keys of `directory`: its marker and one more.
 pub(crate) fn first_two(directory: &Path) -> ListRequest {
-    ListRequest {
-        mount: directory.mount.clone(),
-        prefix: directory.key.to_string(),
-        delimiter: None,
-        start: ListStart::Beginning,
-        max: 2,
-        current: false,
-        now: true,
-    }
+    let all = ListRequest::for_directory(directory, ListStart::Beginning);
+    ListRequest { delimiter: None, max: 2, current: false, now: true, ..all }
 }

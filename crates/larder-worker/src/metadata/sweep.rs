@@ -6,13 +6,11 @@
 //! each write, [`SCANS_PER_WRITE`] entries are scanned, using a cursor that wraps around. Whatever
 //! its size, the metadata store is therefore scanned completely before it grows by a quarter.
 
-use std::sync::{
-    Mutex, MutexGuard, TryLockError,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_core::{Path, Result};
 use larder_meta::{MetaStore, MetadataEntry, SweepCursor};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Number of entries scanned for each entry written.
 const SCANS_PER_WRITE: u64 = 4;
@@ -43,11 +41,7 @@ impl MetadataSweep {
     /// Locks the cursor, or returns `None` if a sweep is already running. In that case the running
     /// sweep or the next one scans the entries that are due.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, SweepCursor>> {
-        match self.cursor.try_lock() {
-            Ok(cursor) => Some(cursor),
-            Err(TryLockError::WouldBlock) => None,
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-        }
+        self.cursor.try_lock()
     }
 
     /// Scans a number of entries proportional to the writes since the last sweep. The last argument
