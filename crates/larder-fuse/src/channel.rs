@@ -31,6 +31,7 @@ use crate::{
 const KERNEL_MIN: KernelVersion = (6, 18);
 /// `enum fuse_notify_code` in the kernel's `linux/fuse.h`.
 const FUSE_NOTIFY_INVAL_INODE: u32 = 2;
+const FUSE_NOTIFY_STORE: u32 = 4;
 const FUSE_NOTIFY_RESEND: u32 = 7;
 const FUSE_NOTIFY_PRUNE: u32 = 9;
 /// Size of `struct fuse_out_header` in the kernel's `linux/fuse.h`.
@@ -115,6 +116,10 @@ impl Kernel for KernelChannel {
 
     fn drop_pages(&self, number: u64) {
         self.notify(FUSE_NOTIFY_INVAL_INODE, &[number.to_ne_bytes(), [0; 8], [0; 8]].concat());
+    }
+
+    fn extend(&self, number: u64, length: u64) {
+        self.notify(FUSE_NOTIFY_STORE, &[number, length, 0].map(u64::to_ne_bytes).concat());
     }
 
     fn supports_passthrough(&self) -> bool {

@@ -18,6 +18,9 @@ pub trait Kernel: Debug + Send + Sync {
     /// Writes back and drops the cached pages of an inode, also those that are mapped. Blocks.
     fn drop_pages(&self, inode: u64);
 
+    /// Raises the length that the kernel has cached. Page faults and sendfile(2) never ask for it.
+    fn extend(&self, inode: u64, length: u64);
+
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;
 

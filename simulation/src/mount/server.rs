@@ -357,6 +357,8 @@ impl Kernel for PlainKernel {
 
     fn drop_pages(&self, _inode: u64) {}
 
+    fn extend(&self, _inode: u64, _length: u64) {}
+
     fn supports_passthrough(&self) -> bool {
         false
     }

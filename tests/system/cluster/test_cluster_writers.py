@@ -130,3 +130,11 @@ def test_a_truncation_by_path_is_saved_although_a_writer_is_open(paths, stored):
         subprocess.run([sys.executable, "-c", "import os, sys; os.truncate(sys.argv[1], 0)", paths[0]], check=True)
         append(paths[1], b"B"), log.write(b"A")
     assert stored("f") == {"f": b"BA"}
+
+
+@pytest.mark.parametrize("mode", ["r", "r+"])
+def test_sendfile_under_a_lock_gets_what_another_node_has_appended(paths, tmp_path, mode):
+    with FileIO(paths[1], mode) as reader, FileIO(tmp_path / "copy", "w") as copy:
+        reader.read(), append(paths[0], b"new"), fcntl.flock(reader, fcntl.LOCK_SH)
+        os.sendfile(copy.fileno(), reader.fileno(), 0, 99)
+    assert (tmp_path / "copy").read_bytes() == b"....new"

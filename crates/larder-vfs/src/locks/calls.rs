@@ -213,6 +213,11 @@ impl Vfs {
         }
         let _turn = self.takeover[number as usize % self.takeover.len()].lock().await;
         let (Some(before), kernel) = (count(), Arc::clone(&self.kernel)) else { return };
+        match self.inodes.get(number).as_deref() {
+            Some(Inode::File(_, status)) => kernel.extend(number, status.length),
+            Some(Inode::Draft(draft)) => kernel.extend(number, draft.stat().length),
+            _ => {}
+        }
         _ = unblock(move || kernel.drop_pages(number)).await;
         let followed = &mut self.name_index.lock().followed;
         if followed.get(&number) == Some(&before) {
