@@ -15,6 +15,7 @@ use crate::{
     download::copy,
     draft::{DataSource, Draft, DraftState, StatFields, StoredFile, attributes_to_keep},
     lineage::{Lineage, Succession, add_range},
+    rewrite::KILLED,
 };
 
 impl Draft {
@@ -105,22 +106,31 @@ impl Draft {
         self.is_abandoned() || matches!(self.claim.get(), ClaimState::Lost | ClaimState::LostEmpty)
     }
 
-    /// Makes a draft that was set aside read `next`, and returns whether its data has changed. Its
-    /// saves keep failing. Fails if the kernel reads the kept file directly.
+    /// Makes a draft that was set aside or interrupted read `next`, and returns whether its data has
+    /// changed. Only the latter can be saved again. Fails if the kernel reads the file directly.
     pub async fn read_stored(&self, next: StoredFile, stat: StatFields) -> Result<bool> {
         let _lock = self.operation_lock.lock().await;
         if self.backing_number().is_some() {
             return Err(Error::stale("its changes were set aside; open it again"));
         }
         let (mut state, found) = (self.lock(), next.handle.status().clone());
-        if state.bytes.are_saved() && state.base() == Some(&found.version) {
+        let is_current = state.bytes.are_saved() && state.base() == Some(&found.version);
+        if is_current || (state.phase.is_linked() && !state.is_interrupted()) {
             return Ok(false);
         }
         if let DataSource::Staged(staged) = &state.source {
+            if state.is_interrupted() {
+                staged.keep_aside(&state.path, KILLED);
+                self.claim.set(ClaimState::Overwrite);
+            }
             staged.remove();
         }
+        (state.recorded, state.is_overwrite, state.streaming, state.edits.unsaved) =
+            Default::default();
         state.source = DataSource::Stored(Arc::new(next));
-        (state.stored, state.stat, state.bytes.saved) = (Some(found), stat, state.bytes.made);
+        (state.stat, state.bytes.saved, state.metadata.saved) =
+            (stat, state.bytes.made, state.metadata.made);
+        state.take_base(&found, stat);
         Ok(true)
     }
 

@@ -19,6 +19,8 @@ use crate::{
     staging::Completeness,
 };
 
+pub(crate) const KILLED: &str = "the program that was rewriting it was killed";
+
 /// Records when a draft was last truncated and interrupted, as values of its data change counter.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RewriteMarks {
@@ -67,7 +69,7 @@ impl Draft {
         let mut state = self.lock();
         let DataSource::Staged(staged) = &state.source else { return false };
         let reason = match state.is_interrupted() {
-            true => "the program that was rewriting it was killed",
+            true => KILLED,
             false if state.phase.is_linked() && state.is_incomplete() => "a write to it failed",
             false => return false,
         };
@@ -145,7 +147,7 @@ impl DraftState {
         self.rewrite.truncated > self.bytes.saved
     }
 
-    fn is_interrupted(&self) -> bool {
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.recorded == Some(Completeness::Part)
             && self.rewrite.interrupted == Some(self.bytes.made)
     }

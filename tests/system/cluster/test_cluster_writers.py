@@ -107,6 +107,7 @@ def test_a_lock_shows_the_stored_file_instead_of_data_that_was_set_aside(cluster
             fcntl.flock(reader, fcntl.LOCK_SH)
             assert os.pread(reader.fileno(), 99, 0) == expected
             fcntl.flock(reader, fcntl.LOCK_UN), append(two if expected == b"0" else one, b"1")
+        assert os.pread(reader.fileno(), 99, 0) == b"0111"
     assert kept()[0].endswith(b"lost")
 
 
@@ -138,3 +139,22 @@ def test_sendfile_under_a_lock_gets_what_another_node_has_appended(paths, tmp_pa
         reader.read(), append(paths[0], b"new"), fcntl.flock(reader, fcntl.LOCK_SH)
         os.sendfile(copy.fileno(), reader.fileno(), 0, 99)
     assert (tmp_path / "copy").read_bytes() == b"....new"
+
+
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+@pytest.mark.parametrize("between", [b"", b"B"])
+def test_the_next_holder_continues_the_stored_file_after_a_killed_rewrite(cluster, paths, stored, lock, between):
+    program = f"""if True:
+        import fcntl, sys
+        file = open(sys.argv[1], "r+b", 0)
+        fcntl.{lock.__name__}(file, fcntl.LOCK_EX), input("\\n"), file.truncate(0), file.write(b"p"), input("\\n")"""
+    with subprocess.Popen([sys.executable, "-c", program, paths[0]], stdin=PIPE, stdout=PIPE, bufsize=0) as holder:
+        holder.stdout.readline()
+        waiter = FileIO(paths[0], "r+")
+        holder.stdin.write(b"\n"), holder.stdout.readline(), holder.kill()
+    with FileIO(paths[1], "a") as peer:
+        lock(peer, fcntl.LOCK_EX), peer.write(between)
+    with waiter:
+        lock(waiter, fcntl.LOCK_EX), waiter.read(), waiter.write(b"A")
+    assert stored("f") == {"f": b"....%sA" % between}
+    assert contents(cluster.nodes[0].state, "**/kept/*/*") == [b"p"]

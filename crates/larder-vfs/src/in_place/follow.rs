@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use larder_client::{Caller, message::StatRequest};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, optional};
-use larder_staging::{Lineage, Succession, has_same_content};
+use larder_staging::{Draft, Lineage, Succession, has_same_content};
 
 use crate::{
     handles::{DraftHold, has_small_base},
@@ -110,7 +110,9 @@ impl Vfs {
     /// whether the file still exists.
     pub(crate) fn follow(&self, number: u64, least: Succession) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let Some((path, mut base)) = self.version_of(number) else { return Ok(true) };
+            let Some((path, mut base)) = self.version_of(number) else {
+                return self.follow_set_aside(number, Succession::Edited).await.map(|()| true);
+            };
             let version = |it: &Option<FileStatus>| it.as_ref().map(|it| it.version.clone());
             // A new file has no edits, and asking for it would cost a request.
             if (base.is_none() && least >= Succession::Edited)
@@ -146,20 +148,30 @@ impl Vfs {
         })
     }
 
-    /// Moves an inode whose data was set aside to the stored file, if there is one.
-    pub(crate) async fn follow_set_aside(&self, number: u64) -> Result<()> {
-        let draft = match self.inodes.get(number).as_deref() {
-            Some(Inode::Draft(draft)) if draft.is_set_aside() => Arc::clone(draft),
-            _ => return Ok(()),
-        };
+    /// Moves an inode whose data was set aside to the stored file. Only a lock makes the first move.
+    pub(crate) async fn follow_set_aside(&self, number: u64, least: Succession) -> Result<()> {
+        match self.inodes.get(number).as_deref() {
+            Some(Inode::Draft(it)) if self.is_shared && it.is_set_aside() => {
+                self.revert(it, least).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives up the data of `draft` for the stored file, if that is at least as close as `least`.
+    pub(crate) async fn revert(&self, draft: &Draft, least: Succession) -> Result<()> {
         let (filesystem, path, larder) =
             (&self.namespace.filesystem, draft.path(), &Caller::larder());
         let request = StatRequest::with_user_metadata(path.clone());
         let Some(found) = optional(filesystem.stat(larder, request).await)? else { return Ok(()) };
+        let succession = draft.saved_version().map(|it| self.succession(&path, &it, &found.status));
+        if succession.unwrap_or(Succession::Replaced) < least {
+            return Ok(());
+        }
         let stat = self.defaults.stat(&found.status, UsePosixMetadata::Yes);
         let file = self.files.stored_file(filesystem.reopen(larder, &path, found.status)?);
         if draft.read_stored(file, stat).await? {
-            self.on_followed(number);
+            self.on_followed(draft.number);
         }
         Ok(())
     }

@@ -187,7 +187,7 @@ impl Vfs {
             self.update_locked_ranges(lock.inode);
             self.follow(lock.inode, Succession::Overwritten).await?;
             self.check_not_set_aside(&lock)?;
-            self.follow_set_aside(lock.inode).await?;
+            self.follow_set_aside(lock.inode, Succession::Replaced).await?;
             self.drop_outdated_pages(lock.inode).await;
             self.guard_directory(&session, lock).await?;
             undo.0.take();
@@ -243,6 +243,12 @@ impl Vfs {
         }
         draft.detect_mapped_writes().await?;
         self.check_not_set_aside(lock)?;
+        // The next holder must find the same file on every node, even if it has this one open.
+        if draft.is_interrupted() && (lock.span.is_flock || lock.span == Span::WHOLE) {
+            _ = self.revert(&draft, Succession::Replaced).await;
+            self.abandon(&draft);
+            self.kernel.expire_attributes(draft.number);
+        }
         if !draft.has_own_data() || draft.is_interrupted() {
             return Ok(());
         }
