@@ -131,7 +131,7 @@ impl Draft {
 
     /// Keeps the draft aside, and returns the error for its save. If the data cannot be moved, the
     /// draft stays pending.
-    fn give_way(&self, reason: &str) -> Error {
+    pub fn give_way(&self, reason: &str) -> Error {
         let mut state = self.lock();
         let message = format!("{} was not uploaded: {reason}", state.path);
         let DataSource::Staged(staged) = &state.source else { return Error::stale(message) };

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two nodes create and remove one name."""
 
+import errno
 import os
 import subprocess
 import sys
@@ -128,3 +129,18 @@ def test_a_directory_that_has_replaced_a_file_is_probed_once(lakes, proxy):
     for path in paths:
         path.mkdir()
     assert proxy.requests() <= 8 * len(paths)
+
+
+@pytest.mark.parametrize(("name", "mode", "command", "key"), [
+    ("f", "a", "rm d/sub/f; mkdir d/sub/f", "d/sub/f/g"), ("f", "w", "rm d/sub/f; mkdir d/sub/f", "d/sub/f/g"),
+    ("new", "w", "rm -r d/sub", "d/sub"), ("new", "x", "rm -r d", "d"),
+])
+def test_a_save_fails_if_a_file_and_a_directory_would_have_one_name(lakes, stored, name, mode, command, key):
+    (directory := lakes[0] / "d/sub").mkdir(parents=True), (directory / "f").touch()
+    script = f"read go; {command}; echo > {key}"
+    # A child that starts later would close its copy of the descriptor, which saves the file.
+    other = subprocess.Popen(["sh", "-ec", script], cwd=lakes[1], stdin=PIPE)
+    with pytest.raises(OSError, match=os.strerror(errno.ESTALE)), open(directory / name, mode + "b", 0) as file:
+        file.write(b"late"), other.communicate(b"\n")
+    assert {it: data for it, data in stored("d").items() if data} == {key: b"\n"}
+    assert [(it / key).read_bytes() for it in lakes] == [b"\n"] * 2

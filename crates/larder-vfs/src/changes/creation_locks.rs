@@ -2,14 +2,22 @@
 //! Locks a new name at its owner until the store has it. A bucket accepts both `a` and `a/`, and
 //! the directory would hide the file. A creator checks the name again once it has the lock.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use larder_client::move_lock::{MoveGuard, MoveKind};
-use larder_core::{Error, Path, Result};
-use larder_staging::Draft;
+use larder_core::{Error, ErrorKind, Path, Result};
+use larder_staging::{Draft, SaveTrigger};
 
 use super::names::EntryLocation;
-use crate::{directories::first_two, inodes::Inode, request::current_grant, vfs::Vfs};
+use crate::{
+    directories::first_two,
+    inodes::{Inode, parent_directory},
+    request::current_grant,
+    vfs::Vfs,
+};
+
+/// How long a save waits for its check. During an outage, the upload reports the error.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Vfs {
     /// Locks the name of a new directory. Fails if another node is creating a file there.
@@ -33,18 +41,48 @@ impl Vfs {
         }
         let filesystem = &self.namespace.filesystem;
         let lock = filesystem.lock_move(MoveKind::SharedCreation, &at.file, &at.file).await?;
-        if self.is_new_directory(at).await? { Err(refusal(&at.file)) } else { Ok(Some(lock)) }
+        if self.is_hidden(&at.file).await? { Err(refusal(&at.file)) } else { Ok(Some(lock)) }
     }
 
-    /// Returns whether another node has made a directory since the kernel looked up its name.
-    pub(super) async fn is_new_directory(&self, at: &EntryLocation<'_>) -> Result<bool> {
-        let cached = Box::pin(self.namespace.resolve_nofollow(&at.directory, &at.name));
-        if !self.is_shared || !cached.await.is_ok_and(|it| matches!(it.inode, Inode::Directory(_)))
-        {
-            return Ok(false);
+    /// Returns whether `file` is a directory by now, or is below a file. The store is asked only if
+    /// the cached lookups say so.
+    pub(super) async fn is_hidden(&self, file: &Path) -> Result<bool> {
+        let (namespace, mut path) = (&self.namespace, file.clone());
+        let is_checked = self.is_shared && namespace.is_object_store(file);
+        while let Some(parent) = parent_directory(&path).filter(|_| is_checked) {
+            let name = path.key.as_str()[parent.key.as_str().len()..].trim_end_matches('/');
+            match Box::pin(namespace.resolve_nofollow(&parent, name)).await.map(|it| it.inode) {
+                Err(error) if error.kind() == ErrorKind::NotFound => path = parent,
+                Ok(Inode::Directory(found)) if path == *file => {
+                    let listed =
+                        namespace.filesystem.list(&current_grant(), first_two(&found)).await?;
+                    return Ok(listed.page.first().is_some());
+                }
+                Ok(Inode::File(found, _)) if path != *file => {
+                    return Ok(namespace.revalidated_status(&found).await.is_ok());
+                }
+                _ => break,
+            }
         }
-        let request = first_two(&at.as_directory()?);
-        Ok(self.namespace.filesystem.list(&current_grant(), request).await?.page.first().is_some())
+        Ok(false)
+    }
+
+    /// Sets a draft aside if another node has made its name a directory, or its directory a file.
+    /// No lock prevents that after a removal, or while this node is cut off.
+    pub(super) async fn check_not_hidden(
+        &self,
+        draft: &Arc<Draft>,
+        trigger: SaveTrigger,
+    ) -> Result<()> {
+        let path = draft.path();
+        if !self.is_shared || !draft.has_unsaved_data() {
+            return Ok(());
+        }
+        draft.mark_complete(trigger).await;
+        match self.clock().timeout(STORE_WAIT_MAX, Box::pin(self.is_hidden(&path))).await {
+            Some(Ok(true)) => Err(draft.give_way("a file and a directory would have one name")),
+            _ => Ok(()),
+        }
     }
 
     /// Locks the names of unsaved new files again, after a restart or a rename.
@@ -59,5 +97,5 @@ impl Vfs {
 }
 
 pub(super) fn is_a_directory(path: &Path) -> Error {
-    Error::is_a_directory(format!("another node has made {path} a directory"))
+    Error::is_a_directory(format!("another node has made {path} a directory, or its parent a file"))
 }

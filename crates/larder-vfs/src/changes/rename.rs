@@ -76,7 +76,7 @@ impl Vfs {
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
         let lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
-        if lock.is_some() && Box::pin(self.is_new_directory(&to)).await? {
+        if lock.is_some() && Box::pin(self.is_hidden(&to.file)).await? {
             return Err(is_a_directory(&to.file));
         }
         self.check_not_locked(&from.file, inode.file_path().as_slice()).await?;

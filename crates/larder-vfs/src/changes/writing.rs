@@ -281,7 +281,10 @@ impl Vfs {
         };
         let (before, is_copy) = (draft.stored(), draft.has_only_metadata_changes());
         let (modified, was_exclusive) = (draft.stat().modified, draft.claim.is_exclusive());
-        let saved = draft.save(&current_grant(), trigger).await;
+        let saved = match self.check_not_hidden(draft, trigger).await {
+            Ok(()) => draft.save(&current_grant(), trigger).await,
+            hidden => hidden,
+        };
         if saved.is_err() && self.forget_if_abandoned(draft) {
             return if trigger == SaveTrigger::Background { Ok(()) } else { saved };
         }
