@@ -118,8 +118,12 @@ impl Kernel for KernelChannel {
         self.notify(FUSE_NOTIFY_INVAL_INODE, &[number.to_ne_bytes(), [0; 8], [0; 8]].concat());
     }
 
-    fn extend(&self, number: u64, length: u64) {
-        self.notify(FUSE_NOTIFY_STORE, &[number, length, 0].map(u64::to_ne_bytes).concat());
+    fn store(&self, number: u64, offset: u64, byte: u8) {
+        let header = [number, offset].map(u64::to_ne_bytes).concat();
+        self.notify(
+            FUSE_NOTIFY_STORE,
+            &[&header[..], &1_u32.to_ne_bytes(), &[0; 4], &[byte]].concat(),
+        );
     }
 
     fn supports_passthrough(&self) -> bool {

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, fs::File};
 
-/// The kernel's side of a mount. Only [`Kernel::drop_pages`] waits for requests.
+/// The kernel's side of a mount. Only the methods that block wait for requests.
 pub trait Kernel: Debug + Send + Sync {
     /// Returns whether [`Kernel::prune`] has any effect.
     fn supports_prune(&self) -> bool;
@@ -18,8 +18,8 @@ pub trait Kernel: Debug + Send + Sync {
     /// Writes back and drops the cached pages of an inode, also those that are mapped. Blocks.
     fn drop_pages(&self, inode: u64);
 
-    /// Raises the length that the kernel has cached. Page faults and sendfile(2) never ask for it.
-    fn extend(&self, inode: u64, length: u64);
+    /// Puts a byte into the page cache, which raises the cached length to include it. Blocks.
+    fn store(&self, inode: u64, offset: u64, byte: u8);
 
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;

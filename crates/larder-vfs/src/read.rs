@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     handles::{DRAFT_HANDLE_BASE, OpenFile, ReadDecision},
+    inodes::Inode,
     open_retry::is_outdated,
     request::Request,
     vfs::Vfs,
@@ -79,6 +80,21 @@ impl Vfs {
             .get(handle)
             .map(|it| it.inode)
             .or_else(|_| Ok(self.draft_handles.get(handle)?.draft.number))
+    }
+
+    /// Returns the position and value of the last byte of an open file. Blocks.
+    pub(crate) fn last_byte(&self, number: u64, handle: u64) -> Option<(u64, u8)> {
+        let length = match &*self.inodes.get(number)? {
+            Inode::File(_, status) => status.length,
+            Inode::Draft(draft) => draft.stat().length,
+            _ => 0,
+        };
+        let (at, mut byte) = (length.checked_sub(1)?, [0]);
+        let read = match self.source(handle).ok()?.0 {
+            DataSource::Staged(staged) => staged.read(&mut byte, at),
+            DataSource::Stored(it) => self.namespace.filesystem.read_at(&it.handle, at, &mut byte),
+        };
+        (read.ok()? == 1).then_some((at, byte[0]))
     }
 
     /// Returns where the data of a handle is, and its open file unless it is a draft's handle.

@@ -188,7 +188,7 @@ impl Vfs {
             self.follow(lock.inode, Succession::Overwritten).await?;
             self.check_not_set_aside(&lock)?;
             self.follow_set_aside(lock.inode, Succession::Replaced).await?;
-            self.drop_outdated_pages(lock.inode).await;
+            self.drop_outdated_pages(lock).await;
             self.guard_directory(&session, lock).await?;
             undo.0.take();
             return Ok(None);
@@ -206,19 +206,27 @@ impl Vfs {
 
     /// Drops the kernel's pages if an inode has followed since its last lock. The kernel would do
     /// that at the next read, but not for a mapping, and not before a concurrent read.
-    async fn drop_outdated_pages(&self, number: u64) {
+    async fn drop_outdated_pages(self: &Arc<Self>, lock: Lock) {
+        let number = lock.inode;
         let count = || self.name_index.lock().followed.get(&number).copied();
         if count().is_none() {
             return;
         }
         let _turn = self.takeover[number as usize % self.takeover.len()].lock().await;
-        let (Some(before), kernel) = (count(), Arc::clone(&self.kernel)) else { return };
-        match self.inodes.get(number).as_deref() {
-            Some(Inode::File(_, status)) => kernel.extend(number, status.length),
-            Some(Inode::Draft(draft)) => kernel.extend(number, draft.stat().length),
-            _ => {}
-        }
-        _ = unblock(move || kernel.drop_pages(number)).await;
+        let Some(before) = count() else { return };
+        let vfs = Arc::clone(self);
+        _ = unblock(move || {
+            vfs.kernel.drop_pages(number);
+            // Page faults and sendfile(2) don't ask for the length. With a range lock, another
+            // holder may be writing that byte.
+            if is_whole(&lock)
+                && let Some((offset, byte)) = vfs.last_byte(number, lock.handle)
+            {
+                vfs.kernel.store(number, offset, byte);
+                vfs.kernel.drop_pages(number);
+            }
+        })
+        .await;
         let followed = &mut self.name_index.lock().followed;
         if followed.get(&number) == Some(&before) {
             followed.remove(&number);
@@ -280,6 +288,10 @@ impl Vfs {
             draft.set_locked(shared.map(|it| it.2.span.start..it.2.span.end));
         }
     }
+}
+
+fn is_whole(lock: &Lock) -> bool {
+    lock.span.is_flock || lock.span == Span { is_exclusive: lock.span.is_exclusive, ..Span::WHOLE }
 }
 
 /// Releases a lock when its call ends, fails or is cancelled.
