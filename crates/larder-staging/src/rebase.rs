@@ -106,8 +106,8 @@ impl Draft {
         self.is_abandoned() || matches!(self.claim.get(), ClaimState::Lost | ClaimState::LostEmpty)
     }
 
-    /// Makes a draft that was set aside or interrupted read `next`, and returns whether its data has
-    /// changed. Only the latter can be saved again. Fails if the kernel reads the file directly.
+    /// Makes a draft that was set aside or interrupted read `next`, and returns whether its data
+    /// has changed. Only the latter can be saved again. Fails if the kernel reads it directly.
     pub async fn read_stored(&self, next: StoredFile, stat: StatFields) -> Result<bool> {
         let _lock = self.operation_lock.lock().await;
         if self.backing_number().is_some() {

@@ -148,7 +148,7 @@ impl Vfs {
         })
     }
 
-    /// Moves an inode whose data was set aside to the stored file. Only a lock makes the first move.
+    /// Moves an inode whose data was set aside to the stored file. The first move needs a lock.
     pub(crate) async fn follow_set_aside(&self, number: u64, least: Succession) -> Result<()> {
         match self.inodes.get(number).as_deref() {
             Some(Inode::Draft(it)) if self.is_shared && it.is_set_aside() => {

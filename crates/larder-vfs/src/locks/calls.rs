@@ -252,7 +252,7 @@ impl Vfs {
         draft.detect_mapped_writes().await?;
         self.check_not_set_aside(lock)?;
         // The next holder must find the same file on every node, even if it has this one open.
-        if draft.is_interrupted() && (lock.span.is_flock || lock.span == Span::WHOLE) {
+        if draft.is_interrupted() && is_whole(lock) {
             _ = self.revert(&draft, Succession::Replaced).await;
             self.abandon(&draft);
             self.kernel.expire_attributes(draft.number);
