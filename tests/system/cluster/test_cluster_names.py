@@ -10,6 +10,7 @@ from subprocess import PIPE
 
 import pytest
 from filelock import SoftFileLock, Timeout
+from support.harness import until
 
 
 @pytest.fixture
@@ -143,4 +144,5 @@ def test_a_save_fails_if_a_file_and_a_directory_would_have_one_name(lakes, store
     with pytest.raises(OSError, match=os.strerror(errno.ESTALE)), open(directory / name, mode + "b", 0) as file:
         file.write(b"late"), other.communicate(b"\n")
     assert {it: data for it, data in stored("d").items() if data} == {key: b"\n"}
+    until((lakes[0] / key).is_file)  # The kernel caches the name of a directory for a second.
     assert [(it / key).read_bytes() for it in lakes] == [b"\n"] * 2

@@ -75,20 +75,11 @@ impl Vfs {
         let (inode, _hold) = self.lookup_held(old).await?;
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
-        let lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
-        if lock.is_some() && Box::pin(self.is_hidden(&to.file)).await? {
-            return Err(is_a_directory(&to.file));
-        }
+        let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
         self.check_not_locked(&from.file, inode.file_path().as_slice()).await?;
         Box::pin(self.reserve_locks(number, &to.file, current_request().number())).await?;
         match &inode {
-            Inode::Directory(path) => {
-                let _name = self.lock_new_directory(&to).await?;
-                // Fail if the destination is a file, because the renamed directory would hide it.
-                self.namespace.check_absent(&to.file).await?;
-                self.move_directory(path, &to.as_directory()?, only_if).await?;
-                Arc::clone(self).relock_creations(to.drafts.below(&to.as_directory()?)).await;
-            }
+            Inode::Directory(path) => self.rename_directory(path, &to, only_if).await?,
             Inode::File(_, status)
                 if status.is_link() && !self.namespace.is_object_store(&from.file) =>
             {
@@ -126,6 +117,20 @@ impl Vfs {
         Ok(())
     }
 
+    async fn rename_directory(
+        self: &Arc<Self>,
+        path: &Path,
+        to: &EntryLocation<'_>,
+        only_if: Option<Precondition>,
+    ) -> Result<()> {
+        let _name = self.lock_new_directory(to).await?;
+        // Fail if the destination is a file, because the renamed directory would hide it.
+        self.namespace.check_absent(&to.file).await?;
+        self.move_directory(path, &to.as_directory()?, only_if).await?;
+        Arc::clone(self).relock_creations(to.drafts.below(&to.as_directory()?)).await;
+        Ok(())
+    }
+
     /// Returns the error for a rename between two mounts. After `EXDEV` a program copies and then
     /// removes the source, which would remove the copy too if both mounts show one location.
     fn between_mounts(&self, from: &Path, to: &Path) -> Result<Error> {
@@ -149,7 +154,8 @@ impl Vfs {
         if matches!(inode, Inode::Directory(_)) {
             return Ok(None);
         }
-        self.namespace.filesystem.lock_move(MoveKind::File, from, to).await.map(Some)
+        let lock = self.namespace.filesystem.lock_move(MoveKind::File, from, to).await?;
+        if Box::pin(self.is_hidden(to)).await? { Err(is_a_directory(to)) } else { Ok(Some(lock)) }
     }
 
     /// Looks up a name. If it is a draft, it stays one until the hold is dropped.
