@@ -54,6 +54,14 @@ impl RequestId {
     }
 }
 
+/// A request whose new length the kernel may not have applied yet.
+#[derive(Debug)]
+pub(crate) struct Truncation {
+    pub(crate) request: RequestId,
+    pub(crate) inode: u64,
+    pub(crate) length: u64,
+}
+
 /// The journaled requests, by number.
 #[derive(Debug)]
 pub(crate) struct PendingRequests {

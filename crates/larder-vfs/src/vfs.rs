@@ -19,7 +19,7 @@ use tokio::{runtime, sync::SetOnce};
 
 use crate::{
     cached_names::{NameLeases, TraceableThreads},
-    changes::{BulkChanges, Truncation},
+    changes::BulkChanges,
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
     in_place::NameIndex,
@@ -28,7 +28,7 @@ use crate::{
     listing::OpenDirectory,
     mount_changes::CachedMounts,
     open_retry::OpenRetries,
-    pending_requests::PendingRequests,
+    pending_requests::{PendingRequests, Truncation},
     process::ProcessTask,
     refusal::unmounted,
     rename_locks::{Intent, LockGuard, RenameLocks},

@@ -35,5 +35,4 @@ mod writing;
 
 pub(crate) use bulk::BulkChanges;
 pub use setattr::AttributeChanges;
-pub(crate) use truncation::Truncation;
 pub use writing::WriteArgs;

@@ -8,7 +8,7 @@ use larder_core::Result;
 use larder_staging::SaveTrigger;
 
 use crate::{
-    changes::setattr::StoredChanges, pending_requests::RequestId, request::Request, vfs::Vfs,
+    changes::setattr::StoredChanges, pending_requests::Truncation, request::Request, vfs::Vfs,
 };
 
 /// How long a thread that Larder can't see may take to wake up after its reply.
@@ -16,14 +16,6 @@ const WAKE_UP: Duration = Duration::from_millis(50);
 /// How often any other thread is checked. It is done once it has slept, or run for this long.
 const POLL: Duration = Duration::from_millis(1);
 const POLLS_MAX: u32 = 10_000;
-
-/// A new length that the kernel may not have yet.
-#[derive(Debug)]
-pub(crate) struct Truncation {
-    request: RequestId,
-    inode: u64,
-    length: u64,
-}
 
 impl Vfs {
     /// Changes the length of a file.
