@@ -56,12 +56,8 @@ impl FuseServer {
             let length = read.read(buffer.as_mut_slice()).await?;
             Ok(length.map(|length| buffer.truncated(length)))
         };
-        self.executor.run_read(
-            READ.by(request),
-            permits,
-            ReadPaths { resident, full },
-            reply_data(reply),
-        );
+        let paths = ReadPaths { resident, full };
+        self.executor.run_read(READ.by(request), permits, paths, reply_data(reply));
     }
 
     /// Reads from the staging disk: inline, or on the blocking pool if too many FUSE threads are

@@ -21,19 +21,15 @@ impl FuseServer {
     pub(crate) fn test_lock(&self, req: &Request, args: LockArgs, reply: ReplyLock) {
         let (vfs, request, lock) = (Arc::clone(&self.vfs), request(req), lock_of(req, args));
         let work = async move { vfs.lock(request, lock, Blocking::Test).await };
-        self.executor.run_lock(
-            FuseOperation("getlk").by(request),
-            Blocking::Test,
-            work,
-            |result| match result {
-                Ok(None) => reply.locked(0, 0, libc::F_UNLCK, 0),
-                Ok(Some(Lock { span, process, .. })) => {
-                    let kind = if span.is_exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
-                    reply.locked(span.start, span.end - 1, kind, process);
-                }
-                Err(code) => reply.error(code.errno),
-            },
-        );
+        let call = FuseOperation("getlk").by(request);
+        self.executor.run_lock(call, Blocking::Test, work, |result| match result {
+            Ok(None) => reply.locked(0, 0, libc::F_UNLCK, 0),
+            Ok(Some(Lock { span, process, .. })) => {
+                let kind = if span.is_exclusive { libc::F_WRLCK } else { libc::F_RDLCK };
+                reply.locked(span.start, span.end - 1, kind, process);
+            }
+            Err(code) => reply.error(code.errno),
+        });
     }
 
     pub(crate) fn set_lock(&self, req: &Request, args: LockArgs, waits: bool, reply: ReplyEmpty) {

@@ -174,19 +174,15 @@ pub(crate) fn absolute(directory: &Path) -> Result<PathBuf> {
 
 fn explain(directory: &Path, error: io::Error) -> Error {
     let shown = directory.display();
-    let error_kind = error.kind();
-    let message = match error_kind {
-        io::ErrorKind::NotFound => {
-            return Error::not_found(format!(
-                "the mount point {shown} does not exist; create the directory first"
-            ));
-        }
+    match error.kind() {
+        io::ErrorKind::NotFound => Error::not_found(format!(
+            "the mount point {shown} does not exist; create the directory first"
+        )),
         io::ErrorKind::PermissionDenied => {
-            return Error::denied(format!("no permission to use {shown} as a mount point"));
+            Error::denied(format!("no permission to use {shown} as a mount point"))
         }
-        _ => format!("cannot use {shown} as a mount point"),
-    };
-    Error::invalid(message).with_source(error)
+        _ => Error::invalid(format!("cannot use {shown} as a mount point")).with_source(error),
+    }
 }
 
 /// Unmounts a dead Larder mount. Returns an error for any other mount.

@@ -55,12 +55,8 @@ impl Filesystem for FuseServer {
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.stat(request, ino.0, fh.is_some()).await };
-        self.executor.run(
-            FuseOperation("getattr").by(request),
-            METADATA_TIMEOUT,
-            work,
-            reply_stat(reply),
-        );
+        let call = FuseOperation("getattr").by(request);
+        self.executor.run(call, METADATA_TIMEOUT, work, reply_stat(reply));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -456,11 +452,8 @@ impl Filesystem for FuseServer {
         let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         let (vfs, request) = self.begin(req);
         let work = async move { vfs.allocate(request, fh.0, range, flags).await };
-        self.executor.run_mutation(
-            FuseOperation("fallocate").by(request),
-            work,
-            reply_empty(reply),
-        );
+        let call = FuseOperation("fallocate").by(request);
+        self.executor.run_mutation(call, work, reply_empty(reply));
     }
 
     /// Replies `ENOSYS`, so that the kernel falls back to its generic copy for this and later

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Composes the server of a new or an adopted mount from the settings.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use fuser::InitFlags;
 use larder_client::Filesystem;
@@ -74,7 +74,7 @@ impl ServerBuilder<'_> {
             allows_others: settings.allow_other,
             trash: settings.trash.clone(),
         })?;
-        let timeout = settings.operation_timeout();
+        let timeout = Duration::from_secs(settings.operation_timeout_s.get().into());
         let executor =
             Executor::new(Arc::clone(&vfs), Arc::clone(filesystem), runtime.clone(), timeout);
         Ok(FuseServer {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Configuration of the FUSE front end.
 
-use std::{num::NonZeroU16, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{num::NonZeroU16, path::PathBuf, sync::Arc, thread};
 
 use larder_core::Owners;
 use larder_locks::LockService;
@@ -70,11 +70,5 @@ impl Default for Settings {
             is_id_mappable: false,
             locks: Arc::default(),
         }
-    }
-}
-
-impl Settings {
-    pub(crate) fn operation_timeout(&self) -> Duration {
-        Duration::from_secs(u64::from(self.operation_timeout_s.get()))
     }
 }

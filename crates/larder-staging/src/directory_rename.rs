@@ -187,10 +187,8 @@ impl Staging {
         journal: &RenameJournal,
         rename: &DirectoryRename,
     ) -> Result<HashMap<Key, Receipt>> {
-        let (sources, copies) = (
-            self.files_below(caller, &rename.from).await?,
-            self.files_below(caller, &rename.to).await?,
-        );
+        let sources = self.files_below(caller, &rename.from).await?;
+        let copies = self.files_below(caller, &rename.to).await?;
         let pairs = self.pairs(caller, (journal, rename), &sources, &copies).await?.into_iter();
         let receipt = |Pair { name, source, copy, .. }| {
             Ok((below(&rename.from, &name)?.key, Receipt { source, copy, dropped: Vec::new() }))
@@ -207,10 +205,8 @@ impl Staging {
         journal: &RenameJournal,
         rename: &DirectoryRename,
     ) -> Result<()> {
-        let (sources, copies) = (
-            self.files_below(caller, &rename.from).await?,
-            self.files_below(caller, &rename.to).await?,
-        );
+        let sources = self.files_below(caller, &rename.from).await?;
+        let copies = self.files_below(caller, &rename.to).await?;
         let pairs = self.pairs(caller, (journal, rename), &sources, &copies).await?;
         let (removed, kept) =
             if rename.is_copied { (&rename.from, &copies) } else { (&rename.to, &sources) };

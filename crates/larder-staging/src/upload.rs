@@ -278,13 +278,9 @@ impl Draft {
             SaveRequest::Parts(number, length, sender) => {
                 let (draft, only_if) = (Arc::clone(self), to.only_if.clone());
                 let advance = Box::new(move |position| draft.advance_upload(number, position));
-                let completion = Completion {
-                    writer: writer.clone(),
-                    length,
-                    only_if,
-                    fence: Fence::current(),
-                    advance,
-                };
+                let fence = Fence::current();
+                let completion =
+                    Completion { writer: writer.clone(), length, only_if, fence, advance };
                 let written = waiting(Wait::Store, sender.complete(completion)).await;
                 self.advance_upload(number, u64::MAX);
                 written

@@ -161,9 +161,8 @@ impl Uploads {
                 // Check the local lease table too, because this node grants the lease itself if the
                 // upload's owner does not support leases.
                 self.leases.begin_abort(&upload.id)?;
-                let result = upload
-                    .send_request(UploadOperation::End { version: None, fingerprint: None })
-                    .await;
+                let end = UploadOperation::End { version: None, fingerprint: None };
+                let result = upload.send_request(end).await;
                 self.leases.remove(&upload.id);
                 result
             }
@@ -177,12 +176,8 @@ impl Uploads {
             UploadLocation::Remote(upload) => {
                 self.record_completion(&upload.id, &upload.path, done.clone());
                 let CompletedUpload { version, fingerprint } = done;
-                upload
-                    .send_request::<()>(UploadOperation::End {
-                        version: Some(version),
-                        fingerprint,
-                    })
-                    .await?;
+                let end = UploadOperation::End { version: Some(version), fingerprint };
+                upload.send_request::<()>(end).await?;
             }
         }
         Ok(())

@@ -363,7 +363,7 @@ pub(crate) struct Put {
 }
 
 /// Arguments of `cp` and `mv`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct Copy {
     /// Source: `/mount/key`, or a local `./path` or `file:///path`.
     pub(crate) from: String,

@@ -103,11 +103,8 @@ impl Checker {
                     remarks.push(format!("unchecked: {why}"));
                 }
                 let why = (!remarks.is_empty()).then(|| remarks.join("; "));
-                StepOutcome {
-                    counters,
-                    line: Some(FileResult { mark, path, length, why }),
-                    ledger_entry: None,
-                }
+                let line = FileResult { mark, path, length, why };
+                StepOutcome { counters, line: Some(line), ledger_entry: None }
             }
         }
     }
@@ -146,22 +143,15 @@ impl Checker {
                     error.kind() == ErrorKind::Corrupt && file.status.length <= LINK_MAX;
                 let is_link =
                     may_be_link && Box::pin(self.task.from.full_status(file)).await?.is_link();
-                return if is_link {
-                    Ok((CheckOutcome::UnknownFormat, Vec::new()))
-                } else {
-                    Err(error)
-                };
+                return is_link.then_some((CheckOutcome::UnknownFormat, Vec::new())).ok_or(error);
             }
         };
         let Some(context) = context.filter(|_| !may_be_empty && !file.key.is_empty()) else {
             return Ok((outcome, Vec::new()));
         };
         let mut remarks = self.outlier_remarks(file, context).await?;
-        remarks.extend(
-            self.find_duplicate(file, context)
-                .await?
-                .map(|it| format!("duplicate of {}", self.task.from.name(&it))),
-        );
+        let original = self.find_duplicate(file, context).await?;
+        remarks.extend(original.map(|it| format!("duplicate of {}", self.task.from.name(&it))));
         Ok((outcome, remarks))
     }
 

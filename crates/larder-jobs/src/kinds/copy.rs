@@ -145,11 +145,8 @@ impl FileWork for CopyWork {
         else {
             return None;
         };
-        let (
-            files,
-            _,
-            JobCounters { extra_files, destination_files: there_files, failed_files, .. },
-        ) = table.totals(FIRST);
+        let (files, _, first) = table.totals(FIRST);
+        let JobCounters { extra_files, destination_files: there_files, failed_files, .. } = first;
         let too_many = |limit: String| {
             format!(
                 "{extra_files} of the {there_files} files in {to} are not in {from}, more than \

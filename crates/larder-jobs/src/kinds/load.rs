@@ -224,17 +224,14 @@ impl Loader {
         status: &FileStatus,
         ranges: Vec<ByteRange>,
     ) -> Result<LoadReply> {
+        let Self { task, filesystem, caller, .. } = self;
         let load = |range| {
-            self.task
-                .options
-                .share
-                .iter()
-                .for_each(|key| self.filesystem.charge(path.clone(), key));
+            task.options.share.iter().for_each(|key| filesystem.charge(path.clone(), key));
             let part = LoadPart { status: status.clone(), range };
-            self.filesystem.load_part(&self.caller, path.clone(), part)
+            filesystem.load_part(caller, path.clone(), part)
         };
         let mut sum = LoadReply::default();
-        let Some(throttle) = &self.task.throttle else {
+        let Some(throttle) = &task.throttle else {
             let mut replies = stream::iter(ranges).map(load).buffer_unordered(CONCURRENT_RANGES);
             while let Some(reply) = replies.try_next().await? {
                 sum += reply;

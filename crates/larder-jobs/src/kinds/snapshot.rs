@@ -85,12 +85,8 @@ impl Kind for CreateSnapshot {
                 VALIDATION_TIMEOUT.as_secs()
             ))
         };
-        context
-            .filesystem
-            .clock()
-            .timeout(VALIDATION_TIMEOUT, snapshots.check_creation(&name))
-            .await
-            .ok_or_else(late)?
+        let clock = context.filesystem.clock();
+        clock.timeout(VALIDATION_TIMEOUT, snapshots.check_creation(&name)).await.ok_or_else(late)?
     }
 
     fn is_reported_mistake(&self, report: &JobReport) -> bool {

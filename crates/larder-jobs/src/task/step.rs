@@ -50,11 +50,8 @@ impl StepOutcome {
         let (path, why, mut counters) =
             (fault.path.clone(), Some(fault.why.clone()), JobCounters::default());
         counters.fail(fault);
-        Self {
-            counters,
-            line: Some(FileResult { mark: ResultCode::Failed, path, length: 0, why }),
-            ledger_entry: None,
-        }
+        let line = FileResult { mark: ResultCode::Failed, path, length: 0, why };
+        Self { counters, line: Some(line), ledger_entry: None }
     }
 
     /// Returns the outcome for a file that only the destination has.

@@ -176,11 +176,8 @@ impl Copier {
         };
         if hides_files {
             to.remove(&copy, RemovalCondition::None).await?;
-            return Err(self.conflict_error(
-                to,
-                &copy.key,
-                "is a directory that the file would hide",
-            ));
+            let what = "is a directory that the file would hide";
+            return Err(self.conflict_error(to, &copy.key, what));
         }
         let listed = to.confirm_listed(&copy.key).await;
         // Remove a hidden marker now, because no listing would ever find it again.

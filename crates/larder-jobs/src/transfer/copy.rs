@@ -63,10 +63,8 @@ impl Copier {
             if !from.is_marker() || !to.name(&from.key).ends_with('/') {
                 return Err(rejection);
             }
-            return self
-                .confirm_directory(to, &from.key, rejection)
-                .await
-                .map(|()| from.status.clone());
+            self.confirm_directory(to, &from.key, rejection).await?;
+            return Ok(from.status.clone());
         };
         match compare(&self.task, from, to, Some(&now)).await {
             Err(error) if error.kind() == ErrorKind::Corrupt => {

@@ -132,13 +132,9 @@ impl MetadataPrefetcher {
         if !self.scan_detector.record_miss(directory, name) {
             return;
         }
-        let request = ListRequest {
-            max: PREFETCH_FILES,
-            ..ListRequest::for_directory(
-                directory,
-                ListStart::After(format!("{}{name}", directory.key)),
-            )
-        };
+        let start = ListStart::After(format!("{}{name}", directory.key));
+        let request =
+            ListRequest { max: PREFETCH_FILES, ..ListRequest::for_directory(directory, start) };
         let (this, directory) = (Arc::clone(self), directory.clone());
         permit.spawn(&tokio::runtime::Handle::current(), async move {
             let (filesystem, larder) = (&this.filesystem, Caller::larder());

@@ -44,19 +44,11 @@ pub(super) async fn resolve_destination(
     state: &Directory,
     options: &Copy,
 ) -> Result<Copy, CliError> {
-    let Copy { from, to, recursive, detach, choose } = options;
-    let to = if *recursive || is_explicitly_local(to) {
-        to.clone()
-    } else {
-        resolve_target(state, to).await
-    };
-    Ok(Copy {
-        from: from.clone(),
-        to,
-        recursive: *recursive,
-        detach: *detach,
-        choose: choose.clone(),
-    })
+    let mut options = options.clone();
+    if !options.recursive && !is_explicitly_local(&options.to) {
+        options.to = resolve_target(state, &options.to).await;
+    }
+    Ok(options)
 }
 
 pub(super) async fn copy(
@@ -195,12 +187,8 @@ async fn print_dry_run(
     rest.dry_run = false;
     rest.reject_if_set(REQUIRES_RECURSIVE)?;
     let length = length(state, path).await?;
-    match format {
-        Format::Json => {
-            output::json(&serde_json::json!({"would": verb, "path": path, "length": length}))
-        }
-        Format::Text => output::line(&format!("would {verb} {path}, {}", ByteSize(length))),
-    }
+    let json = serde_json::json!({"would": verb, "path": path, "length": length});
+    format.print(&json, &format!("would {verb} {path}, {}", ByteSize(length)))
 }
 
 async fn length(state: &Directory, path: &str) -> Result<u64, CliError> {

@@ -49,12 +49,8 @@ pub(super) async fn run(
         Ok(())
     };
     if format == Format::Json {
-        return output::json(&ExplainOutput {
-            response: &response,
-            is_directory,
-            dataset: dataset.as_ref(),
-        })
-        .and(verdict);
+        let json = ExplainOutput { response: &response, is_directory, dataset: dataset.as_ref() };
+        return output::json(&json).and(verdict);
     }
     let print_waiting = || {
         let lines = waiting_requests::details(&response.waiting_requests);

@@ -186,11 +186,8 @@ fn changes_from_directory(
         if changes.iter().any(|it: &KeyChange| it.name == name) {
             return Err(Error::invalid(format!("{name} has two policy files; remove one")));
         }
-        let verb = if known.iter().any(|it| it.name == name) {
-            KeyOperation::Set
-        } else {
-            KeyOperation::Add
-        };
+        let is_known = known.iter().any(|it| it.name == name);
+        let verb = if is_known { KeyOperation::Set } else { KeyOperation::Add };
         changes
             .push(KeyChange { policy: Some(read(&file.path())?), ..change(name.to_owned(), verb) });
     }

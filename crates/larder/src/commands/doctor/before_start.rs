@@ -27,11 +27,8 @@ pub(super) async fn checks(mut effective: EffectiveConfig) -> Vec<Check> {
     checks.extend(disks::caches(&caches, state));
     let is_kept = larder_keeper::is_holding(state);
     if is_kept {
-        checks.push(Check::new(
-            Verdict::Fail,
-            "keeper",
-            format!("{}; start larder", larder_keeper::HOLDING),
-        ));
+        let message = format!("{}; start larder", larder_keeper::HOLDING);
+        checks.push(Check::new(Verdict::Fail, "keeper", message));
     } else {
         checks.push(host::port("s3", config.s3.listen.0));
         checks.push(host::port("http", config.http.listen.0));

@@ -95,19 +95,13 @@ fn in_order(status: &StatusDocument) -> Vec<Check> {
     let nodes = Vec::from_iter(status.workers.iter().flat_map(|worker| &worker.nodes));
     if !nodes.is_empty() && nodes.iter().all(|it| it.state != "away" && it.differs.is_empty()) {
         let nodes = count(nodes.len() as u64, "node");
-        checks.push(Check::new(
-            Verdict::Ok,
-            "node",
-            format!("the cluster has {nodes}, all reachable"),
-        ));
+        let finding = format!("the cluster has {nodes}, all reachable");
+        checks.push(Check::new(Verdict::Ok, "node", finding));
     }
     if let Some(files) = status.waiting.as_ref().map(|it| &it.files).filter(|it| it.count > 0) {
         let (files, bytes) = (count(files.count, "written file"), ByteSize(files.bytes));
-        checks.push(Check::new(
-            Verdict::Ok,
-            "writes",
-            format!("{files} ({bytes}) not uploaded yet"),
-        ));
+        let finding = format!("{files} ({bytes}) not uploaded yet");
+        checks.push(Check::new(Verdict::Ok, "writes", finding));
     }
     checks
 }
