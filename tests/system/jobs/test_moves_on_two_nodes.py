@@ -5,6 +5,7 @@ import errno
 import fcntl
 import os
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -292,6 +293,34 @@ def test_a_name_goes_to_a_file_or_to_a_directory(lake, relay, nodes, pool, is_di
         outcomes[name] = [it and it.errno for it in errors]
         expected[name] = [None, errno.EISDIR if is_directory_first and name in ("file", "rename") else errno.EEXIST]
     assert outcomes == expected
+
+
+def test_the_late_unlock_of_a_killed_holder_leaves_the_next_lock_alone(lake, relay, nodes):
+    # On one CPU, the kernel gives one of the next open files the killed one's address as its id.
+    program = """if True:
+        import fcntl, os, sys
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+        if not (child := os.fork()):
+            file = os.open(sys.argv[1], os.O_RDWR)
+            fcntl.flock(file, fcntl.LOCK_EX), os.write(file, b"1"), fcntl.flock(file, fcntl.LOCK_UN), os._exit(0)
+        input(), os.kill(child, 9), os.wait(), print(flush=True)
+        files = [os.open(sys.argv[1], os.O_RDONLY) for _ in range(64)]
+        for file in files * 100:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB), input("\\n"), sys.exit()
+            except BlockingIOError:
+                pass"""
+    lake.put("f", b"0")
+    gate = Gate(relay, lambda request: (request.command, request.key) == ("PUT", "f"))
+    command = [sys.executable, "-c", program, nodes[0].fuse / "lake/f"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as holder:
+        assert gate.is_reached.wait(WAIT_S)
+        holder.stdin.write(b"\n"), holder.stdout.readline(), time.sleep(2), gate.is_open.set()
+        assert holder.stdout.readline()
+        until(lambda: lake.stored()["f"] == b"1"), time.sleep(0.5)
+        with FileIO(nodes[1].fuse / "lake/f") as other, pytest.raises(BlockingIOError):
+            fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        holder.communicate(b"\n")
 
 
 def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):

@@ -10,6 +10,7 @@ use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS, u
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
 
+use super::fencing::KILLED_POLL;
 use crate::{
     inodes::Inode,
     process::{Mappings, ProcessTask, inspect},
@@ -29,6 +30,11 @@ impl Vfs {
         lock: Lock,
         blocking: Blocking,
     ) -> Result<Option<Lock>> {
+        // An owner's id is an address, which the kernel reuses while its locks are being released.
+        let is_orphan = |it: &Lock| it.is_changed_by(&lock) && self.inode_of(it.handle).is_err();
+        while !self.locks.find(is_orphan).is_empty() {
+            self.clock().sleep(KILLED_POLL).await;
+        }
         let changed = self.locks.find(|it| it.is_changed_by(&lock) && blocking != Blocking::Test);
         if !lock.span.is_exclusive
             && changed.iter().any(|it| it.2.span.is_exclusive && it.0.domain().is_some())
@@ -54,6 +60,7 @@ impl Vfs {
         if held.is_empty() {
             return Ok(());
         }
+        let before = self.locks.find_all(|it| it.is_changed_by(&lock));
         let mut result = Ok(());
         if let Some((.., exclusive)) =
             held.iter().find(|it| it.2.span.is_exclusive && it.0.domain().is_some())
@@ -68,8 +75,9 @@ impl Vfs {
                 result = Err(error);
             }
         }
-        // A rename may have moved them meanwhile.
-        let all = self.locks.find_all(|it| it.is_changed_by(&lock));
+        // A rename may have moved them meanwhile. If the caller was killed, another may have its id.
+        let is_own = |it: &Lock| before.iter().any(|old| old.2.handle == it.handle);
+        let all = self.locks.find_all(|it| it.is_changed_by(&lock) && is_own(it));
         all.iter().for_each(|it| it.0.unlock(it.1, &lock));
         self.update_locked_ranges(lock.inode);
         result

@@ -22,7 +22,7 @@ use crate::{handles::DraftHandle, process::ProcessTask, request::Request, vfs::V
 const ANCESTORS_MAX: usize = 32;
 /// How often the calls of killed programs are checked, and how many checks wait for their next
 /// close to begin.
-const KILLED_POLL: Duration = Duration::from_millis(5);
+pub(super) const KILLED_POLL: Duration = Duration::from_millis(5);
 const CLOSE_CHECKS_MAX: u32 = 400;
 
 /// Lists a thread for as long as its change under a lock is in progress.
