@@ -6,6 +6,7 @@ import fcntl
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from io import FileIO
 from subprocess import PIPE
 
@@ -158,3 +159,22 @@ def test_the_next_holder_continues_the_stored_file_after_a_killed_rewrite(cluste
         lock(waiter, fcntl.LOCK_EX), waiter.read(), waiter.write(b"A")
     assert stored("f") == {"f": b"....%sA" % between}
     assert contents(cluster.nodes[0].state, "**/kept/*/*") == [b"p"]
+
+
+@pytest.mark.parametrize("action", ["", "f.write(b'x'); os.fsync(f);", "f.truncate(0);"])
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_a_rewrite_is_stored_or_fails_if_another_writer_is_killed(paths, stored, action, is_locked):
+    program, is_shared = f"import os, sys; f = open(sys.argv[1], 'r+b', 0); {action} input('\\n')", "truncate" in action
+    other = subprocess.Popen([sys.executable, "-c", program, paths[0]], stdin=PIPE, stdout=PIPE)
+    other.stdout.readline()
+    with fails(errno.EIO) if is_shared else nullcontext(), FileIO(paths[0], "r+") as file:
+        fcntl.flock(file, fcntl.LOCK_EX if is_locked else fcntl.LOCK_UN)
+        file.truncate(0), file.write(b"new"), other.kill(), other.communicate(), fcntl.flock(file, fcntl.LOCK_UN)
+    assert stored("f") == {"f": b"...." if is_shared else b"new"}
+
+
+def test_the_close_of_an_idle_descriptor_does_not_upload_a_rewrite(paths, stored):
+    with FileIO(paths[0], "w") as file:
+        file.write(b"part"), FileIO(paths[0], "r+").close()
+        assert stored("f") == {"f": b"...."}
+    assert stored("f") == {"f": b"part"}

@@ -7,6 +7,7 @@
 //!
 //! | closed by | effect |
 //! |---|---|
+//! | any process, if only other handles have changed the file | none |
 //! | the opener or last writer, when killed | the rewrite is marked as interrupted |
 //! | another killed process, such as a data loader's worker | none |
 //! | any process, while a potential writer still has the file open | none |
@@ -69,7 +70,17 @@ impl Vfs {
     }
 
     pub(crate) async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
-        self.at_fixed_path(draft, self.save_in_turn(draft)).await
+        self.at_fixed_path(draft, self.save_in_turn(draft)).await?;
+        for handle in self.draft_handles.find(|it| it.draft.id == draft.id) {
+            *handle.is_dirty.lock() &= draft.has_unsaved_data();
+        }
+        Ok(())
+    }
+
+    /// Returns whether all unsaved changes of the file came through other handles.
+    pub(super) fn is_idle_handle(&self, handle: &DraftHandle) -> bool {
+        let is_dirty = |it: &DraftHandle| it.draft.id == handle.draft.id && *it.is_dirty.lock();
+        !is_dirty(handle) && !self.draft_handles.find(is_dirty).is_empty()
     }
 
     async fn close_descriptor(
@@ -82,6 +93,9 @@ impl Vfs {
             self.release_if_unmapped(draft).await;
         }
         if draft.is_rewrite() {
+            if self.is_idle_handle(handle) {
+                return Ok(());
+            }
             let is_killed = closer.is_killed().map_err(|error| {
                 draft.interrupt();
                 let message = "cannot tell whether the writer was killed; the file is kept aside";
@@ -91,18 +105,20 @@ impl Vfs {
                 if !handle.depends_on(closer.process()) {
                     return Ok(());
                 }
+                *handle.is_dirty.lock() = false;
                 draft.interrupt();
             }
         } else if draft.is_new()
             && closer.is_killed().unwrap_or(true)
             && handle.depends_on(closer.process())
         {
+            *handle.is_dirty.lock() = false;
             self.interrupt_if_stored(draft).await;
         }
         if self.is_still_open(handle, request).await? {
             return Ok(());
         }
-        let checked = draft.check_complete();
+        let checked = draft.check_complete().and(handle.check_not_interrupted());
         if checked.is_ok() && !draft.is_interrupted() {
             return self.save_through(handle).await;
         }
@@ -167,6 +183,12 @@ impl Vfs {
 }
 
 impl DraftHandle {
+    /// Fails if the changes through this handle are kept aside with those of a killed program.
+    pub(crate) fn check_not_interrupted(&self) -> Result<()> {
+        let is_lost = *self.is_dirty.lock() && self.draft.is_interrupted();
+        if is_lost { Err(Error::unavailable("another writer was killed")) } else { Ok(()) }
+    }
+
     /// Returns whether killing `process` leaves the file incomplete. Before the first write, any
     /// process that shares the descriptor could be the writer.
     fn depends_on(&self, process: ProcessTask) -> bool {

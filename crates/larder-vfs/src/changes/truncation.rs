@@ -36,7 +36,10 @@ impl Vfs {
             None => it.opening_thread == request.task() && it.last_writer().is_none(),
         });
         match own.iter().filter(|it| it.draft.id == draft.id).max_by_key(|it| it.number) {
-            Some(last) => *last.has_emptied.lock() |= changes.length == Some(0),
+            Some(last) => {
+                *last.has_emptied.lock() |= changes.length == Some(0);
+                *last.is_dirty.lock() = true;
+            }
             // Left to a writer's close, it would undo what other nodes write until then.
             None if self.is_shared => self.save(&draft, SaveTrigger::Program).await?,
             None => {}

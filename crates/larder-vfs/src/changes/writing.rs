@@ -203,6 +203,7 @@ impl Vfs {
     /// Returns a handle whose user may still write to its file.
     fn writable_handle(&self, number: u64) -> Result<Arc<DraftHandle>> {
         let handle = self.draft_handles.get(number).map_err(|_| read_only())?;
+        *handle.is_dirty.lock() = true;
         let draft = &handle.draft;
         draft.authorize_writer(&handle.grant).inspect_err(|it| record_refusal(draft, it))?;
         Ok(handle)
@@ -345,7 +346,7 @@ impl Vfs {
 
     pub(crate) fn close_handle(self: &Arc<Self>, number: u64) {
         let Some(handle) = self.draft_handles.remove(number) else { return };
-        if handle.was_killed_while_mapped() {
+        if handle.was_killed_while_mapped() && !self.is_idle_handle(&handle) {
             handle.draft.interrupt();
         }
         if handle.backing.is_some() {

@@ -44,6 +44,8 @@ pub(crate) struct DraftHandle {
     writer: Mutex<Option<(ProcessTask, ProcessTask)>>,
     /// Whether the opener has truncated the file to zero, and not saved it since.
     pub(crate) has_emptied: Mutex<bool>,
+    /// Whether a program that is still alive has changed the data through it since the last save.
+    pub(crate) is_dirty: Mutex<bool>,
     has_writeback: AtomicBool,
     /// Whether the kernel wrote back mapped pages because the opener was killed.
     is_opener_killed: AtomicBool,
@@ -112,6 +114,7 @@ impl DraftHandle {
             may_map_backing: false,
             is_lingering: false.into(),
             has_emptied: false.into(),
+            is_dirty: writer.is_some().into(),
             grant,
             opening_thread: ProcessTask(record.opening_thread),
             opener: ProcessTask(record.opener),

@@ -75,7 +75,7 @@ impl Vfs {
                 result = Err(error);
             }
         }
-        // A rename may have moved them meanwhile. If the caller was killed, another may have its id.
+        // A rename may have moved them meanwhile. A killed caller's id may be in use again.
         let is_own = |it: &Lock| before.iter().any(|old| old.2.handle == it.handle);
         let all = self.locks.find_all(|it| it.is_changed_by(&lock) && is_own(it));
         all.iter().for_each(|it| it.0.unlock(it.1, &lock));
@@ -259,6 +259,8 @@ impl Vfs {
         }
         draft.detect_mapped_writes().await?;
         self.check_not_set_aside(lock)?;
+        let checked =
+            self.draft_handles.get(lock.handle).map_or(Ok(()), |it| it.check_not_interrupted());
         // The next holder must find the same file on every node, even if it has this one open.
         if draft.is_interrupted() && is_whole(lock) {
             _ = self.revert(&draft, Succession::Replaced).await;
@@ -266,7 +268,7 @@ impl Vfs {
             self.kernel.expire_attributes(draft.number);
         }
         if !draft.has_own_data() || draft.is_interrupted() {
-            return Ok(());
+            return checked;
         }
         let writers =
             self.draft_handles.find(|it| it.draft.id == draft.id && it.access == OpenMode::Write);
