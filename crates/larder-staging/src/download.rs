@@ -80,13 +80,8 @@ impl Staging {
         staged.is_temporary = true;
         staged.put_label(file.handle.path())?;
         let staged = Arc::new(staged);
-        copy(
-            self,
-            &file.handle,
-            &staged,
-            0..file.handle.status().length,
-            &Cancellation::default(),
-        )?;
+        let all = 0..file.handle.status().length;
+        copy(self, &file.handle, &staged, all, &Cancellation::default())?;
         self.copies.add(file.handle.path(), &staged);
         Ok(staged)
     }

@@ -72,10 +72,9 @@ impl Vfs {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {
                 let draft = self.create_file(name, mode, flags).await?;
-                Ok((
-                    self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone())?,
-                    draft,
-                ))
+                let opened =
+                    self.open_draft(&draft, OpenMode::Write, (request, flags), grant.clone());
+                Ok((opened?, draft))
             };
             with_grant(grant.clone(), Box::pin(self.retry_while_stale(attempt))).await
         });

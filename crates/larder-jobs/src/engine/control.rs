@@ -84,12 +84,8 @@ impl Scheduler {
                 "job {id} is being {verb}, but may still be at work: {nodes}"
             )));
         }
-        self.clock()
-            .timeout(
-                STOP_WAIT_MAX,
-                self.wait_until(id, |tracked| tracked.last_change.ending.is_none()),
-            )
-            .await;
+        let ended = self.wait_until(id, |tracked| tracked.last_change.ending.is_none());
+        self.clock().timeout(STOP_WAIT_MAX, ended).await;
         let outcome = |tracked: &TrackedJob| match (&tracked.last_change, &tracked.waiting) {
             (last, why) if last.ending.is_some() => Err(Error::unavailable(format!(
                 "job {id} has not ended yet: {}",

@@ -230,15 +230,8 @@ impl JobRunner {
     async fn end_in_turn(&self, nodes: &[WorkerId]) {
         let (scheduler, id) = (&self.scheduler, self.job.id.as_str());
         let turn = nodes.iter().position(|node| *node == scheduler.id).unwrap_or(0);
-        if scheduler
-            .clock()
-            .timeout(
-                wait_for_turn(turn, nodes.len()),
-                scheduler.wait_until(id, TrackedJob::is_over),
-            )
-            .await
-            .is_none()
-        {
+        let over = scheduler.wait_until(id, TrackedJob::is_over);
+        if scheduler.clock().timeout(wait_for_turn(turn, nodes.len()), over).await.is_none() {
             scheduler.end(id, None);
         }
     }
@@ -278,13 +271,8 @@ impl JobRunner {
         if JOB_RETRIES.allows(&error, errors) && self.has_begun() {
             tracing::warn!(id, %error, "store unavailable; retrying the job with backoff");
             scheduler.registry.update(id, |it| it.retrying = Some(error.to_string()));
-            scheduler
-                .clock()
-                .timeout(
-                    JOB_RETRIES.base_delay(errors),
-                    scheduler.wait_until(id, TrackedJob::is_over),
-                )
-                .await;
+            let over = scheduler.wait_until(id, TrackedJob::is_over);
+            scheduler.clock().timeout(JOB_RETRIES.base_delay(errors), over).await;
         } else if self.job.node != scheduler.id
             && scheduler.candidate_nodes(&self.job).contains(&self.job.node)
         {

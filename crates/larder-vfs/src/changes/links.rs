@@ -88,13 +88,8 @@ impl Vfs {
             let mut attributes = PosixMetadata::link(self.now());
             owners.apply_to(&mut attributes);
             attributes.content_type = Some("application/octet-stream".to_owned());
-            put_small(
-                &self.namespace.filesystem,
-                &path,
-                (&target.into_vec(), attributes),
-                Some(Precondition::Absent),
-            )
-            .await?
+            let object = (&target.into_vec()[..], attributes);
+            put_small(&self.namespace.filesystem, &path, object, Some(Precondition::Absent)).await?
         } else {
             let call = |it| self.namespace.entry_operation(&path, it);
             let mut link = call(EntryOperation::CreateLink(target)).await?;

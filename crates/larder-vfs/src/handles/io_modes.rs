@@ -110,10 +110,8 @@ impl IoModes {
         let restore = |Record { key, slot }| {
             let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
             let (on_disk, (file, taken, hold)) = (slot.counter(), Default::default());
-            Some((
-                id,
-                Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold }),
-            ))
+            let backing = BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold };
+            Some((id, Arc::new(backing)))
         };
         let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
         for (inode, id) in opens {

@@ -100,10 +100,7 @@ impl Vfs {
         if self.followed_path(&*self.inodes.get(number)?).is_none() {
             return Some(true);
         }
-        self.clock()
-            .timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited))
-            .await
-            .and_then(Result::ok)
+        self.clock().timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited)).await?.ok()
     }
 
     /// Moves an inode to the current version, if that is at least as close as `least`. Returns
@@ -291,10 +288,8 @@ impl Vfs {
         found: &FileStatus,
     ) -> Result<Option<DraftHold>> {
         let (old, start) = (Inode::File(path.clone(), base.clone()), self.files.changes.count());
-        let rebind = || {
-            self.inodes
-                .rebind_if(number, Inode::File(path.clone(), found.clone()), |it| it.is_same(&old))
-        };
+        let next = Inode::File(path.clone(), found.clone());
+        let rebind = || self.inodes.rebind_if(number, next, |it| it.is_same(&old));
         self.count_move(number);
         if self.files.io_modes.unless_passthrough(number, None, rebind).is_some() {
             self.inodes.set_exposed(number, false);
@@ -324,11 +319,8 @@ impl Vfs {
             Inode::File(path, _) if self.inodes.is_current(number, inode) => {
                 let is_unchanged =
                     |it: &Inode| matches!(it, Inode::File(at, it) if at == path && it == base);
-                self.inodes.rebind_if(
-                    number,
-                    Inode::File(path.clone(), found.clone()),
-                    is_unchanged,
-                );
+                let next = Inode::File(path.clone(), found.clone());
+                self.inodes.rebind_if(number, next, is_unchanged);
             }
             _ => {}
         }
