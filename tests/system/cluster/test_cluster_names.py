@@ -146,3 +146,14 @@ def test_a_save_fails_if_a_file_and_a_directory_would_have_one_name(lakes, store
     assert {it: data for it, data in stored("d").items() if data} == {key: b"\n"}
     until((lakes[0] / key).is_file)  # The kernel caches the name of a directory for a second.
     assert [(it / key).read_bytes() for it in lakes] == [b"\n"] * 2
+
+
+def test_publishing_files_by_rename_lists_nothing_for_each(make_cluster):
+    node = make_cluster(2, mounted=True, writable=["lake"]).nodes[0]
+    (directory := node.fuse / "lake/d").mkdir()
+    opened = os.open(directory, os.O_PATH)  # A path would be looked up again every second.
+    for number in range(60):
+        os.close(os.open("new", os.O_CREAT | os.O_TRUNC | os.O_WRONLY, dir_fd=opened))
+        os.rename("new", str(number), src_dir_fd=opened, dst_dir_fd=opened)
+    os.close(opened)
+    assert 0 < node.metric("larder_store_requests_total", operation="list") < 40

@@ -52,7 +52,7 @@ impl Vfs {
         while let Some(parent) = parent_directory(&path).filter(|_| is_checked) {
             let name = path.key.as_str()[parent.key.as_str().len()..].trim_end_matches('/');
             match Box::pin(namespace.resolve_nofollow(&parent, name)).await.map(|it| it.inode) {
-                Err(error) if error.kind() == ErrorKind::NotFound => path = parent,
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Ok(Inode::Directory(found)) if path == *file => {
                     let listed =
                         namespace.filesystem.list(&current_grant(), first_two(&found)).await?;
@@ -61,6 +61,11 @@ impl Vfs {
                 Ok(Inode::File(found, _)) if path != *file => {
                     return Ok(namespace.revalidated_status(&found).await.is_ok());
                 }
+                _ => break,
+            }
+            // After a removal in it, a lookup of the parent would cost a request.
+            match Box::pin(namespace.filesystem.leading_keys(&parent, false)).await {
+                Some(page) if page.first().is_none() => path = parent,
                 _ => break,
             }
         }
