@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import nullcontext
 from io import FileIO
+from mmap import mmap
 from subprocess import PIPE
 
 import pytest
@@ -178,3 +179,11 @@ def test_the_close_of_an_idle_descriptor_does_not_upload_a_rewrite(paths, stored
         file.write(b"part"), FileIO(paths[0], "r+").close()
         assert stored("f") == {"f": b"...."}
     assert stored("f") == {"f": b"part"}
+
+
+def test_a_mapped_rewrite_is_stored_although_another_descriptor_was_mapped_later(paths, stored):
+    with FileIO(paths[0], "w+") as parent, FileIO(paths[0], "r+") as worker:
+        parent.truncate(4)
+        with mmap(worker.fileno(), 4) as mapping, mmap(parent.fileno(), 4):
+            mapping.write(b"mmap"), mapping.close(), worker.close()
+            assert stored("f") == {"f": b"mmap"}

@@ -80,7 +80,8 @@ impl Vfs {
     /// Returns whether all unsaved changes of the file came through other handles.
     pub(super) fn is_idle_handle(&self, handle: &DraftHandle) -> bool {
         let is_dirty = |it: &DraftHandle| it.draft.id == handle.draft.id && *it.is_dirty.lock();
-        !is_dirty(handle) && !self.draft_handles.find(is_dirty).is_empty()
+        let may_have_written = is_dirty(handle) || handle.may_map_backing;
+        !may_have_written && !self.draft_handles.find(is_dirty).is_empty()
     }
 
     async fn close_descriptor(

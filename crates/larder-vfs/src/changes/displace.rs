@@ -20,9 +20,8 @@ impl Vfs {
     /// Returns the draft that `path` resolves to.
     pub(super) async fn current_draft(&self, drafts: &Drafts, path: &Path) -> Option<Arc<Draft>> {
         let draft = drafts.get(path)?;
-        self.clock()
-            .timeout(STORE_WAIT_MAX, Box::pin(self.displace_if_replaced(drafts, &draft, path)))
-            .await;
+        let check = Box::pin(self.displace_if_replaced(drafts, &draft, path));
+        self.clock().timeout(STORE_WAIT_MAX, check).await;
         drafts.get(path)
     }
 

@@ -194,6 +194,10 @@ impl Vfs {
             true => handle.record_writeback(&self.journal),
             false => handle.record_write(&self.journal, request),
         }
+        // The kernel writes back through any handle, so each may be that of the writer.
+        let all =
+            args.is_writeback.then(|| self.draft_handles.find(|it| it.draft.id == handle.draft.id));
+        all.iter().flatten().for_each(|it| *it.is_dirty.lock() = it.access == OpenMode::Write);
         if request.user != 0 {
             self.clear_set_id(&handle.draft);
         }
