@@ -152,8 +152,9 @@ def test_publishing_files_by_rename_lists_nothing_for_each(make_cluster):
     node = make_cluster(2, mounted=True, writable=["lake"]).nodes[0]
     (directory := node.fuse / "lake/d").mkdir()
     opened = os.open(directory, os.O_PATH)  # A path would be looked up again every second.
+    os.listdir(directory), os.listdir(directory.parent)
     for number in range(60):
-        os.close(os.open("new", os.O_CREAT | os.O_TRUNC | os.O_WRONLY, dir_fd=opened))
-        os.rename("new", str(number), src_dir_fd=opened, dst_dir_fd=opened)
+        os.close(os.open(f"{number}.tmp", os.O_CREAT | os.O_TRUNC | os.O_WRONLY, dir_fd=opened))
+        os.rename(f"{number}.tmp", str(number), src_dir_fd=opened, dst_dir_fd=opened)
     os.close(opened)
     assert 0 < node.metric("larder_store_requests_total", operation="list") < 40
