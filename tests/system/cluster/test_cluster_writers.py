@@ -174,9 +174,9 @@ def test_a_rewrite_is_stored_or_fails_if_another_writer_is_killed(paths, stored,
     assert stored("f") == {"f": b"...." if is_shared else b"new"}
 
 
-def test_the_close_of_an_idle_descriptor_does_not_upload_a_rewrite(paths, stored):
+def test_the_close_of_an_idle_program_does_not_upload_a_rewrite(paths, stored):
     with FileIO(paths[0], "w") as file:
-        file.write(b"part"), FileIO(paths[0], "r+").close()
+        file.write(b"part"), subprocess.run(["sh", "-c", ': <> "$0"', paths[0]], check=True)
         assert stored("f") == {"f": b"...."}
     assert stored("f") == {"f": b"part"}
 

@@ -7,7 +7,7 @@
 //!
 //! | closed by | effect |
 //! |---|---|
-//! | any process, if only other handles have changed the file | none |
+//! | any process, if only other programs have changed the file | none |
 //! | the opener or last writer, when killed | the rewrite is marked as interrupted |
 //! | another killed process, such as a data loader's worker | none |
 //! | any process, while a potential writer still has the file open | none |
@@ -77,11 +77,12 @@ impl Vfs {
         Ok(())
     }
 
-    /// Returns whether all unsaved changes of the file came through other handles.
+    /// Returns whether all unsaved changes of the file came through handles of other programs.
     pub(super) fn is_idle_handle(&self, handle: &DraftHandle) -> bool {
         let is_dirty = |it: &DraftHandle| it.draft.id == handle.draft.id && *it.is_dirty.lock();
-        let may_have_written = is_dirty(handle) || handle.may_map_backing;
-        !may_have_written && !self.draft_handles.find(is_dirty).is_empty()
+        let all = self.draft_handles.find(is_dirty);
+        let is_own = handle.may_map_backing || all.iter().any(|it| it.opener == handle.opener);
+        !is_own && !all.is_empty()
     }
 
     async fn close_descriptor(
