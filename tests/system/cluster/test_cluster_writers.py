@@ -187,3 +187,12 @@ def test_a_mapped_rewrite_is_stored_although_another_descriptor_was_mapped_later
         with mmap(worker.fileno(), 4) as mapping, mmap(parent.fileno(), 4):
             mapping.write(b"mmap"), mapping.close(), worker.close()
             assert stored("f") == {"f": b"mmap"}
+
+
+def test_a_writer_without_the_lock_fails_if_a_killed_holder_takes_its_data_along(paths, stored):
+    program = "import fcntl, sys; f = open(sys.argv[1], 'w'); fcntl.lockf(f, fcntl.LOCK_EX); input('\\n')"
+    holder = subprocess.Popen([sys.executable, "-c", program, paths[0]], stdin=PIPE, stdout=PIPE)
+    holder.stdout.readline()
+    with fails(errno.EIO), FileIO(paths[0], "a") as log:
+        log.write(b"line"), holder.kill(), holder.communicate()
+    assert stored("f") == {"f": b"...."}

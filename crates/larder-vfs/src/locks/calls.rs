@@ -12,6 +12,7 @@ use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
 
 use super::fencing::KILLED_POLL;
 use crate::{
+    handles::DraftHandle,
     inodes::Inode,
     process::{Mappings, ProcessTask, inspect},
     refusal::Refusal,
@@ -263,7 +264,11 @@ impl Vfs {
             self.draft_handles.get(lock.handle).map_or(Ok(()), |it| it.check_not_interrupted());
         // The next holder must find the same file on every node, even if it has this one open.
         if draft.is_interrupted() && is_whole(lock) {
-            _ = self.revert(&draft, Succession::Replaced).await;
+            let has_written = |it: &DraftHandle| *it.is_dirty.lock() && it.last_writer().is_some();
+            match self.draft_handles.find(|it| it.draft.id == draft.id && has_written(it))[..] {
+                [] => _ = self.revert(&draft, Succession::Replaced).await,
+                _ => self.forfeit(&draft),
+            }
             self.abandon(&draft);
             self.kernel.expire_attributes(draft.number);
         }
@@ -275,9 +280,8 @@ impl Vfs {
         let grant =
             writers.first().map_or_else(|| self.callers.grant(request.user), |it| it.grant.clone());
         let save = pin!(with_grant(grant, Box::pin(self.save_for_program(&draft))));
-        self.serve_change(request, Some(draft.number), save)
-            .await
-            .inspect_err(|_| self.forfeit(&draft))
+        let saved = self.serve_change(request, Some(draft.number), save).await;
+        saved.inspect_err(|_| self.forfeit(&draft))
     }
 
     /// Has the kernel write back the pages of a file that the lock's process has mapped.
@@ -291,9 +295,9 @@ impl Vfs {
 
     pub(crate) fn update_locked_ranges(&self, number: u64) {
         if let Some(Inode::Draft(draft)) = self.inodes.get(number).as_deref() {
-            let locks = self
-                .locks
-                .find(|it| it.inode == number && it.span.is_exclusive && !it.span.is_flock);
+            let is_range =
+                |it: &Lock| it.inode == number && it.span.is_exclusive && !it.span.is_flock;
+            let locks = self.locks.find(is_range);
             let shared = locks.iter().filter(|it| it.0.domain().is_some() && !it.0.has_ended());
             draft.set_locked(shared.map(|it| it.2.span.start..it.2.span.end));
         }

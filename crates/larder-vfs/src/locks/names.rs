@@ -31,11 +31,9 @@ impl Vfs {
     /// Machines can't share memory, so the node that locks such an index takes its whole database.
     /// Returns the lock of another node that prevents that.
     pub(super) async fn monopolize_database(&self, index: &Lock) -> Result<Option<Lock>> {
-        for (session, name, lock) in self
-            .database_locks(index.inode)
-            .into_iter()
-            .filter(|it| it.2.owner == index.owner && !it.2.is_monopoly)
-        {
+        let mut locks = self.database_locks(index.inode);
+        locks.retain(|it| it.2.owner == index.owner && !it.2.is_monopoly);
+        for (session, name, lock) in locks {
             let conflict = session
                 .lock(name, Lock { is_monopoly: true, ..lock }, Blocking::Fail, || ready(Ok(())))
                 .await?;
@@ -106,11 +104,9 @@ impl Vfs {
                     _ = self.guard_directory(&session, lock).await;
                     // Its program may have released it meanwhile.
                     if !self.locks.find(|it| *it == lock).iter().any(|it| it.1 == old) {
-                        let taken = self.locks.find_all(|it| it.is_changed_by(&lock));
-                        taken
-                            .iter()
-                            .filter(|it| it.1 != old)
-                            .for_each(|it| it.0.unlock(it.1, &lock));
+                        let mut taken = self.locks.find_all(|it| it.is_changed_by(&lock));
+                        taken.retain(|it| it.1 != old);
+                        taken.iter().for_each(|it| it.0.unlock(it.1, &lock));
                     }
                     session.update(old, |all| {
                         all.iter_mut().filter(|it| **it == lock).for_each(|it| *it = lock.shadow())
@@ -145,10 +141,8 @@ impl Vfs {
 
     /// Returns the fcntl(2) locks of the database whose index the inode `number` is, if any.
     fn database_locks(&self, number: u64) -> Vec<(Arc<Session>, u64, Lock)> {
-        let uri = self
-            .path_of(number)
-            .filter(|it| it.key.as_str().ends_with(SHARED_MEMORY))
-            .map(|it| self.uri_of(&it));
+        let path = self.path_of(number).filter(|it| it.key.as_str().ends_with(SHARED_MEMORY));
+        let uri = path.map(|it| self.uri_of(&it));
         let Some(name) = uri.map(|it| hash(&it[..it.len().saturating_sub(SHARED_MEMORY.len())]))
         else {
             return Vec::new();
