@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     os::unix::fs::FileExt,
     path::Path,
     sync::{Arc, Mutex},
@@ -100,9 +100,24 @@ fn read_and_verify(store: &PageStore, name: u64) -> usize {
     bad.len()
 }
 
+/// Opens a file, unless the store has unlinked it in the background since it was listed.
+fn open_listed(path: &Path) -> Option<fs::File> {
+    match fs::OpenOptions::new().read(true).write(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        opened => Some(opened.unwrap()),
+    }
+}
+
+fn flip_at(file: &fs::File, at: u64, random: &Random) {
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at).unwrap();
+    byte[0] ^= 1 << random.below(8);
+    file.write_all_at(&byte, at).unwrap();
+}
+
 /// Flips a bit in the allocated part of a slab: usually in file data, sometimes in an entry.
 fn flip_slab(path: &Path, random: &Random) {
-    let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let Some(file) = open_listed(path) else { return };
     let mut runs = Vec::new();
     let mut at = 0;
     while let Ok(start) = seek(&file, SeekFrom::Data(at)) {
@@ -110,26 +125,17 @@ fn flip_slab(path: &Path, random: &Random) {
         runs.push(start..at);
     }
     let run = runs[random.below(runs.len() as u64) as usize].clone();
-    let at = run.start + random.below(run.end - run.start);
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    byte[0] ^= 1 << random.below(8);
-    file.write_all_at(&byte, at).unwrap();
+    flip_at(&file, run.start + random.below(run.end - run.start), random);
 }
 
-/// Flips a bit in the first, middle or last page of a file. Returns `false` if the file is empty.
-fn flip_file(path: &Path, random: &Random) -> bool {
-    let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
+/// Flips a bit in the first, middle or last page of a file.
+fn flip_file(path: &Path, random: &Random) {
+    let Some(file) = open_listed(path) else { return };
     let length = file.metadata().unwrap().len();
     let ends = [0, length / 2, length.saturating_sub(1)];
     let page = ends[random.below(3) as usize] / PAGE_SIZE * PAGE_SIZE;
-    let Some(bytes) = length.checked_sub(page).filter(|bytes| *bytes > 0) else { return false };
-    let at = page + random.below(bytes.min(PAGE_SIZE));
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    byte[0] ^= 1 << random.below(8);
-    file.write_all_at(&byte, at).unwrap();
-    true
+    let Some(bytes) = length.checked_sub(page).filter(|bytes| *bytes > 0) else { return };
+    flip_at(&file, page + random.below(bytes.min(PAGE_SIZE)), random);
 }
 
 #[test]
@@ -188,6 +194,7 @@ fn reopen_with_rot(
     }
     drop(store);
     let header = path.join(["format", "identity", "state"][random.below(3) as usize]);
+    assert!(header.exists());
     flip_file(&header, random);
     let store = open(path, index);
     for name in 0..NAMES {
