@@ -4,15 +4,10 @@
 //! Each content has its own lock, so a thread stuck on an unresponsive disk blocks only threads
 //! that need the same content.
 
-use std::{
-    collections::HashSet,
-    sync::{Condvar, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, time::Duration};
 
 use larder_core::ContentId;
-
-use crate::lock::lock;
+use parking_lot::{Condvar, Mutex};
 
 #[derive(Debug, Default)]
 struct LockTable {
@@ -47,12 +42,11 @@ impl ContentLocks {
         content: ContentId,
         wait_max: Duration,
     ) -> Option<ContentGuard<'_>> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.contents.contains(&content) {
             table.waiting += 1;
             let is_taken = |table: &mut LockTable| table.contents.contains(&content);
-            let waited = self.released.wait_timeout_while(table, wait_max, is_taken);
-            table = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.released.wait_while_for(&mut table, is_taken, wait_max);
             table.waiting -= 1;
         }
         table.contents.insert(content).then(|| ContentGuard { locks: self, content })
@@ -61,7 +55,7 @@ impl ContentLocks {
 
 impl Drop for ContentGuard<'_> {
     fn drop(&mut self) {
-        let mut table = lock(&self.locks.table);
+        let mut table = self.locks.table.lock();
         table.contents.remove(&self.content);
         if table.waiting > 0 {
             self.locks.released.notify_all();

@@ -21,7 +21,6 @@ mod disks;
 mod evict;
 mod fill;
 mod index;
-mod lock;
 mod lookup;
 mod maintenance;
 #[cfg(test)]

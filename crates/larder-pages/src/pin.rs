@@ -4,12 +4,10 @@
 //! A *pin* prevents the eviction of a segment or small file during a read. A *generation* counter
 //! lets a reader that holds no pin detect an eviction afterwards.
 
-use std::{
-    ops::Range,
-    sync::{Arc, Mutex},
-};
+use std::{ops::Range, sync::Arc};
 
 use larder_core::{ContentId, GenerationStamp, page::EXTENT_PAGES};
+use parking_lot::Mutex;
 
 use crate::{
     catalogue::{
@@ -21,7 +19,6 @@ use crate::{
     evict::LaneIndex,
     fill::FillQueue,
     index::IndexKey,
-    lock::lock,
     page_set::PageSet,
     state::SharedState,
 };
@@ -42,7 +39,7 @@ impl Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let vacated = lock(&self.catalogue).unpin(self.target);
+        let vacated = self.catalogue.lock().unpin(self.target);
         if let Some(directory) = vacated {
             self.queue.sweep(directory);
         }

@@ -12,13 +12,14 @@ use std::{
     fmt, io,
     path::Path,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use larder_core::{Clock, ContentId, Error, Metrics, OpenFile, Result};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quick_cache::{Weighter, sync::Cache};
 use rustix::io::Errno;
 
@@ -34,7 +35,6 @@ use crate::{
     disks::{backing, table::DirectoryTable},
     evict::LaneIndex,
     fill::FillQueue,
-    lock::lock,
     page_set::PageSet,
     record::{SegmentRecord, marker_key},
     unflushed::UnflushedBytes,
@@ -113,7 +113,7 @@ impl SharedState {
     }
 
     pub(crate) fn catalogue(&self) -> MutexGuard<'_, Catalogue> {
-        lock(&self.catalogue)
+        self.catalogue.lock()
     }
 
     pub(crate) fn root(&self, directory: LaneIndex) -> &Path {
@@ -146,10 +146,7 @@ impl SharedState {
 
     /// Waits up to `wait_max` for the slabs to load.
     pub(crate) fn wait_for_slabs(&self, wait_max: Duration) {
-        let catalogue = self.catalogue();
-        let waited =
-            self.loaded.wait_timeout_while(catalogue, wait_max, |found| found.loading_slabs);
-        drop(waited);
+        self.loaded.wait_while_for(&mut self.catalogue(), |found| found.loading_slabs, wait_max);
     }
 
     /// Signals that all records have been loaded into the catalogue.
@@ -160,11 +157,8 @@ impl SharedState {
 
     /// Waits until the records are loaded, after which the store may be modified.
     pub(crate) fn wait_until_loaded(&self) -> Result<()> {
-        let catalogue = self.catalogue();
-        let waited = self.loaded.wait_timeout_while(catalogue, LOAD_WAIT_MAX, |catalogue| {
-            catalogue.loading && !self.is_closed()
-        });
-        let (_catalogue, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+        let is_loading = |catalogue: &mut Catalogue| catalogue.loading && !self.is_closed();
+        let timeout = self.loaded.wait_while_for(&mut self.catalogue(), is_loading, LOAD_WAIT_MAX);
         if self.is_closed() {
             return Err(Error::unavailable("the page store is closed"));
         }

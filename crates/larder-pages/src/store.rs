@@ -28,7 +28,6 @@ use crate::{
     content::{AccessKind, Ownership},
     disks::disk::ShutdownState,
     fill::{self, CloseMode, OnIdle, PutCallback, QueuedPage},
-    lock::lock,
     lookup,
     maintenance::{
         directories, expire, free_space,
@@ -246,7 +245,7 @@ impl PageStore {
 
     /// Returns the usage of each directory.
     pub fn usage(&self) -> Vec<DiskUsage> {
-        let is_scrubbing = lock(&self.shared.scrub).is_enabled();
+        let is_scrubbing = self.shared.scrub.lock().is_enabled();
         let catalogue = self.shared.catalogue();
         let lanes = self.shared.directories.iter().zip(&catalogue.directories);
         let usage = lanes.map(|(directory, lane)| DiskUsage {
@@ -325,7 +324,7 @@ impl PageStore {
 
     /// Changes how many bytes per second are scrubbed in each directory; 0 disables scrubbing.
     pub fn set_scrub_rate(&self, rate: ByteSize) {
-        lock(&self.shared.scrub).bytes_per_second = rate;
+        self.shared.scrub.lock().bytes_per_second = rate;
     }
 
     /// Returns a drained, failed or full directory to service.

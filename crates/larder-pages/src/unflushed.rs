@@ -6,11 +6,12 @@
 //! at most this limit of unrecorded bytes in a directory. After a crash, that amount is withheld
 //! from the directory's quota until reconciliation finishes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use larder_core::Result;
+use parking_lot::Mutex;
 
-use crate::{RecordIndex, lock::lock};
+use crate::RecordIndex;
 
 #[derive(Debug, Default)]
 struct UnflushedCounts {
@@ -44,13 +45,13 @@ impl UnflushedBytes {
         if self.try_begin_write(bytes) {
             return Ok(());
         }
-        let _flushing = lock(&self.flushing);
+        let _flushing = self.flushing.lock();
         if self.try_begin_write(bytes) {
             return Ok(());
         }
-        let recorded = lock(&self.counts).recorded;
+        let recorded = self.counts.lock().recorded;
         self.index.flush()?;
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         counts.recorded -= recorded;
         // No need to check the limit again: the thread count and batch size are chosen so that all
         // concurrent writes fit within it.
@@ -60,13 +61,13 @@ impl UnflushedBytes {
 
     /// Ends a write of `bytes`, after its record was stored or the write was rolled back.
     pub(crate) fn end_write(&self, bytes: u64) {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         counts.writing -= bytes;
         counts.recorded += bytes;
     }
 
     fn try_begin_write(&self, bytes: u64) -> bool {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         let fits = counts.writing + counts.recorded + bytes <= self.limit;
         if fits {
             counts.writing += bytes;

@@ -14,13 +14,14 @@ use std::{
     collections::HashMap,
     fs::{self, File},
     os::fd::AsRawFd,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use larder_core::{ByteRange, Extent, FileContent, OpenFile, Result};
+use parking_lot::Mutex;
 
 use crate::{
-    RangePart, content::AccessKind, disks::backing, evict::LaneIndex, lock::lock, lookup, slab,
+    RangePart, content::AccessKind, disks::backing, evict::LaneIndex, lookup, slab,
     state::SharedState,
 };
 
@@ -53,7 +54,7 @@ impl WholeFileReservation {
         bytes: u64,
         limit: u64,
     ) -> Option<Self> {
-        let mut held = lock(&usage.0);
+        let mut held = usage.0.lock();
         let held = held.entry(directory).or_default();
         if *held + bytes > limit {
             return None;
@@ -65,7 +66,7 @@ impl WholeFileReservation {
 
 impl Drop for WholeFileReservation {
     fn drop(&mut self) {
-        if let Some(held) = lock(&self.usage.0).get_mut(&self.directory) {
+        if let Some(held) = self.usage.0.lock().get_mut(&self.directory) {
             *held = held.saturating_sub(self.bytes);
         }
     }

@@ -4,16 +4,14 @@
 use std::{
     f64::consts::LN_2,
     ops::Range,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use larder_core::{
     ByteRange, FileContent, PageIndex, SEGMENT_PAGES, SegmentIndex,
     page::{self, pages_of},
 };
+use parking_lot::Mutex;
 
 use super::{
     HALVES,
@@ -23,7 +21,6 @@ use super::{
 use crate::{
     IndexKey,
     catalogue::{SEGMENT_OVERHEAD, class_eviction},
-    lock::lock,
     page_set::PageSet,
     slab,
 };
@@ -159,7 +156,7 @@ impl MissRatioSampler {
 
     /// Updates the page store's capacity. If it changed, resets all statistics and returns `true`.
     pub fn set_capacity(&self, capacity: u64) -> bool {
-        let mut sample = lock(&self.sample);
+        let mut sample = self.sample.lock();
         if sample.capacity() == capacity {
             return false;
         }
@@ -181,7 +178,7 @@ impl MissRatioSampler {
         if hash > self.threshold.load(Ordering::Relaxed) {
             return;
         }
-        let mut sample = lock(&self.sample);
+        let mut sample = self.sample.lock();
         // Check the threshold again under the lock: another thread may have halved the sampling
         // rate.
         if hash <= sample.threshold() && sample.read(account, access) {
@@ -191,7 +188,7 @@ impl MissRatioSampler {
 
     /// Returns the curve for all reads so far.
     pub fn curve(&self) -> MissRatioCurve {
-        let sample = lock(&self.sample);
+        let sample = self.sample.lock();
         let accounts = self.totals.iter().zip(&sample.strata);
         let rate = sample.rate();
         let sizes = sample.sizes_error();

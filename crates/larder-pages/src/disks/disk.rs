@@ -29,10 +29,10 @@ use std::{
     io::{self, ErrorKind as IoErrorKind, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError, RwLock},
 };
 
 use larder_core::{ByteSize, Error, Random, Result};
+use parking_lot::{Mutex, RwLock};
 use rustix::{
     fs::{FallocateFlags, FlockOperation, fallocate, flock, statvfs},
     io::Errno,
@@ -41,7 +41,6 @@ use rustix::{
 use crate::{
     DirectoryOptions, RecordIndex,
     disks::state_file,
-    lock::lock,
     options::CAPACITY_MIN,
     record::{DirectoryId, marker_key},
 };
@@ -138,14 +137,14 @@ impl CacheDirectory {
             known.and(text).map_or(ShutdownState::Unknown, |text| ShutdownState::parse(&text))
         };
         let opened = DirectoryInfo { id, capacity, state };
-        *self.opened.write().unwrap_or_else(PoisonError::into_inner) = opened;
-        *lock(&self.lock) = Some(held);
+        *self.opened.write() = opened;
+        *self.lock.lock() = Some(held);
         Ok(opened)
     }
 
     /// Returns the properties read when the directory was last opened.
     pub(crate) fn opened(&self) -> DirectoryInfo {
-        *self.opened.read().unwrap_or_else(PoisonError::into_inner)
+        *self.opened.read()
     }
 
     pub(crate) fn id(&self) -> DirectoryId {
@@ -155,22 +154,22 @@ impl CacheDirectory {
     /// Releases the directory: closes its lock file and clears its id, so that no record refers to
     /// it.
     pub(crate) fn release(&self) {
-        *self.opened.write().unwrap_or_else(PoisonError::into_inner) = DirectoryInfo::CLOSED;
+        *self.opened.write() = DirectoryInfo::CLOSED;
         self.unlock();
     }
 
     /// Releases the lock, so that another process can use the directory.
     pub(crate) fn unlock(&self) {
-        drop(lock(&self.lock).take());
+        drop(self.lock.lock().take());
     }
 
     /// Returns the configured capacity.
     pub(crate) fn size(&self) -> ByteSize {
-        *lock(&self.size)
+        *self.size.lock()
     }
 
     pub(crate) fn set_size(&self, size: ByteSize) {
-        *lock(&self.size) = size;
+        *self.size.lock() = size;
     }
 
     /// Returns `wanted`, capped at what the file system can hold.

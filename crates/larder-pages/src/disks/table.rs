@@ -2,16 +2,13 @@
 //! The table of cache directories. A directory keeps its index for the life of the process, so an
 //! index in the catalogue never refers to a different directory.
 
-use std::{
-    ops::Index,
-    path::Path,
-    sync::{Mutex, MutexGuard, OnceLock},
-};
+use std::{ops::Index, path::Path, sync::OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     disks::{DIRECTORIES_MAX, disk::CacheDirectory},
     evict::LaneIndex,
-    lock::lock,
 };
 
 /// An append-only table of cache directories.
@@ -57,7 +54,7 @@ impl DirectoryTable {
 
     /// Takes the lock that serializes adding, draining and resuming directories.
     pub(crate) fn lock_changes(&self) -> MutexGuard<'_, ()> {
-        lock(&self.changing)
+        self.changing.lock()
     }
 }
 

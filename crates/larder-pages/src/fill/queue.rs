@@ -14,17 +14,15 @@
 //!
 //! Locking: the queue's mutex is last in the lock order. No other lock is taken while it is held.
 
-use std::{
-    sync::{Condvar, Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use larder_core::PAGE_SIZE;
+use parking_lot::{Condvar, Mutex};
 
 use super::directory_queue::{DirectoryQueue, FillBatch, MoreWork};
 use crate::{
     IndexKey, NewPage, Ownership, PutOutcome, PutRejection, disks::DIRECTORIES_MAX,
-    evict::LaneIndex, lock::lock,
+    evict::LaneIndex,
 };
 
 /// Maximum bytes written by one job.
@@ -166,7 +164,7 @@ impl FillQueue {
     /// memory limit, their disks may be stuck, so their queued pages are removed and returned to
     /// free queue space for the new directory.
     pub(crate) fn add_directory(&self, lane: LaneIndex) -> Vec<QueuedPage> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if usize::from(lane.0) == state.queues.len() {
             state.queues.push(DirectoryQueue::default());
         }
@@ -186,7 +184,7 @@ impl FillQueue {
     /// Enqueues a page for a directory, or returns it with the reason for rejecting it.
     pub(crate) fn push(&self, lane: LaneIndex, queued: QueuedPage) -> PushOutcome {
         let bytes = queued.page.bytes.length();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.closed {
             return PushOutcome::Rejected(queued, PutRejection::Closed);
         }
@@ -206,7 +204,7 @@ impl FillQueue {
     /// Schedules a consistency check of a segment. The request is dropped if too many are queued;
     /// the next reader that finds the inconsistency requests it again.
     pub(crate) fn check(&self, lane: LaneIndex, key: IndexKey) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.closed {
             let more = state.queue_mut(lane).check(key);
             self.wake(lane, more);
@@ -216,31 +214,31 @@ impl FillQueue {
     /// Schedules a job that frees the slab slots of removed small files that no longer have
     /// readers.
     pub(crate) fn sweep(&self, lane: LaneIndex) {
-        lock(&self.state).queue_mut(lane).sweep();
+        self.state.lock().queue_mut(lane).sweep();
         self.wake(lane, MoreWork::Yes);
     }
 
     /// Starts dispatching jobs. Called once the records are loaded.
     pub(crate) fn start(&self) {
-        lock(&self.state).started = true;
+        self.state.lock().started = true;
         self.wake_all();
     }
 
     /// Registers a thread that `close` must wait for.
     pub(crate) fn register_thread(&self) {
-        lock(&self.state).threads += 1;
+        self.state.lock().threads += 1;
     }
 
     /// Records that a registered thread has exited.
     pub(crate) fn unregister_thread(&self) {
-        lock(&self.state).threads -= 1;
+        self.state.lock().threads -= 1;
         self.stopped.notify_all();
     }
 
     /// Returns the directory's next job, or `None` if the thread should exit. Call
     /// [`FillQueue::finished`] with the returned byte count after running the job.
     pub(crate) fn next(&self, lane: LaneIndex, on_idle: OnIdle) -> Option<(FillJob, u64)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         loop {
             // Writing the reserve to a slow disk would hold up a restart.
             if state.abandoned
@@ -260,14 +258,13 @@ impl FillQueue {
             if state.closed || on_idle == OnIdle::Return {
                 return None;
             }
-            let work = &self.work[usize::from(lane.0)];
-            state = work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.work[usize::from(lane.0)].wait(&mut state);
         }
     }
 
     /// Releases the bytes of a batch that was written or discarded.
     pub(crate) fn finished(&self, lane: LaneIndex, bytes: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.bytes -= bytes;
         state.queue_mut(lane).bytes -= bytes;
     }
@@ -275,45 +272,44 @@ impl FillQueue {
     /// Sleeps for `duration` on a background thread. Returns `true` early if the queue closes, in
     /// which case the thread should exit.
     pub(crate) fn sleep_or_closed(&self, duration: Duration) -> bool {
-        let state = lock(&self.state);
-        let waited = self.closing.wait_timeout_while(state, duration, |state| !state.closed);
-        waited.unwrap_or_else(PoisonError::into_inner).0.closed
+        let mut state = self.state.lock();
+        self.closing.wait_while_for(&mut state, |state| !state.closed, duration);
+        state.closed
     }
 
     /// Returns whether a directory has pages queued or being written.
     pub(crate) fn is_busy(&self, lane: LaneIndex) -> bool {
-        lock(&self.state).queue_mut(lane).bytes > 0
+        self.state.lock().queue_mut(lane).bytes > 0
     }
 
     /// Returns whether a directory's queue is more than half full, not counting the reserve.
     pub(crate) fn is_backlogged(&self, lane: LaneIndex) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let half = self.base_bytes_max(&state) / 2;
         state.queue_mut(lane).bytes > half
     }
 
     /// Returns, for each directory, whether its queue is backlogged.
     pub(crate) fn backlogged(&self) -> Vec<bool> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let half = self.base_bytes_max(&state) / 2;
         state.queues.iter().map(|queue| queue.bytes > half).collect()
     }
 
     /// Returns whether the queue has stopped accepting work.
     pub(crate) fn is_closed(&self) -> bool {
-        lock(&self.state).closed
+        self.state.lock().closed
     }
 
     /// Stops accepting work and waits up to `wait_max` for the threads to exit. Returns whether
     /// they did.
     pub(crate) fn close(&self, mode: CloseMode, wait_max: Duration) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.closed = true;
         state.abandoned |= mode == CloseMode::Discard;
         self.wake_all();
         self.closing.notify_all();
-        let waited = self.stopped.wait_timeout_while(state, wait_max, |state| state.threads > 0);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.stopped.wait_while_for(&mut state, |state| state.threads > 0, wait_max);
         state.abandoned = true;
         let discarded: Vec<QueuedPage> =
             state.queues.iter_mut().flat_map(DirectoryQueue::take_all).collect();
@@ -353,7 +349,7 @@ impl FillQueue {
     }
 
     fn wake_all(&self) {
-        self.work.iter().for_each(Condvar::notify_all);
+        self.work.iter().for_each(|work| _ = work.notify_all());
     }
 }
 

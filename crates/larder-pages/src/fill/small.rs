@@ -21,7 +21,6 @@ use crate::{
     content::{IncomingData, Ownership},
     disks::backing,
     evict::LaneIndex,
-    lock::lock,
     slab::{
         self, CompactAdmission, ENTRY_BYTES, PublishOutcome, SizeClass, SlabAllocation, SlabFile,
         SlabHeader, SlotAllocation, SlotEntry, SlotId, SmallPage,
@@ -277,7 +276,7 @@ fn create_slab(
     directory: LaneIndex,
     class: SizeClass,
 ) -> Result<SlotAllocation, PutRejection> {
-    let _creation_guard = lock(&shared.directories[usize::from(directory.0)].slab_creation);
+    let _creation_guard = shared.directories[usize::from(directory.0)].slab_creation.lock();
     let header = SlabHeader { class, random: Random::new().next() };
     let new = {
         let mut catalogue = shared.catalogue();

@@ -23,7 +23,6 @@ use crate::{
     },
     evict::LaneIndex,
     fill,
-    lock::lock,
     maintenance::{recover, scrubber},
     open,
     record::marker_key,
@@ -178,7 +177,7 @@ pub(crate) fn resume(shared: &Arc<SharedState>, path: &Path) -> Result<()> {
 fn reload_slabs(shared: &SharedState, lane: LaneIndex) -> Result<()> {
     // Block slab creation during the reload: a fill that started before the disk failed may be
     // about to create one.
-    let _creation_guard = lock(&shared.directories[usize::from(lane.0)].slab_creation);
+    let _creation_guard = shared.directories[usize::from(lane.0)].slab_creation.lock();
     slab::drop_all(shared, lane);
     slab::load_directory(shared, lane).map_err(|error| {
         let path = shared.root(lane).display();

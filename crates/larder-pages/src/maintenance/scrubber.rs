@@ -29,7 +29,6 @@ use crate::{
     catalogue::{directory::ScrubProgress, segment::PinTarget},
     disks::backing,
     evict::LaneIndex,
-    lock::lock,
     maintenance::verify,
     open,
     page_set::PageSet,
@@ -336,7 +335,7 @@ impl<'a> Scrubber<'a> {
     }
 
     fn options(&self) -> ScrubOptions {
-        *lock(&self.shared.scrub)
+        *self.shared.scrub.lock()
     }
 
     fn is_usable(&self) -> bool {
