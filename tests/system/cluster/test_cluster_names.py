@@ -3,8 +3,10 @@
 
 import errno
 import os
+import signal
 import subprocess
 import sys
+import threading
 import time
 from subprocess import PIPE
 
@@ -26,6 +28,30 @@ def test_a_new_exclusive_file_has_its_name_before_it_is_saved(lakes, stored):
         assert stored("leader") == {}
     with SoftFileLock(lakes[1] / "leader", timeout=30):
         assert os.listdir(lakes[1]) == ["leader"]
+
+
+def test_an_exclusive_file_has_its_name_on_nodes_with_another_ring(make_cluster):
+    """Each zone has its own ring. Rings also differ for a moment when a node joins or stalls."""
+    cluster = make_cluster(0, mounted=True, writable=["lake"])
+    one, two = (cluster.add(zone=zone).fuse / "lake" for zone in "ab")
+    cluster.agree()
+    for name in "abcdef":
+        with open(one / name, "x"), pytest.raises(FileExistsError):
+            os.close(os.open(two / name, os.O_CREAT | os.O_EXCL))
+
+
+def test_an_exclusive_file_has_its_name_while_its_node_stalls(make_cluster):
+    cluster = make_cluster(2, mounted=True, writable=["lake"])
+    one, two = cluster.nodes
+    # The stalled node keeps the locks of some of the names alone.
+    for name in "abcdefgh":
+        with open(one.fuse / "lake" / name, "x"):
+            assert not (two.fuse / "lake" / name).exists()
+            one.process.send_signal(signal.SIGSTOP)
+            threading.Timer(0.9, one.process.send_signal, [signal.SIGCONT]).start()
+            with pytest.raises(FileExistsError):
+                os.close(os.open(two.fuse / "lake" / name, os.O_CREAT | os.O_EXCL))
+        cluster.agree()
 
 
 def test_a_program_that_fills_a_new_directory_has_its_names_too(lakes):

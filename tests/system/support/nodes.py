@@ -23,7 +23,7 @@ class Cluster:
         # What else each configuration has.
         self.more = ""
 
-    def add(self, mounts=None, key=None, disk=None, cache=None, cache_only=False):
+    def add(self, mounts=None, key=None, disk=None, cache=None, cache_only=False, zone=None):
         """Starts one more node; `mounts`: other ones than the cluster's, `disk`: where its cache
         and its state lie, `cache`: where its cache alone does."""
         port = free_port()
@@ -32,6 +32,8 @@ class Cluster:
         lines.append(f"tls = {str(self.tls).lower()}")
         if cache_only:
             lines.append("cache_only = true")
+        if zone:
+            lines.append(f'zone = "{zone}"')
         if self.nodes:
             lines.append(f'join = ["127.0.0.1:{self.first}"]')
         lines += [

@@ -10,5 +10,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use cost::arbiter;
 pub use key::Slot;
 pub use table::{OWNERS_MAX, Ring, SLOT_BITS};

@@ -3,7 +3,7 @@
 //!
 //! The rename of a directory locks both of its names on every node. It begins once the changes and
 //! moves below them have ended, and new ones wait until it is over. The move of a file locks its
-//! names only at their owners, against moves that would remove its copy: `a` to `b` and `b` to `a`
+//! names only at a few nodes, against moves that would remove its copy: `a` to `b` and `b` to `a`
 //! would otherwise each remove a file that the other relies on. Where the store ignores the
 //! condition of a removal, writes also wait from the last check to the removal, on the nodes that
 //! are told of changes to the file.
@@ -25,6 +25,7 @@ use larder_core::{
 };
 use larder_protocol::{
     member::WorkerId,
+    ring::arbiter,
     wire::{
         move_lock::{LockReply, MoveGuard, MoveKind, MoveLock},
         peer::{PeerOperation, PeerResponse},
@@ -49,7 +50,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(600);
 const CREATION_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a rename waits for the changes in progress, during which new ones wait too.
 const DRAIN_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a move keeps asking a peer that counts as reachable and does not answer.
+/// How long a move keeps asking a peer that may only have stalled.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The bounds of the random pause between two attempts, which grows with the time spent waiting.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -134,13 +135,8 @@ impl MoveLocks {
         let mut lock = MoveLock { node: self.id, id: 0, kind, from: from_uri, to: to_uri };
         let began = self.clock.elapsed();
         while self.clock.elapsed() < began + LOCK_WAIT_MAX {
-            let mut nodes: Vec<_> = (ends.iter())
-                .flat_map(|(mount, path)| match (kind, self.router.peers(mount)) {
-                    (MoveKind::Directory, Some(peers)) => peers.reachable(),
-                    _ => vec![self.router.owner_of(mount, &path.key)],
-                })
-                .filter(|node| *node != self.id)
-                .collect();
+            let nodes = ends.iter().flat_map(|(mount, path)| self.keepers(kind, mount, &path.key));
+            let mut nodes: Vec<_> = nodes.collect();
             nodes.sort_unstable();
             nodes.dedup();
             // The release of an earlier attempt may still be on its way.
@@ -156,6 +152,23 @@ impl MoveLocks {
             self.pause(began).await;
         }
         Err(Error::exhausted(format!("{from} or {to} is still being moved; try again later")))
+    }
+
+    /// Returns the peers that keep the lock of a name. Nodes disagree on its owner across zones,
+    /// and while one joins or stalls. They agree on its arbiter, which is slower to be replaced.
+    fn keepers(&self, kind: MoveKind, mount: &Mount, key: &Key) -> Vec<WorkerId> {
+        let Some(peers) = self.router.peers(mount) else { return Vec::new() };
+        let arbiter = match kind {
+            MoveKind::Directory => return peers.reachable(),
+            // The check before each save covers these, which are the most frequent.
+            MoveKind::SharedCreation => None,
+            _ => arbiter(
+                &mount.record.store_uri(key),
+                peers.reachable().into_iter().chain([self.id]),
+            ),
+        };
+        let owner = Some(self.router.owner_of(mount, key)).filter(|it| Some(*it) != arbiter);
+        owner.into_iter().chain(arbiter).filter(|node| *node != self.id).collect()
     }
 
     /// Holds back the writes to a file on this node and on `nodes`, once those in progress end.
@@ -222,20 +235,21 @@ impl MoveLocks {
 
     async fn ask(&self, node: WorkerId, lock: &MoveLock, is_patient: bool) -> LockReply {
         let is_silent = || self.router.cluster().is_none_or(|peers| peers.is_silent(node));
-        if is_silent() {
-            return LockReply::Granted;
-        }
+        // The store decides between two exclusive files only at `close`, so they outwait a stall.
+        let is_exclusive = lock.kind == MoveKind::Creation && lock.from == lock.to;
         let timeout = self.clock.elapsed() + TELL_WAIT_MAX;
-        match self.router.tell_node(node, PeerOperation::LockMove(lock.clone())).await {
-            Ok(PeerResponse::Lock(reply)) => reply,
-            // A peer that is gone, or runs an earlier release, fails before the timeout.
-            Err(_) if is_patient && self.clock.elapsed() >= timeout => LockReply::Draining,
+        // A peer that is gone, or runs an earlier release, fails before the timeout.
+        let has_stalled = || self.clock.elapsed() >= timeout || (is_exclusive && is_silent());
+        let request = self.router.tell_node(node, PeerOperation::LockMove(lock.clone()));
+        match if is_silent() { None } else { request.await.ok() } {
+            Some(PeerResponse::Lock(reply)) => reply,
+            None if is_patient && has_stalled() => LockReply::Draining,
             _ => LockReply::Granted,
         }
     }
 
     /// Renews a lock until it has `ended`, and then releases it. A directory's lock also goes to
-    /// nodes that join or restart. A creation lock goes to the current owner of `new_file`.
+    /// nodes that join or restart. A creation lock goes to the current keepers of `new_file`.
     async fn renew(
         self: Arc<Self>,
         lock: MoveLock,
@@ -248,9 +262,8 @@ impl MoveLocks {
             if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
                 nodes = peers.reachable();
             } else if let (Some(file), false) = (&new_file, has_ended) {
-                let owner = |mount: Arc<Mount>| self.router.owner_of(&mount, &file.key);
-                nodes = Vec::from_iter(self.mounts.get(&file.mount).map(owner));
-                nodes.retain(|node| *node != self.id);
+                let keepers = |mount: Arc<Mount>| self.keepers(lock.kind, &mount, &file.key);
+                nodes = self.mounts.get(&file.mount).map(keepers).unwrap_or_default();
             }
             let operation =
                 if has_ended { PeerOperation::UnlockMove } else { PeerOperation::LockMove };
