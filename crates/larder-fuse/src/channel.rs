@@ -118,7 +118,7 @@ impl Kernel for KernelChannel {
         self.notify(FUSE_NOTIFY_INVAL_INODE, &[number.to_ne_bytes(), [0; 8], [0; 8]].concat());
     }
 
-    fn store(&self, number: u64, offset: u64, byte: u8) {
+    fn store_byte(&self, number: u64, offset: u64, byte: u8) {
         let header = [number, offset].map(u64::to_ne_bytes).concat();
         self.notify(
             FUSE_NOTIFY_STORE,

@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, fs::File};
 
-/// The kernel's side of a mount. Only the methods that block wait for requests.
+/// The kernel's side of a mount. A method that blocks waits for requests on its inode.
 pub trait Kernel: Debug + Send + Sync {
     /// Returns whether [`Kernel::prune`] has any effect.
     fn supports_prune(&self) -> bool;
@@ -19,7 +19,7 @@ pub trait Kernel: Debug + Send + Sync {
     fn drop_pages(&self, inode: u64);
 
     /// Puts a byte into the page cache, which raises the cached length to include it. Blocks.
-    fn store(&self, inode: u64, offset: u64, byte: u8);
+    fn store_byte(&self, inode: u64, offset: u64, byte: u8);
 
     /// Returns whether the kernel can read files directly.
     fn supports_passthrough(&self) -> bool;

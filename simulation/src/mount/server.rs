@@ -357,7 +357,7 @@ impl Kernel for PlainKernel {
 
     fn drop_pages(&self, _inode: u64) {}
 
-    fn store(&self, _inode: u64, _offset: u64, _byte: u8) {}
+    fn store_byte(&self, _inode: u64, _offset: u64, _byte: u8) {}
 
     fn supports_passthrough(&self) -> bool {
         false

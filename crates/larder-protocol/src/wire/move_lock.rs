@@ -25,7 +25,7 @@ pub enum MoveKind {
     /// A new file with `O_EXCL`, until it is saved. Other nodes' creations of its name fail.
     /// For a new directory, `from` is its marker.
     Creation,
-    /// Any other new file or link, until it is saved. Excludes only a directory of that name.
+    /// A new link, or a new file without `O_EXCL`, until it is saved. Excludes only `mkdir`.
     SharedCreation,
 }
 

@@ -65,7 +65,7 @@ impl Vfs {
         });
     }
 
-    /// Calls `reply` for a short read of the bytes `read`, once the kernel knows where they end.
+    /// Delays the `reply` to a short read until the truncation that cut it has reached the kernel.
     pub fn after_truncation(
         &self,
         handle: u64,

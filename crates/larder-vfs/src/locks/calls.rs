@@ -231,7 +231,7 @@ impl Vfs {
             if is_whole(&lock)
                 && let Some((offset, byte)) = vfs.last_byte(number, lock.handle)
             {
-                vfs.kernel.store(number, offset, byte);
+                vfs.kernel.store_byte(number, offset, byte);
                 vfs.kernel.drop_pages(number);
             }
         })
