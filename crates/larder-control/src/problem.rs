@@ -28,9 +28,6 @@ impl From<Error> for Problem {
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
         let error = Self::new(problem.kind, problem.message);
-        match problem.retry_after_s {
-            Some(seconds) => error.with_retry_after(Duration::from_secs(seconds)),
-            None => error,
-        }
+        error.with_retry_after(problem.retry_after_s.map(Duration::from_secs))
     }
 }

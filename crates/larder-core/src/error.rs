@@ -108,8 +108,8 @@ impl Error {
 
     /// Attaches the retry delay that the remote side requested.
     #[must_use]
-    pub fn with_retry_after(mut self, wait: Duration) -> Self {
-        self.0.retry_after = Some(wait);
+    pub fn with_retry_after(mut self, wait: impl Into<Option<Duration>>) -> Self {
+        self.0.retry_after = wait.into().or(self.0.retry_after);
         self
     }
 

@@ -11,12 +11,11 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
-use larder_core::{Error, FileStatus, Key, Result, Version, optional};
+use larder_core::{Error, FileStatus, FixedCache, Key, Result, Version, optional};
 use larder_ufs::{
     Fingerprint,
     metadata::{is_file, is_same_date},
 };
-use quick_cache::sync::Cache;
 
 use crate::{
     checksum::Checksum,
@@ -30,14 +29,8 @@ const CACHED_RESULTS_MAX: usize = 10_000;
 const SAMPLED_ENTRIES: usize = 4;
 
 /// Caches whether a given version of a copy matches its file's content.
-#[derive(Debug, Clone)]
-pub(crate) struct VerificationCache(Arc<Cache<(Key, Version), bool>>);
-
-impl Default for VerificationCache {
-    fn default() -> Self {
-        Self(Arc::new(Cache::new(CACHED_RESULTS_MAX)))
-    }
-}
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VerificationCache(Arc<FixedCache<(Key, Version), bool, CACHED_RESULTS_MAX>>);
 
 impl SnapshotView {
     /// Returns the current version of an entry's copy. Fails with `Stale` if its content does not

@@ -13,14 +13,15 @@ use http::{
     HeaderMap, HeaderValue, Method,
     header::{ETAG, IF_MATCH},
 };
-use larder_core::{Clock, Credentials, Error, ErrorKind, MountName, Path, Result, Version};
+use larder_core::{
+    Clock, Credentials, Error, ErrorKind, FixedCache, MountName, Path, Result, Version,
+};
 use larder_protocol::wire::{
     message::{StatReply, StatRequest},
     service::{MetadataService, WriteService},
     write::{Effect, ForwardRequest},
 };
 use larder_rights::{AccessRequest, PolicyDecision, Scope, action};
-use quick_cache::sync::Cache;
 
 use super::authorizer::{Authorizer, permission_denied};
 use crate::{
@@ -31,8 +32,10 @@ use crate::{
 const CACHE_ENTRIES_MAX: usize = 65_536;
 
 /// Successful authorizations by stores, each with the authorized version and its expiry time.
-#[derive(Debug)]
-pub(crate) struct DelegatedAuthCache(Cache<AuthKey, (Option<Version>, Duration)>);
+#[derive(Debug, Default)]
+pub(crate) struct DelegatedAuthCache(
+    FixedCache<AuthKey, (Option<Version>, Duration), CACHE_ENTRIES_MAX>,
+);
 
 /// Who was authorized for what, and at which revision of the mount table.
 type AuthKey = (Credentials, AuthTarget, u64);
@@ -42,12 +45,6 @@ enum AuthTarget {
     File(Path),
     /// A listing, with its prefix and delimiter.
     Listing(MountName, String, Option<String>),
-}
-
-impl Default for DelegatedAuthCache {
-    fn default() -> Self {
-        Self(Cache::new(CACHE_ENTRIES_MAX))
-    }
 }
 
 /// Asks the backing store whether a caller may read or list, and caches successful checks.

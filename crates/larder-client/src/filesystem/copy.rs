@@ -11,15 +11,14 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
 use larder_core::{
-    Attribute, Attributes, Error, ErrorKind, FileStatus, MountName, Path, Result, RetryPolicy,
-    StoreKind, TransferProgress,
+    Attribute, Attributes, Error, ErrorKind, FileStatus, FixedCache, MountName, Path, Result,
+    RetryPolicy, StoreKind, TransferProgress,
     attribute::{Carried, Distance, Lookups, Route, StoreFamily},
 };
 use larder_protocol::wire::{
     message::StatRequest,
     write::{CopyRequest, Precondition, Receipt, WriteRequest},
 };
-use quick_cache::sync::Cache;
 
 use super::Filesystem;
 use crate::{Grant, access::with_copy_source, read::ReadOptions};
@@ -32,14 +31,8 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(60);
 const REFUSALS_MAX: usize = 256;
 
 /// When the credentials of a destination mount were last unable to read a source mount.
-#[derive(Debug)]
-pub(super) struct Refusals(Cache<(MountName, MountName), Duration>);
-
-impl Default for Refusals {
-    fn default() -> Self {
-        Self(Cache::new(REFUSALS_MAX))
-    }
-}
+#[derive(Debug, Default)]
+pub(super) struct Refusals(FixedCache<(MountName, MountName), Duration, REFUSALS_MAX>);
 
 impl Filesystem {
     /// Copies one version of a file, and returns the receipt that a move needs.

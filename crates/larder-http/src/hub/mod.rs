@@ -25,9 +25,8 @@ use larder_client::{
     message::CacheOutcome,
     rights::{AccessRequest, Scope, action},
 };
-use larder_core::{Error, Key, MountName, Path, Result, optional};
+use larder_core::{Error, FixedCache, Key, MountName, Path, Result, optional};
 use larder_ufs::hub::records::{self, Commit};
-use quick_cache::sync::Cache;
 use serde_json::json;
 
 use self::metadata::Description;
@@ -48,7 +47,8 @@ const DESCRIPTION_REFUSED: &str = "larder; Larder did not return this repository
 /// The Hugging Face API handler. It caches commits, so that a download keeps using the same commit
 /// even if the branch moves. The cache key is the mount name, the mount URI, and the commit's hash
 /// or version.
-pub(crate) struct HubApi(Cache<(MountName, String, String), Arc<Commit>>);
+#[derive(Default)]
+pub(crate) struct HubApi(FixedCache<(MountName, String, String), Arc<Commit>, 256>);
 
 /// A mount of the requested repository, at one commit.
 struct MountedRepository {
@@ -71,12 +71,6 @@ impl MountedRepository {
     async fn read(&self, filesystem: &Arc<Filesystem>, key: &str, sha: &str) -> Result<ReadStream> {
         let path = Path::new(self.name.clone(), Key::new(key)?.with_version(sha)?);
         filesystem.read(&Caller::larder(), &path, self.read_options(filesystem, &path)).await
-    }
-}
-
-impl Default for HubApi {
-    fn default() -> Self {
-        Self(Cache::new(256))
     }
 }
 

@@ -9,11 +9,10 @@ use std::{collections::HashMap, sync::Arc};
 use futures::{FutureExt, TryStreamExt};
 use larder_async_trait::async_trait;
 use larder_client::message::ListStart;
-use larder_core::{ByteSize, Error, ErrorKind, Result};
+use larder_core::{ByteSize, Error, ErrorKind, FixedCache, Result};
 use larder_formats::CheckOutcome;
 use larder_protocol::wire::job::{FileResult, JobCounters, JobError, ResultCode};
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
@@ -46,17 +45,11 @@ struct Checker {
 }
 
 /// State shared between files for duplicate and outlier detection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CheckContext {
     first_by_hash: Mutex<HashMap<u128, Box<str>>>,
     /// The first listing page of each directory.
-    samples: Cache<String, Arc<[Entry]>>,
-}
-
-impl Default for CheckContext {
-    fn default() -> Self {
-        Self { first_by_hash: Mutex::default(), samples: Cache::new(128) }
-    }
+    samples: FixedCache<String, Arc<[Entry]>, 128>,
 }
 
 impl Kind for Check {

@@ -207,10 +207,9 @@ impl RestErrorResponse {
         let what = what.replace('\0', " in version ");
         let error = errors::object_rate_limit(self.status(), &self.body, &what)
             .unwrap_or_else(|| errors::status_error(self.status(), &what, &self.summary()));
-        match errors::retry_after(&self.head.headers).or_else(|| rate_limit_reset(&self.head)) {
-            Some(wait) => error.with_retry_after(wait),
-            None => error,
-        }
+        error.with_retry_after(
+            errors::retry_after(&self.head.headers).or_else(|| rate_limit_reset(&self.head)),
+        )
     }
 }
 

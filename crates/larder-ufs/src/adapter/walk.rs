@@ -10,8 +10,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use larder_core::{Error, FileStatus, Random, Result};
-use quick_cache::sync::Cache;
+use larder_core::{Error, FileStatus, FixedCache, Random, Result};
 
 use super::prefixed::AdapterPage;
 use crate::{ListRequest, ListStart};
@@ -37,13 +36,8 @@ pub(crate) trait DirectorySource: Sync {
 
 type OpenDirectories = HashMap<String, Arc<DirectoryEntries>>;
 
-pub(crate) struct Walker(Cache<u64, OpenDirectories>);
-
-impl Default for Walker {
-    fn default() -> Self {
-        Self(Cache::new(WALKS_MAX))
-    }
-}
+#[derive(Default)]
+pub(crate) struct Walker(FixedCache<u64, OpenDirectories, WALKS_MAX>);
 
 impl Walker {
     pub(crate) async fn page(

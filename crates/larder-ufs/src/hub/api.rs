@@ -195,10 +195,7 @@ fn rate_limited(original: &Error) -> Error {
             original.message()
         ),
     );
-    match original.retry_after() {
-        Some(wait) => error.with_retry_after(wait),
-        None => error,
-    }
+    error.with_retry_after(original.retry_after())
 }
 
 /// Returns the query string of the next page. The rest of the `Link` URL is ignored, because it

@@ -9,8 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use http::{Method, StatusCode, header::RANGE};
-use larder_core::Result;
-use quick_cache::sync::Cache;
+use larder_core::{FixedCache, Result};
 use url::Url;
 
 use super::{
@@ -32,7 +31,8 @@ const URL_ATTEMPTS: usize = 2;
 const HUB_REDIRECTS_MAX: usize = 4;
 
 /// A cache of download URLs, keyed by content hash and path.
-pub(super) struct Downloads(Cache<String, Arc<DownloadUrl>>);
+#[derive(Default)]
+pub(super) struct Downloads(FixedCache<String, Arc<DownloadUrl>, CACHED_URLS_MAX>);
 
 struct DownloadUrl {
     url: String,
@@ -40,12 +40,6 @@ struct DownloadUrl {
     is_at_hub: bool,
     /// The expiry time, on the monotonic clock.
     expires: Duration,
-}
-
-impl Default for Downloads {
-    fn default() -> Self {
-        Self(Cache::new(CACHED_URLS_MAX))
-    }
 }
 
 impl Downloads {

@@ -4,11 +4,10 @@
 use std::time::Duration;
 
 use larder_core::{
-    Freshness, Key, Path, Timestamp, UnixMillis,
+    FixedCache, Freshness, Key, Path, Timestamp, UnixMillis,
     table_layout::{CommitFile, delta_log_of, has_uuid, is_generated_name},
 };
 use larder_meta::{MetadataEntry, PathState};
-use quick_cache::sync::Cache;
 
 use super::{apply::RuleEngine, rule::TableFormat};
 use crate::mount::{LOG_LISTING_AGE_MAX, Mount, Subject, Verdict};
@@ -16,14 +15,8 @@ use crate::mount::{LOG_LISTING_AGE_MAX, Mount, Subject, Verdict};
 const LOGS_MAX: usize = 4_096;
 
 /// When each Delta log was last listed at the store, by the time of the request.
-#[derive(Debug)]
-pub(super) struct LogListings(Cache<Path, Timestamp>);
-
-impl Default for LogListings {
-    fn default() -> Self {
-        Self(Cache::new(LOGS_MAX))
-    }
-}
+#[derive(Debug, Default)]
+pub(super) struct LogListings(FixedCache<Path, Timestamp, LOGS_MAX>);
 
 impl RuleEngine {
     /// Decides whether a cached entry may be used without revalidation.
