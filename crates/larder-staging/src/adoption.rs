@@ -148,8 +148,9 @@ impl DerefMut for StateGuard<'_> {
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         let Self { draft, state, is_changed } = self;
-        let DraftState { creation, path, stored, phase, .. } = &mut **state;
+        let DraftState { creation, append_turn, path, stored, phase, bytes, .. } = &mut **state;
         creation.take_if(|it| it.0 != *path || stored.is_some() || !phase.is_linked());
+        append_turn.take_if(|it| it.is_closed() || bytes.are_saved() || !phase.is_linked());
         if *is_changed && state.slot.is_some() {
             let encode = |out: &mut Vec<u8>| draft.snapshot(state).encode(out);
             let slot = draft.staging.journal.put((RecordKind::Draft, draft.id), 0, encode);

@@ -18,6 +18,7 @@
 use larder_client::{Caller, move_lock::MoveGuard, write::Precondition};
 use larder_core::{Error, ErrorKind, Fence, FileStatus, Path, Result};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::draft::{DataSource, Draft};
 
@@ -96,6 +97,20 @@ impl Draft {
     /// Holds the lock of the file's creation until the file is saved, renamed or removed.
     pub fn hold_name(&self, lock: Option<MoveGuard>) {
         self.lock().creation = lock.map(|it| (self.path(), it));
+    }
+
+    /// Returns whether an append must wait for a turn, because it is the first of an upload.
+    pub fn needs_append_turn(&self) -> bool {
+        let (has_data, state) = (self.has_own_data(), self.lock());
+        let is_turn_ending = state.append_turn.is_some() && state.attempt.is_some();
+        state.phase.is_linked() && (!has_data || state.bytes.are_saved() || is_turn_ending)
+    }
+
+    /// Returns a future that ends when the appended data is saved or given up.
+    pub fn begin_append_turn(&self) -> oneshot::Receiver<()> {
+        let (turn, ended) = oneshot::channel();
+        self.lock().append_turn = Some(turn);
+        ended
     }
 
     /// Keeps the data of a draft that has lost its claim aside, even if it is still open.

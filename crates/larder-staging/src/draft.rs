@@ -117,6 +117,8 @@ pub(crate) struct DraftState {
     pub(crate) path: Path,
     /// Keeps other nodes from creating that path, for as long as only this draft has it.
     pub(crate) creation: Option<(Path, MoveGuard)>,
+    /// Lets other nodes append when it is dropped, once the data is saved.
+    pub(crate) append_turn: Option<tokio::sync::oneshot::Sender<()>>,
     pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,
@@ -219,6 +221,7 @@ impl Draft {
             edits: staging.edit_log(&path),
             path,
             creation: None,
+            append_turn: None,
             phase: Phase::Linked,
             source,
             stat,

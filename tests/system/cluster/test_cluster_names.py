@@ -54,6 +54,11 @@ def test_an_exclusive_file_has_its_name_while_its_node_stalls(make_cluster):
         cluster.agree()
 
 
+def test_an_exclusive_open_fails_while_another_node_writes_the_new_file(lakes):
+    with open(lakes[0] / "f", "w"), pytest.raises(FileExistsError):
+        os.close(os.open(lakes[1] / "f", os.O_CREAT | os.O_EXCL))
+
+
 def test_a_program_that_fills_a_new_directory_has_its_names_too(lakes):
     (lakes[0] / "claims").mkdir()
     for number in range(12):

@@ -196,3 +196,12 @@ def test_a_writer_without_the_lock_fails_if_a_killed_holder_takes_its_data_along
     with fails(errno.EIO), FileIO(paths[0], "a") as log:
         log.write(b"line"), holder.kill(), holder.communicate()
     assert stored("f") == {"f": b"...."}
+
+
+@pytest.mark.parametrize(("name", "shells"), [("f", 1), ("new", 1), ("f", 3)])
+def test_shells_on_two_nodes_append_to_one_file(paths, stored, name, shells):
+    script = 'for line in $(seq 10); do echo " $$.$line" >> "$0"; done'
+    running = [subprocess.Popen(["sh", "-ec", script, it.with_name(name)]) for it in paths * shells]
+    assert not any(it.wait() for it in running)
+    lines = stored(name)[name].decode().lstrip(".").split()
+    assert sorted(lines) == sorted(f"{it.pid}.{line}" for it in running for line in range(1, 11))

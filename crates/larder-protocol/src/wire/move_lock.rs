@@ -25,8 +25,10 @@ pub enum MoveKind {
     /// A new file with `O_EXCL`, until it is saved. Other nodes' creations of its name fail.
     /// For a new directory, `from` is its marker.
     Creation,
-    /// A new link, or a new file without `O_EXCL`, until it is saved. Excludes only `mkdir`.
+    /// A new link, or a new file without `O_EXCL`, until it is saved. Excludes a `Creation`.
     SharedCreation,
+    /// An append, until it is saved. Waits for the earlier appends to that file.
+    Append,
 }
 
 /// A lock, as its holder sends it to a peer.

@@ -1,16 +1,39 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the end of a file for `O_APPEND`. The kernel's offset misses what other nodes have added.
+//! Nodes also take turns, because a shell's `>>` ignores the error of a `close` that loses a race.
 
+use std::time::Duration;
+
+use larder_client::move_lock::{MoveGuard, MoveKind};
 use larder_staging::{DataSource, Draft, Succession};
 
 use crate::{changes::WriteArgs, request::Request, vfs::Vfs};
 
+/// How long an unsaved append holds up those of other nodes.
+const TURN_MAX: Duration = Duration::from_secs(5);
+const TURN_WAIT_MAX: Duration = Duration::from_secs(15);
+
 impl Vfs {
     /// Returns whether a write needs [`Self::write_offset`].
     pub(crate) fn may_be_behind(&self, draft: &Draft, args: WriteArgs) -> bool {
+        let is_end_unknown = || draft.needs_append_turn() || args.offset != draft.stat().length;
         self.is_shared
             && !args.is_writeback
-            && (!draft.has_unsaved_data() || (args.is_append && args.offset != draft.stat().length))
+            && (!draft.has_unsaved_data() || (args.is_append && is_end_unknown()))
+    }
+
+    /// Waits for the earlier appends to the file. Without a turn, the upload reports a conflict.
+    pub(crate) async fn append_turn(&self, draft: &Draft, args: WriteArgs) -> Option<MoveGuard> {
+        let path = (self.is_shared && args.is_append && draft.needs_append_turn())
+            .then(|| draft.path())?;
+        let turn = self.namespace.filesystem.lock_move(MoveKind::Append, &path, &path);
+        self.clock().timeout(TURN_WAIT_MAX, turn).await?.ok()
+    }
+
+    /// Holds `turn` until the draft is saved.
+    pub(crate) fn hold_turn(&self, draft: &Draft, turn: MoveGuard) {
+        let (saved, clock) = (draft.begin_append_turn(), self.clock().clone());
+        self.runtime.spawn(async move { drop((clock.timeout(TURN_MAX, saved).await, turn)) });
     }
 
     /// Brings `draft` up to date, and returns where to write `bytes`; `None` for its end.
@@ -28,7 +51,7 @@ impl Vfs {
             return Some(args.offset);
         }
         // If this fails, the upload's precondition reports a conflict.
-        if !draft.has_unsaved_data() {
+        if !draft.has_own_data() {
             let least = if args.is_append { Succession::Overwritten } else { Succession::Edited };
             _ = self.follow(draft.number, least).await;
         }

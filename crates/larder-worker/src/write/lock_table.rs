@@ -43,7 +43,11 @@ impl LockTable {
         }
         let changing = self.changes.values().flat_map(|(_, files)| files);
         let is_written = self.changes.values().any(|(kind, files)| holds_back(lock, *kind, files));
-        match is_written || changing.chain(self.moving_files()).any(|file| covers(lock, file)) {
+        let mut earlier = self.locks.iter().map(|it| &it.0).take_while(|it| *it != lock);
+        let is_append = |it: &MoveLock| it.kind == MoveKind::Append && it.to == lock.to;
+        let is_busy = is_written
+            || (is_append(lock) && earlier.any(|it| is_append(it) && !is_superseded(it)));
+        match is_busy || changing.chain(self.moving_files()).any(|file| covers(lock, file)) {
             true => LockReply::Draining,
             false => LockReply::Granted,
         }
@@ -97,23 +101,21 @@ fn holds_back(lock: &MoveLock, kind: ChangeKind, files: &[String]) -> bool {
 }
 
 fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
+    use MoveKind::{Append, Creation, Directory, File, Removal, SharedCreation};
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
-    let is_mkdir = |it: &MoveLock| it.kind == MoveKind::Creation && it.from.ends_with('/');
+    let is_mkdir = |it: &MoveLock| it.kind == Creation && it.from.ends_with('/');
     let is_rival = held.to == new.to && held.node != new.node;
     match (held.kind, new.kind) {
-        (MoveKind::File, MoveKind::File) => {
-            held.from == new.from || held.from == new.to || held.to == new.from
-        }
+        (File, File) => held.from == new.from || held.from == new.to || held.to == new.from,
         // The store decides between two directories, and the loser must find the winner's.
-        (MoveKind::Creation, MoveKind::Creation) => is_rival && !(is_mkdir(held) && is_mkdir(new)),
-        (MoveKind::Removal, _) | (_, MoveKind::Removal) => false,
-        (MoveKind::Creation | MoveKind::SharedCreation, _)
-        | (_, MoveKind::Creation | MoveKind::SharedCreation) => {
+        (Creation | SharedCreation, Creation) => is_rival && !(is_mkdir(held) && is_mkdir(new)),
+        (Removal | Append, _) | (_, Removal | Append) => false,
+        (Creation | SharedCreation, _) | (_, Creation | SharedCreation) => {
             is_rival && (is_mkdir(held) || is_mkdir(new))
         }
-        (MoveKind::Directory, _) => contains(held, new) || contains(new, held),
+        (Directory, _) => contains(held, new) || contains(new, held),
         // The directory's lock is draining until the file has moved.
-        (MoveKind::File, MoveKind::Directory) => false,
+        (File, Directory) => false,
     }
 }
 

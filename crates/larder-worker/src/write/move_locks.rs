@@ -158,17 +158,19 @@ impl MoveLocks {
     /// and while one joins or stalls. They agree on its arbiter, which is slower to be replaced.
     fn keepers(&self, kind: MoveKind, mount: &Mount, key: &Key) -> Vec<WorkerId> {
         let Some(peers) = self.router.peers(mount) else { return Vec::new() };
-        let arbiter = match kind {
-            MoveKind::Directory => return peers.reachable(),
+        let everyone = || peers.reachable().into_iter().chain([self.id]);
+        let arbiter = || arbiter(&mount.record.store_uri(key), everyone()).unwrap_or(self.id);
+        let mut nodes = match kind {
+            MoveKind::Directory => peers.reachable(),
             // The check before each save covers these, which are the most frequent.
-            MoveKind::SharedCreation => None,
-            _ => arbiter(
-                &mount.record.store_uri(key),
-                peers.reachable().into_iter().chain([self.id]),
-            ),
+            MoveKind::SharedCreation => vec![self.router.owner_of(mount, key)],
+            // Two queues could differ in their order.
+            MoveKind::Append => vec![arbiter()],
+            _ => vec![self.router.owner_of(mount, key), arbiter()],
         };
-        let owner = Some(self.router.owner_of(mount, key)).filter(|it| Some(*it) != arbiter);
-        owner.into_iter().chain(arbiter).filter(|node| *node != self.id).collect()
+        nodes.retain(|node| *node != self.id);
+        nodes.dedup();
+        nodes
     }
 
     /// Holds back the writes to a file on this node and on `nodes`, once those in progress end.
@@ -225,6 +227,10 @@ impl MoveLocks {
                     return Err(Error::exhausted(
                         "a file that is to be moved is still being uploaded; try again later",
                     ));
+                }
+                // A growing pause would hold up the rest of the queue.
+                LockReply::Draining if lock.kind == MoveKind::Append => {
+                    self.pause(Duration::MAX).await
                 }
                 LockReply::Draining => self.pause(began).await,
             }
