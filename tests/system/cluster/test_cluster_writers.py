@@ -205,3 +205,10 @@ def test_shells_on_two_nodes_append_to_one_file(paths, stored, name, shells):
     assert not any(it.wait() for it in running)
     lines = stored(name)[name].decode().lstrip(".").split()
     assert sorted(lines) == sorted(f"{it.pid}.{line}" for it in running for line in range(1, 11))
+
+
+def test_a_parent_fails_if_its_killed_child_takes_its_data_along(paths, stored):
+    with fails(errno.EIO), FileIO(paths[0], "w") as log:
+        log.write(b"parent")
+        subprocess.run(["sh", "-c", "echo child; kill -9 $$"], stdout=log)
+    assert stored("f") == {"f": b"...."}

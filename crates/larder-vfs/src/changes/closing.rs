@@ -107,14 +107,14 @@ impl Vfs {
                 if !handle.depends_on(closer.process()) {
                     return Ok(());
                 }
-                *handle.is_dirty.lock() = false;
+                handle.forget_writer(closer.process());
                 draft.interrupt();
             }
         } else if draft.is_new()
             && closer.is_killed().unwrap_or(true)
             && handle.depends_on(closer.process())
         {
-            *handle.is_dirty.lock() = false;
+            handle.forget_writer(closer.process());
             self.interrupt_if_stored(draft).await;
         }
         if self.is_still_open(handle, request).await? {
@@ -189,6 +189,11 @@ impl DraftHandle {
     pub(crate) fn check_not_interrupted(&self) -> Result<()> {
         let is_lost = *self.is_dirty.lock() && self.draft.is_interrupted();
         if is_lost { Err(Error::unavailable("another writer was killed")) } else { Ok(()) }
+    }
+
+    /// Records that `killed` expects no error, unlike a parent that has written too.
+    fn forget_writer(&self, killed: ProcessTask) {
+        *self.is_dirty.lock() &= killed != self.opener && *self.has_opener_written.lock();
     }
 
     /// Returns whether killing `process` leaves the file incomplete. Before the first write, any

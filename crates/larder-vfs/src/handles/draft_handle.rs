@@ -46,6 +46,8 @@ pub(crate) struct DraftHandle {
     pub(crate) has_emptied: Mutex<bool>,
     /// Whether a program that is still alive has changed the data through it since the last save.
     pub(crate) is_dirty: Mutex<bool>,
+    /// Whether the opener has written through it.
+    pub(crate) has_opener_written: Mutex<bool>,
     has_writeback: AtomicBool,
     /// Whether the kernel wrote back mapped pages because the opener was killed.
     is_opener_killed: AtomicBool,
@@ -114,6 +116,7 @@ impl DraftHandle {
             may_map_backing: false,
             is_lingering: false.into(),
             has_emptied: false.into(),
+            has_opener_written: writer.is_some_and(|it| it.1.0 == record.opener).into(),
             is_dirty: writer.is_some().into(),
             grant,
             opening_thread: ProcessTask(record.opening_thread),
@@ -150,6 +153,7 @@ impl DraftHandle {
             let process =
                 if thread == self.opening_thread { self.opener } else { thread.process() };
             *writer = Some((thread, process));
+            *self.has_opener_written.lock() |= process == self.opener;
             drop(writer);
             self.record.update(|| self.write(journal));
         }
