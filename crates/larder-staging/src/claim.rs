@@ -99,7 +99,7 @@ impl Draft {
         self.lock().creation = lock.map(|it| (self.path(), it));
     }
 
-    /// Returns whether an append must wait for a turn, because it is the first of an upload.
+    /// Returns whether an append needs a new turn. One that is being uploaded is about to end.
     pub fn needs_append_turn(&self) -> bool {
         let (has_data, state) = (self.has_own_data(), self.lock());
         let is_turn_ending = state.append_turn.is_some() && state.attempt.is_some();
@@ -109,7 +109,7 @@ impl Draft {
     /// Returns a future that ends when the appended data is saved or given up.
     pub fn begin_append_turn(&self) -> oneshot::Receiver<()> {
         let (turn, ended) = oneshot::channel();
-        self.lock().append_turn = Some(turn);
+        self.lock().append_turn = Some((self.path(), turn));
         ended
     }
 
@@ -123,10 +123,10 @@ impl Draft {
 
     /// Updates the claim from the result of an upload, and returns the effective result.
     pub(crate) async fn resolve_claim(&self, sent: Result<FileStatus>) -> Result<FileStatus> {
-        // Another node's program may have created the file only to wait for this one's lock.
+        // Another node's program may have created the file only to wait for a lock or a turn.
         if sent.as_ref().is_err_and(|it| it.kind() == ErrorKind::AlreadyExists)
             && self.claim.get() == ClaimState::OpenOrCreate
-            && Fence::current().is_some()
+            && (Fence::current().is_some() || self.lock().edits.appended > 0)
             && let Some(empty) = self
                 .staging
                 .current_status(&Caller::larder(), &self.path())

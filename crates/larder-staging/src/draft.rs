@@ -118,7 +118,7 @@ pub(crate) struct DraftState {
     /// Keeps other nodes from creating that path, for as long as only this draft has it.
     pub(crate) creation: Option<(Path, MoveGuard)>,
     /// Lets other nodes append when it is dropped, once the data is saved.
-    pub(crate) append_turn: Option<tokio::sync::oneshot::Sender<()>>,
+    pub(crate) append_turn: Option<(Path, tokio::sync::oneshot::Sender<()>)>,
     pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,

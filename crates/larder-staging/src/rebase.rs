@@ -43,6 +43,12 @@ impl Draft {
             && (state.base().is_some() || state.bytes.made > 1)
     }
 
+    /// Returns whether several programs have the file open, and none has written or saved it yet.
+    pub fn is_shared_creation(&self) -> bool {
+        let state = self.lock();
+        state.writers > 1 && !state.bytes.are_saved() && self.is_unwritten(&state)
+    }
+
     /// Returns whether [`Draft::rebase`] would lose nothing.
     pub fn can_rebase(&self) -> bool {
         let state = self.lock();

@@ -198,13 +198,32 @@ def test_a_writer_without_the_lock_fails_if_a_killed_holder_takes_its_data_along
     assert stored("f") == {"f": b"...."}
 
 
-@pytest.mark.parametrize(("name", "shells"), [("f", 1), ("new", 1), ("f", 3)])
-def test_shells_on_two_nodes_append_to_one_file(paths, stored, name, shells):
-    script = 'for line in $(seq 10); do echo " $$.$line" >> "$0"; done'
-    running = [subprocess.Popen(["sh", "-ec", script, it.with_name(name)]) for it in paths * shells]
+def append_at_once(paths, stored, name):
+    script = 'for line in $(seq 5); do echo " $$.$line" >> "$0"; done'
+    running = [subprocess.Popen(["sh", "-ec", script, it.with_name(name)]) for it in paths]
     assert not any(it.wait() for it in running)
     lines = stored(name)[name].decode().lstrip(".").split()
-    assert sorted(lines) == sorted(f"{it.pid}.{line}" for it in running for line in range(1, 11))
+    assert sorted(lines) == sorted(f"{it.pid}.{line}" for it in running for line in range(1, 6))
+
+
+@pytest.mark.parametrize("shells", [1, 3])
+def test_shells_on_two_nodes_append_to_one_file(paths, stored, shells):
+    for name in "fghi":
+        append_at_once(paths * shells, stored, name)
+
+
+def test_appends_take_turns_after_a_third_node_has_stopped(cluster, paths, stored):
+    third = cluster.add()
+    cluster.agree(), third.stop()
+    for name in "abcdefgh":
+        append_at_once(paths, stored, name)
+
+
+def test_a_new_log_survives_its_creation_on_another_node(paths, stored):
+    one, two = (it.with_name("log") for it in paths)
+    with FileIO(one, "a") as log:
+        log.write(b"line"), two.touch()
+    assert stored("log") == {"log": b"line"}
 
 
 def test_a_parent_fails_if_its_killed_child_takes_its_data_along(paths, stored):

@@ -23,7 +23,7 @@ use larder_client::{
     message::{CacheOutcome, StatRequest},
 };
 use larder_core::{Error, ErrorKind, Result};
-use larder_staging::{Draft, OpenMode};
+use larder_staging::{Draft, OpenMode, Succession};
 
 use crate::{
     handles::{DraftHandle, DraftHold},
@@ -65,6 +65,11 @@ impl Vfs {
     async fn save_through(&self, handle: &DraftHandle) -> Result<()> {
         if take(&mut *handle.has_emptied.lock()) && handle.last_writer().is_some() {
             handle.draft.mark_overwritten();
+        }
+        // A shell closes a descriptor before it appends, which must not lose the name.
+        let turn = self.append_turn(&handle.draft, handle.draft.is_shared_creation()).await;
+        if turn.is_some() {
+            _ = self.follow(handle.draft.number, Succession::Overwritten).await;
         }
         self.save_for_program(&handle.draft).await
     }

@@ -180,14 +180,14 @@ impl Vfs {
         bytes: Arc<[u8]>,
     ) -> Result<()> {
         let handle = self.admit_write(request, args)?;
-        let turn = self.append_turn(&handle.draft, args).await;
+        let turn = self.append_turn(&handle.draft, args.is_append).await;
         let offset = self.write_offset(request, &handle.draft, args, &bytes).await;
         // A resent append must go where it went before.
         let journaled = offset.is_none().then(|| Arc::clone(self));
         let begin = move |at| journaled.iter().for_each(|it| it.requests.begin(request.id, at));
         let write = move |it: &Draft, now| it.write((offset, args.is_append), &bytes, now, &begin);
         self.change_through(request, &handle, write).await?;
-        turn.into_iter().for_each(|it| self.hold_turn(&handle.draft, it));
+        turn.into_iter().for_each(|it| self.hold_turn(Arc::clone(&handle.draft), it));
         Ok(())
     }
 

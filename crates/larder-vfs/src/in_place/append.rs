@@ -2,14 +2,14 @@
 //! Finds the end of a file for `O_APPEND`. The kernel's offset misses what other nodes have added.
 //! Nodes also take turns, because a shell's `>>` ignores the error of a `close` that loses a race.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use larder_client::move_lock::{MoveGuard, MoveKind};
 use larder_staging::{DataSource, Draft, Succession};
 
 use crate::{changes::WriteArgs, request::Request, vfs::Vfs};
 
-/// How long an unsaved append holds up those of other nodes.
+/// How long an unsaved append holds up others, unless its upload has begun.
 const TURN_MAX: Duration = Duration::from_secs(5);
 const TURN_WAIT_MAX: Duration = Duration::from_secs(15);
 
@@ -23,17 +23,22 @@ impl Vfs {
     }
 
     /// Waits for the earlier appends to the file. Without a turn, the upload reports a conflict.
-    pub(crate) async fn append_turn(&self, draft: &Draft, args: WriteArgs) -> Option<MoveGuard> {
-        let path = (self.is_shared && args.is_append && draft.needs_append_turn())
-            .then(|| draft.path())?;
+    pub(crate) async fn append_turn(&self, draft: &Draft, is_append: bool) -> Option<MoveGuard> {
+        let path =
+            (self.is_shared && is_append && draft.needs_append_turn()).then(|| draft.path())?;
         let turn = self.namespace.filesystem.lock_move(MoveKind::Append, &path, &path);
         self.clock().timeout(TURN_WAIT_MAX, turn).await?.ok()
     }
 
     /// Holds `turn` until the draft is saved.
-    pub(crate) fn hold_turn(&self, draft: &Draft, turn: MoveGuard) {
+    pub(crate) fn hold_turn(&self, draft: Arc<Draft>, turn: MoveGuard) {
         let (saved, clock) = (draft.begin_append_turn(), self.clock().clone());
-        self.runtime.spawn(async move { drop((clock.timeout(TURN_MAX, saved).await, turn)) });
+        self.runtime.spawn(async move {
+            if clock.timeout(TURN_MAX, saved).await.is_none() {
+                drop(draft.operation_lock.lock().await);
+            }
+            drop(turn);
+        });
     }
 
     /// Brings `draft` up to date, and returns where to write `bytes`; `None` for its end.

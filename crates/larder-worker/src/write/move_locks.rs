@@ -78,7 +78,7 @@ struct Attempt {
     locks: Arc<MoveLocks>,
     lock: MoveLock,
     /// Ends the task that renews the lease.
-    _renewal: Option<oneshot::Sender<()>>,
+    renewal: Option<oneshot::Sender<()>>,
 }
 
 impl MoveLocks {
@@ -133,12 +133,14 @@ impl MoveLocks {
         let ends = [(self.mounts.get(&from.mount)?, from), (self.mounts.get(&to.mount)?, to)];
         let [from_uri, to_uri] = ends.each_ref().map(|(it, path)| it.record.store_uri(&path.key));
         let mut lock = MoveLock { node: self.id, id: 0, kind, from: from_uri, to: to_uri };
-        let began = self.clock.elapsed();
+        let (began, mut failed) = (self.clock.elapsed(), Vec::new());
         while self.clock.elapsed() < began + LOCK_WAIT_MAX {
-            let nodes = ends.iter().flat_map(|(mount, path)| self.keepers(kind, mount, &path.key));
+            let nodes = ends.iter().flat_map(|(mount, it)| self.keepers(kind, mount, it, &failed));
             let mut nodes: Vec<_> = nodes.collect();
             nodes.sort_unstable();
             nodes.dedup();
+            // If this attempt fails, an append turns to the next arbiter.
+            failed.extend(nodes.iter().filter(|_| kind == MoveKind::Append));
             // The release of an earlier attempt may still be on its way.
             lock.id = self.random.next();
             let new =
@@ -156,17 +158,17 @@ impl MoveLocks {
 
     /// Returns the peers that keep the lock of a name. Nodes disagree on its owner across zones,
     /// and while one joins or stalls. They agree on its arbiter, which is slower to be replaced.
-    fn keepers(&self, kind: MoveKind, mount: &Mount, key: &Key) -> Vec<WorkerId> {
+    fn keepers(&self, kind: MoveKind, mount: &Mount, at: &Path, but: &[WorkerId]) -> Vec<WorkerId> {
         let Some(peers) = self.router.peers(mount) else { return Vec::new() };
-        let everyone = || peers.reachable().into_iter().chain([self.id]);
-        let arbiter = || arbiter(&mount.record.store_uri(key), everyone()).unwrap_or(self.id);
+        let all = || peers.reachable().into_iter().chain([self.id]).filter(|it| !but.contains(it));
+        let arbiter = || arbiter(&mount.record.store_uri(&at.key), all()).unwrap_or(self.id);
         let mut nodes = match kind {
             MoveKind::Directory => peers.reachable(),
             // The check before each save covers these, which are the most frequent.
-            MoveKind::SharedCreation => vec![self.router.owner_of(mount, key)],
+            MoveKind::SharedCreation => vec![self.router.owner_of(mount, &at.key)],
             // Two queues could differ in their order.
             MoveKind::Append => vec![arbiter()],
-            _ => vec![self.router.owner_of(mount, key), arbiter()],
+            _ => vec![self.router.owner_of(mount, &at.key), arbiter()],
         };
         nodes.retain(|node| *node != self.id);
         nodes.dedup();
@@ -209,12 +211,16 @@ impl MoveLocks {
         if lock_here() == LockReply::Refused {
             return Ok(None);
         }
-        let renewal = (!nodes.is_empty() || new_file.is_some()).then(|| {
+        let mut attempt = Attempt { locks: Arc::clone(self), lock: lock.clone(), renewal: None };
+        // An append joins the arbiter's queue once it is first here, so the two can't deadlock.
+        while lock.kind == MoveKind::Append && lock_here() == LockReply::Draining {
+            self.clock.sleep(PAUSE_MIN).await;
+        }
+        attempt.renewal = (!nodes.is_empty() || new_file.is_some()).then(|| {
             let (sender, ended) = oneshot::channel();
             tokio::spawn(Arc::clone(self).renew(lock.clone(), nodes.clone(), new_file, ended));
             sender
         });
-        let attempt = Attempt { locks: Arc::clone(self), lock: lock.clone(), _renewal: renewal };
         let began = self.clock.elapsed();
         loop {
             let is_patient = self.clock.elapsed() < began + ANSWER_WAIT_MAX;
@@ -230,7 +236,7 @@ impl MoveLocks {
                 }
                 // A growing pause would hold up the rest of the queue.
                 LockReply::Draining if lock.kind == MoveKind::Append => {
-                    self.pause(Duration::MAX).await
+                    self.clock.sleep(PAUSE_MIN).await
                 }
                 LockReply::Draining => self.pause(began).await,
             }
@@ -241,8 +247,9 @@ impl MoveLocks {
 
     async fn ask(&self, node: WorkerId, lock: &MoveLock, is_patient: bool) -> LockReply {
         let is_silent = || self.router.cluster().is_none_or(|peers| peers.is_silent(node));
-        // The store decides between two exclusive files only at `close`, so they outwait a stall.
-        let is_exclusive = lock.kind == MoveKind::Creation && lock.from == lock.to;
+        // These outwait a stall, because the store would report their conflict only at `close`.
+        let is_append = lock.kind == MoveKind::Append;
+        let is_exclusive = is_append || (lock.kind == MoveKind::Creation && lock.from == lock.to);
         let timeout = self.clock.elapsed() + TELL_WAIT_MAX;
         // A peer that is gone, or runs an earlier release, fails before the timeout.
         let has_stalled = || self.clock.elapsed() >= timeout || (is_exclusive && is_silent());
@@ -250,6 +257,7 @@ impl MoveLocks {
         match if is_silent() { None } else { request.await.ok() } {
             Some(PeerResponse::Lock(reply)) => reply,
             None if is_patient && has_stalled() => LockReply::Draining,
+            _ if is_append => LockReply::Refused,
             _ => LockReply::Granted,
         }
     }
@@ -268,7 +276,7 @@ impl MoveLocks {
             if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
                 nodes = peers.reachable();
             } else if let (Some(file), false) = (&new_file, has_ended) {
-                let keepers = |mount: Arc<Mount>| self.keepers(lock.kind, &mount, &file.key);
+                let keepers = |mount: Arc<Mount>| self.keepers(lock.kind, &mount, file, &[]);
                 nodes = self.mounts.get(&file.mount).map(keepers).unwrap_or_default();
             }
             let operation =
