@@ -10,11 +10,11 @@ use std::{
     fs::OpenOptions,
     ops::{Bound, ControlFlow},
     path::Path,
-    sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
 };
 
 use heed::{Env, MdbError, RoTxn, RwTxn, types::Bytes};
 use larder_core::{Error, MountName};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use crate::{
     crash_marker::CrashMarker,
@@ -51,7 +51,7 @@ pub(crate) struct Database {
     /// The open trees, which a rewrite replaces.
     pub(crate) trees: RwLock<LmdbTrees>,
     /// The write lock. During a rewrite, it also holds the keys modified since the rewrite started.
-    writing: Mutex<Option<DirtyKeys>>,
+    pub(crate) writing: Mutex<Option<DirtyKeys>>,
     /// Tracks which records of earlier runs need revalidation.
     pub(crate) runs: RunHistory,
     pub(crate) crash_marker: CrashMarker,
@@ -115,11 +115,7 @@ impl Database {
     }
 
     pub(crate) fn trees(&self) -> RwLockReadGuard<'_, LmdbTrees> {
-        self.trees.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn writing(&self) -> MutexGuard<'_, Option<DirtyKeys>> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trees.read()
     }
 
     /// Calls `read` with the record under `key`, inside a read transaction.
@@ -210,7 +206,8 @@ impl Database {
     /// Records on disk that this process run modifies files of `mount`, so that its entries are
     /// revalidated after a crash.
     pub(crate) fn record_mount_change(&self, mount: &MountName) -> heed::Result<()> {
-        let (_guard, _writing, trees) = (self.crash_marker.enter(), self.writing(), self.trees());
+        let (_guard, _writing, trees) =
+            (self.crash_marker.enter(), self.writing.lock(), self.trees());
         let mut txn = trees.env.write_txn()?;
         runs::record_mount_change(&trees.about, &mut txn, mount)?;
         txn.commit()
@@ -225,7 +222,8 @@ impl Database {
 
     /// Records the store location of each mount, in one transaction.
     pub(crate) fn record_locations(&self, mounts: &[&(MountName, String)]) -> heed::Result<()> {
-        let (_guard, _writing, trees) = (self.crash_marker.enter(), self.writing(), self.trees());
+        let (_guard, _writing, trees) =
+            (self.crash_marker.enter(), self.writing.lock(), self.trees());
         let mut txn = trees.env.write_txn()?;
         for (mount, location) in mounts {
             trees.about.put(&mut txn, &location_key(mount), location.as_bytes())?;
@@ -238,7 +236,8 @@ impl Database {
         if self.runs.distrusts_all() {
             return Ok(());
         }
-        let (_guard, _writing, trees) = (self.crash_marker.enter(), self.writing(), self.trees());
+        let (_guard, _writing, trees) =
+            (self.crash_marker.enter(), self.writing.lock(), self.trees());
         let mut txn = trees.env.write_txn()?;
         self.runs.write(&trees.about, &mut txn)?;
         trees.about.put(&mut txn, CLEAN_KEY, &[1])?;
@@ -253,7 +252,7 @@ impl Database {
         validate: impl Fn(&LmdbTrees, &RoTxn<'_>) -> heed::Result<()>,
     ) -> heed::Result<()> {
         let (_guard, mut writing, trees) =
-            (self.crash_marker.enter(), self.writing(), self.trees());
+            (self.crash_marker.enter(), self.writing.lock(), self.trees());
         if let Some(dirty) = &mut *writing {
             dirty.extend(changes.keys().map(|key| (table, key.clone())));
         }

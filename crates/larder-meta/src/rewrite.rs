@@ -12,7 +12,6 @@ use std::{
     fs::{self, File},
     ops::Bound,
     path::Path,
-    sync::PoisonError,
 };
 
 use heed::PutFlags;
@@ -33,9 +32,9 @@ impl Database {
         let _guard = self.crash_marker.enter();
         directory.remove_quarantined()?;
         let temporary = directory.create_rewrite_directory()?;
-        *self.writing() = Some(DirtyKeys::new());
+        *self.writing.lock() = Some(DirtyKeys::new());
         let replaced = self.replace_from(&temporary, directory);
-        *self.writing() = None;
+        *self.writing.lock() = None;
         directory.remove_rewrite_directories();
         replaced
     }
@@ -55,10 +54,10 @@ impl Database {
                 start = copy_step(&self.trees(), &new, table, &from)?.map(Bound::Excluded);
             }
         }
-        let mut writing = self.writing();
+        let mut writing = self.writing.lock();
         copy_changes(&self.trees(), &new, writing.take().unwrap_or_default())?;
         fs::rename(temporary.join(DATA), directory.data())?;
-        std::mem::swap(&mut *self.trees.write().unwrap_or_else(PoisonError::into_inner), &mut new);
+        std::mem::swap(&mut *self.trees.write(), &mut new);
         Ok(File::open(directory.path())?.sync_all()?)
     }
 }

@@ -14,14 +14,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicU32, Ordering},
 };
 
 use heed::{RoTxn, RwTxn};
 use larder_core::MountName;
+use parking_lot::RwLock;
 
 use crate::database::{LastRun, Tree};
 
@@ -89,7 +87,7 @@ impl RunHistory {
 
     /// Persists the watermarks for future runs.
     pub(crate) fn write(&self, about: &Tree, txn: &mut RwTxn<'_>) -> heed::Result<()> {
-        for (name, run) in &*self.untrusted.read().unwrap_or_else(PoisonError::into_inner) {
+        for (name, run) in &*self.untrusted.read() {
             about.put(txn, &[UNTRUSTED_PREFIX, name].concat(), &run.to_le_bytes())?;
         }
         Ok(())
@@ -118,12 +116,12 @@ impl RunHistory {
             return run == UNTRUSTED_RUN;
         }
         let mount = key.split(|byte| *byte == 0).next().unwrap_or_default();
-        let untrusted = self.untrusted.read().unwrap_or_else(PoisonError::into_inner);
+        let untrusted = self.untrusted.read();
         [mount, ALL_MOUNTS].iter().any(|name| untrusted.get(*name).is_some_and(|last| run <= *last))
     }
 
     fn set_watermark(&self, name: &[u8], run: u32) {
-        let mut untrusted = self.untrusted.write().unwrap_or_else(PoisonError::into_inner);
+        let mut untrusted = self.untrusted.write();
         untrusted.insert(name.to_vec(), run);
         self.latest.fetch_max(run, Ordering::Relaxed);
     }

@@ -12,7 +12,7 @@
 use std::{
     ops::{Bound, ControlFlow},
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread::JoinHandle,
     time::Duration,
 };
@@ -80,7 +80,7 @@ impl SweepCursor {
 #[derive(Debug)]
 pub struct MetaStore {
     shared: Arc<WriterShared>,
-    writer: Mutex<Option<JoinHandle<()>>>,
+    writer: Option<JoinHandle<()>>,
     last_run: LastRun,
 }
 
@@ -93,7 +93,7 @@ impl MetaStore {
         let directory = MetaDirectory::lock(&options.directory)?;
         let (database, last_run) = open_database(&directory, options.map_bytes)?;
         let shared = Arc::new(WriterShared::new(database, directory, &options, metrics));
-        let writer = Mutex::new(Some(writer::spawn(Arc::clone(&shared))?));
+        let writer = Some(writer::spawn(Arc::clone(&shared))?);
         Ok(Arc::new(Self { shared, writer, last_run }))
     }
 
@@ -405,8 +405,7 @@ impl MetaStore {
 impl Drop for MetaStore {
     fn drop(&mut self) {
         self.shared.stop();
-        let writer = self.writer.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        if writer.is_some_and(|writer| writer.join().is_err()) {
+        if self.writer.take().is_some_and(|writer| writer.join().is_err()) {
             tracing::error!("the metadata writer thread panicked");
         }
     }

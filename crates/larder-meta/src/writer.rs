@@ -10,7 +10,7 @@
 
 use std::{
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle},
@@ -18,6 +18,7 @@ use std::{
 };
 
 use larder_core::{Error, Metrics, Result};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     database::{Database, convert_error, is_corruption},
@@ -107,16 +108,15 @@ impl WriterShared {
     pub(crate) fn in_overlay<R>(&self, lookup: impl FnOnce(&Overlay) -> R) -> Option<R> {
         // `pending` is updated before a put returns, so any read that happens after the put sees
         // it.
-        (self.pending.load(Ordering::Acquire) > 0).then(|| lookup(&self.lock().overlay))
+        (self.pending.load(Ordering::Acquire) > 0).then(|| lookup(&self.state.lock().overlay))
     }
 
     /// Waits while the overlay is at its memory limit.
     pub(crate) fn wait_for_capacity(&self) -> Result<()> {
         let full =
             |state: &mut WriterState| state.phase == WriterPhase::Open && self.is_full(state);
-        let waited = self.done.wait_timeout_while(self.lock(), WAIT_MAX, full);
-        let is_full = waited.unwrap_or_else(PoisonError::into_inner).1.timed_out();
-        if is_full { Err(self.overload_error()) } else { Ok(()) }
+        let waited = self.done.wait_while_for(&mut self.state.lock(), full, WAIT_MAX);
+        if waited.timed_out() { Err(self.overload_error()) } else { Ok(()) }
     }
 
     /// Queues a change, or fails immediately if the overlay is full.
@@ -126,7 +126,7 @@ impl WriterShared {
         key: Vec<u8>,
         change: PendingChange,
     ) -> Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.phase == WriterPhase::Open && self.is_full(&state) {
             if !std::mem::replace(&mut state.is_refusing, true) {
                 tracing::warn!(
@@ -145,7 +145,7 @@ impl WriterShared {
         key: Vec<u8>,
         change: PendingChange,
     ) -> Result<()> {
-        self.enqueue_locked(self.lock(), table, key, change)
+        self.enqueue_locked(self.state.lock(), table, key, change)
     }
 
     fn enqueue_locked(
@@ -181,16 +181,14 @@ impl WriterShared {
 
     /// Waits until all earlier changes are on disk.
     pub(crate) fn flush(&self) -> Result<()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let goal = state.made;
         if state.settled < goal {
             state.flush_wanted = true;
             self.work.notify_one();
         }
         let behind = |state: &mut WriterState| state.settled < goal;
-        let waited = self.done.wait_timeout_while(state, WAIT_MAX, behind);
-        let (mut state, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-        if waited.timed_out() {
+        if self.done.wait_while_for(&mut state, behind, WAIT_MAX).timed_out() {
             return Err(Error::unavailable(format!(
                 "flushing the metadata store timed out after {} s",
                 WAIT_MAX.as_secs()
@@ -201,20 +199,20 @@ impl WriterShared {
 
     /// Rewrites the file with only its current records.
     pub(crate) fn rewrite(&self) -> Result<()> {
-        let _guard = self.rewriting.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.rewriting.lock();
         let rewritten = self.database.rewrite(&self.directory);
         rewritten.map_err(|error| self.handle_error("rewriting the metadata", error))
     }
 
     /// Stops accepting changes.
     pub(crate) fn close(&self) {
-        self.lock().phase = WriterPhase::Closed;
+        self.state.lock().phase = WriterPhase::Closed;
         self.done.notify_all();
     }
 
     /// Tells the writer to exit after its last batch.
     pub(crate) fn stop(&self) {
-        self.lock().phase = WriterPhase::Stopping;
+        self.state.lock().phase = WriterPhase::Stopping;
         self.work.notify_all();
         self.done.notify_all();
     }
@@ -236,10 +234,6 @@ impl WriterShared {
         convert_error(operation, error)
     }
 
-    fn lock(&self) -> MutexGuard<'_, WriterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_due(&self, state: &WriterState) -> bool {
         state.flush_wanted
             || state.phase == WriterPhase::Stopping
@@ -255,10 +249,10 @@ impl WriterShared {
                 && state.phase != WriterPhase::Stopping
                 && !state.flush_wanted
         };
-        let state = self.work.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.work.wait_while(&mut state, idle);
         let gathering = |state: &mut WriterState| !self.is_due(state);
-        let waited = self.work.wait_timeout_while(state, self.flush_interval, gathering);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.work.wait_while_for(&mut state, gathering, self.flush_interval);
         if state.overlay.pending_len() == 0 && state.phase == WriterPhase::Stopping {
             return None;
         }
@@ -267,7 +261,7 @@ impl WriterShared {
     }
 
     fn settle(&self, made: u64, outcome: Result<()>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.overlay.finish_batch();
         state.settled = made;
         state.is_refusing = false;
