@@ -15,13 +15,13 @@ use http::{
     header::{CONTENT_LENGTH, RANGE},
 };
 use larder_core::{
-    Attribute, Attributes, Error, ErrorKind, FileStatus, Key, Result, UnixMillis, Version,
+    Attribute, Attributes, Error, ErrorKind, FileStatus, FixedCache, Key, Result, UnixMillis,
+    Version,
     attribute::{Encryption, Lookups, StoreDefaults, field},
     path::SNAPSHOTS,
 };
 use larder_xml::Element;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 
 use crate::{http::headers::value, layer::budget::Access, metadata::encode_tags};
 
@@ -46,11 +46,11 @@ const ACL_RANGE: &str = "bytes=0-65535";
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 
 /// What a store has recently learned, so that it can skip requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct AttributeMemory {
     /// The objects that were written without grants: version, the store's time, and when.
-    written: Cache<String, (Version, UnixMillis, Duration)>,
-    settings: Cache<&'static str, (BucketSetting, Duration)>,
+    written: FixedCache<String, (Version, UnixMillis, Duration), WRITTEN_MAX>,
+    settings: FixedCache<&'static str, (BucketSetting, Duration), { 4 * SETTINGS }>,
     /// Whether the store has no ACLs.
     lacks_acls: AtomicBool,
     /// Whether any ACL could be read, so that a denial concerns only its own object.
@@ -67,20 +67,6 @@ enum BucketSetting {
     Unset,
     /// The mount's credentials may not read the setting.
     Unknown,
-}
-
-impl Default for AttributeMemory {
-    fn default() -> Self {
-        Self {
-            written: Cache::new(WRITTEN_MAX),
-            settings: Cache::new(4 * SETTINGS),
-            lacks_acls: AtomicBool::new(false),
-            has_read_acl: AtomicBool::new(false),
-            acl_denied: Mutex::default(),
-            last_written: Mutex::default(),
-            has_warned: AtomicBool::new(false),
-        }
-    }
 }
 
 impl S3Store {
