@@ -135,7 +135,7 @@ impl MoveLocks {
         let mut lock = MoveLock { node: self.id, id: 0, kind, from: from_uri, to: to_uri };
         let (began, mut failed) = (self.clock.elapsed(), Vec::new());
         while self.clock.elapsed() < began + LOCK_WAIT_MAX {
-            let nodes = ends.iter().flat_map(|(mount, it)| self.keepers(kind, mount, it, &failed));
+            let nodes = ends.iter().flat_map(|(mount, it)| self.targets(kind, mount, it, &failed));
             let mut nodes: Vec<_> = nodes.collect();
             nodes.sort_unstable();
             nodes.dedup();
@@ -156,9 +156,9 @@ impl MoveLocks {
         Err(Error::exhausted(format!("{from} or {to} is still being moved; try again later")))
     }
 
-    /// Returns the peers that keep the lock of a name. Nodes disagree on its owner across zones,
+    /// Returns the peers that the lock of a name goes to. Nodes disagree on its owner across zones,
     /// and while one joins or stalls. They agree on its arbiter, which is slower to be replaced.
-    fn keepers(&self, kind: MoveKind, mount: &Mount, at: &Path, but: &[WorkerId]) -> Vec<WorkerId> {
+    fn targets(&self, kind: MoveKind, mount: &Mount, at: &Path, but: &[WorkerId]) -> Vec<WorkerId> {
         let Some(peers) = self.router.peers(mount) else { return Vec::new() };
         let all = || peers.reachable().into_iter().chain([self.id]).filter(|it| !but.contains(it));
         let arbiter = || arbiter(&mount.record.store_uri(&at.key), all()).unwrap_or(self.id);
@@ -263,7 +263,7 @@ impl MoveLocks {
     }
 
     /// Renews a lock until it has `ended`, and then releases it. A directory's lock also goes to
-    /// nodes that join or restart. A creation lock goes to the current keepers of `new_file`.
+    /// nodes that join or restart. A creation lock goes to the current targets of `new_file`.
     async fn renew(
         self: Arc<Self>,
         lock: MoveLock,
@@ -276,8 +276,8 @@ impl MoveLocks {
             if let (MoveKind::Directory, Some(peers)) = (lock.kind, self.router.cluster()) {
                 nodes = peers.reachable();
             } else if let (Some(file), false) = (&new_file, has_ended) {
-                let keepers = |mount: Arc<Mount>| self.keepers(lock.kind, &mount, file, &[]);
-                nodes = self.mounts.get(&file.mount).map(keepers).unwrap_or_default();
+                let targets = |mount: Arc<Mount>| self.targets(lock.kind, &mount, file, &[]);
+                nodes = self.mounts.get(&file.mount).map(targets).unwrap_or_default();
             }
             let operation =
                 if has_ended { PeerOperation::UnlockMove } else { PeerOperation::LockMove };
