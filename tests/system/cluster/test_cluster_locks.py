@@ -155,9 +155,9 @@ def test_two_nodes_create_one_lock_file(lakes):
         os.open(lakes[1] / "guard", like_filelock)
 
 
-def test_the_second_creator_of_a_locked_file_gets_an_error(lakes):
-    one = os.open(lakes[0] / "guard", os.O_CREAT | os.O_WRONLY)
+def test_the_exclusive_creator_of_a_locked_file_fails_if_it_saves_second(lakes):
     two = os.open(lakes[1] / "guard", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+    one = os.open(lakes[0] / "guard", os.O_CREAT | os.O_WRONLY)
     fcntl.flock(one, fcntl.LOCK_SH), fcntl.flock(two, fcntl.LOCK_SH)
     os.close(one)
     with pytest.raises(FileExistsError):
