@@ -220,11 +220,8 @@ impl CapabilityTable {
 
     /// Returns a handle to the capabilities of `bucket` in the store at `address`.
     pub(crate) fn for_bucket(&self, address: &str, bucket: &str) -> StoreCapabilities {
-        StoreCapabilities {
-            all: self.clone(),
-            address: address.to_owned(),
-            bucket: bucket.to_owned(),
-        }
+        let (address, bucket) = (address.to_owned(), bucket.to_owned());
+        StoreCapabilities { all: self.clone(), address, bucket }
     }
 
     fn lock(&self) -> MutexGuard<'_, CapabilityState> {

@@ -161,12 +161,10 @@ impl RemoteLocation {
             #[cfg(not(feature = "hdfs"))]
             RemoteBackend::Hdfs | RemoteBackend::WebHdfs => return Err(self.not_built("hdfs")),
             #[cfg(feature = "google")]
-            RemoteBackend::Google => Box::new(Google::new(
-                rest,
-                (endpoint, self.authority.clone()),
-                &config.s3,
-                environment,
-            )),
+            RemoteBackend::Google => {
+                let bucket = self.authority.clone();
+                Box::new(Google::new(rest, (endpoint, bucket), &config.s3, environment))
+            }
             #[cfg(feature = "azure")]
             RemoteBackend::Azure => Box::new(Azure::new(
                 rest,

@@ -104,13 +104,8 @@ pub(crate) fn split_version(name: &str) -> (&str, Option<&str>) {
 
 /// Builds file metadata without attributes, as a listing returns it.
 pub(crate) fn listing_status(length: u64, version: &str, modified: UnixMillis) -> FileStatus {
-    FileStatus {
-        length,
-        version: Version::from_etag(version),
-        modified,
-        attributes: None,
-        execute_bits: 0,
-    }
+    let version = Version::from_etag(version);
+    FileStatus { length, version, modified, attributes: None, execute_bits: 0 }
 }
 
 /// Attaches a storage class to `status`, for use in an [`AdapterPage`]. [`PrefixedStore`] later
@@ -141,17 +136,9 @@ pub(crate) async fn copy_through(
         }
     };
     let source_attributes = status.attributes.unwrap_or_default();
-    store
-        .write(
-            to,
-            NewFile {
-                length: status.length,
-                body,
-                attributes: attributes.unwrap_or(&source_attributes),
-                precondition,
-            },
-        )
-        .await
+    let attributes = attributes.unwrap_or(&source_attributes);
+    let file = NewFile { length: status.length, body, attributes, precondition };
+    store.write(to, file).await
 }
 
 fn read_only() -> Error {
@@ -194,13 +181,9 @@ impl PrefixedStore {
     }
 
     pub(crate) async fn rename(&self, from: &Key, to: &Key, replaces: bool) -> Result<()> {
-        self.adapter
-            .rename(
-                &self.full_name(from, ErrorKind::NotFound)?,
-                &self.full_name(to, ErrorKind::Invalid)?,
-                replaces,
-            )
-            .await
+        let from = self.full_name(from, ErrorKind::NotFound)?;
+        let to = self.full_name(to, ErrorKind::Invalid)?;
+        self.adapter.rename(&from, &to, replaces).await
     }
 }
 
@@ -232,12 +215,8 @@ impl UnderStorage for PrefixedStore {
             start => (self.prefix.clone(), start.clone()),
         };
         let delimiter = request.delimiter.clone().filter(|it| !it.is_empty());
-        let mut request = ListRequest {
-            prefix: full(&request.prefix),
-            delimiter,
-            start,
-            max: request.max.clamp(1, 1_000),
-        };
+        let max = request.max.clamp(1, 1_000);
+        let mut request = ListRequest { prefix: full(&request.prefix), delimiter, start, max };
         let mut tokens = SeenTokens::default();
         loop {
             tokens.visit(&request.start)?;
@@ -284,14 +263,9 @@ impl UnderStorage for PrefixedStore {
         attributes: Option<&Attributes>,
         precondition: WritePrecondition<'_>,
     ) -> Result<FileStatus> {
-        self.adapter
-            .copy(
-                &self.full_name(from, ErrorKind::NotFound)?,
-                &self.full_name(to, ErrorKind::Invalid)?,
-                attributes,
-                precondition,
-            )
-            .await
+        let from = self.full_name(from, ErrorKind::NotFound)?;
+        let to = self.full_name(to, ErrorKind::Invalid)?;
+        self.adapter.copy(&from, &to, attributes, precondition).await
     }
 
     fn uri(&self, key: &Key) -> String {

@@ -117,11 +117,8 @@ pub(crate) fn attributes(headers: &HeaderMap, user: &str) -> Attributes {
 /// Returns `attributes` without `Expires`, guessing a missing content type from `name`.
 pub(crate) fn with_content_type(name: &str, attributes: &Attributes) -> Attributes {
     let guessed = || mime_guess::from_path(name).first_raw().map(str::to_owned);
-    Attributes {
-        content_type: attributes.content_type.clone().or_else(guessed),
-        expires: None,
-        ..attributes.clone()
-    }
+    let content_type = attributes.content_type.clone().or_else(guessed);
+    Attributes { content_type, expires: None, ..attributes.clone() }
 }
 
 /// Parses an RFC 3339 timestamp, truncated to whole seconds to match HTTP dates.
@@ -216,12 +213,8 @@ impl RestErrorResponse {
 impl RestClient {
     pub(crate) fn new(config: &S3Config, environment: &Environment, clock: Clock) -> Result<Self> {
         let S3Config { ca_file, connect_timeout_ms, read_timeout_ms, .. } = config.clone();
-        StoreHttpClient::new(
-            &HttpClientSettings { ca_file, connect_timeout_ms, read_timeout_ms },
-            Proxies::for_stores(environment),
-            clock,
-        )
-        .map(Self)
+        let settings = HttpClientSettings { ca_file, connect_timeout_ms, read_timeout_ms };
+        StoreHttpClient::new(&settings, Proxies::for_stores(environment), clock).map(Self)
     }
 
     pub(crate) async fn send(&self, mut head: Parts, body: OutgoingBody) -> Result<Reply> {

@@ -239,10 +239,7 @@ impl CommandExecute for CredentialIo {
         let done = done.ok_or_else(|| {
             reqsign_core::Error::unexpected("the credential command timed out or failed to start")
         })?;
-        Ok(CommandOutput {
-            status: done.status.code().unwrap_or(-1),
-            stdout: done.stdout,
-            stderr: done.stderr,
-        })
+        let status = done.status.code().unwrap_or(-1);
+        Ok(CommandOutput { status, stdout: done.stdout, stderr: done.stderr })
     }
 }

@@ -51,13 +51,8 @@ impl Walker {
             ListStart::Token(token) => {
                 let invalid = || Error::invalid("invalid continuation token");
                 let (walk, name) = token.split_once(':').ok_or_else(invalid)?;
-                (
-                    self.0
-                        .remove(&walk.parse::<u64>().map_err(|_| invalid())?)
-                        .unwrap_or_default()
-                        .1,
-                    name.to_owned(),
-                )
+                let id = walk.parse::<u64>().map_err(|_| invalid())?;
+                (self.0.remove(&id).unwrap_or_default().1, name.to_owned())
             }
         };
         let mut page = AdapterPage::default();

@@ -85,13 +85,8 @@ impl Azure {
             "{}?restype=container&comp=list&maxresults={}{parameters}",
             self.container, request.max
         );
-        let body = self
-            .rest
-            .bytes(
-                self.send(rest::request_head(Method::GET, &url)?, OutgoingBody::empty(), "")
-                    .await?,
-            )
-            .await?;
+        let head = rest::request_head(Method::GET, &url)?;
+        let body = self.rest.bytes(self.send(head, OutgoingBody::empty(), "").await?).await?;
         let (page, info) = parse_page(&body)?;
         if let Some(has_hierarchy) = info.has_hierarchy {
             self.has_hierarchy.get_or_init(|| has_hierarchy);

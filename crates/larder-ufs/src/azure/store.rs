@@ -39,24 +39,15 @@ pub(crate) struct Azure {
 impl Azure {
     pub(crate) fn new(rest: RestClient, account: Account, container: &str) -> Self {
         let container = format!("{}/{container}", account.endpoint);
-        Self {
-            signer: account.into_signer(&rest),
-            rest,
-            container,
-            has_hierarchy: OnceLock::new(),
-            walker: Walker::default(),
-        }
+        let signer = account.into_signer(&rest);
+        Self { signer, rest, container, has_hierarchy: OnceLock::new(), walker: Walker::default() }
     }
 
     /// Returns the URL of a blob. More parameters can be appended as `&name=value`.
     pub(super) fn url(&self, name: &str) -> String {
         let (name, version) = split_version(name);
-        format!(
-            "{}/{}?{}",
-            self.container,
-            rest::encode_path(name),
-            rest::query(&[("versionid", version)])
-        )
+        let query = rest::query(&[("versionid", version)]);
+        format!("{}/{}?{query}", self.container, rest::encode_path(name))
     }
 
     /// Sends a request and returns the reply, whatever its status.
@@ -87,12 +78,8 @@ impl Azure {
     }
 
     pub(super) async fn get_properties(&self, name: &str) -> Result<HeaderMap> {
-        Ok(self
-            .send(rest::request_head(Method::HEAD, &self.url(name))?, OutgoingBody::empty(), name)
-            .await?
-            .into_parts()
-            .0
-            .headers)
+        let head = rest::request_head(Method::HEAD, &self.url(name))?;
+        Ok(self.send(head, OutgoingBody::empty(), name).await?.into_parts().0.headers)
     }
 
     /// Rejects a name that Azure would normalize to a different one, which would read or overwrite
@@ -189,14 +176,8 @@ pub(super) fn status(properties: &HeaderMap) -> Result<FileStatus> {
     let common = rest::attributes(properties, "x-ms-meta-");
     let attributes =
         Some(Box::new(Attributes { version_id, passed_on: fields(properties), ..common }));
-    Ok(FileStatus {
-        attributes,
-        ..listing_status(
-            rest::length(properties)?,
-            tag,
-            headers::modified(properties).unwrap_or_default(),
-        )
-    })
+    let modified = headers::modified(properties).unwrap_or_default();
+    Ok(FileStatus { attributes, ..listing_status(rest::length(properties)?, tag, modified) })
 }
 
 /// Parses the metadata of the blob `name`; fails with `NotFound` if it represents the directory

@@ -67,12 +67,8 @@ impl Azure {
         let (head, body) = if let Some(ids) = self.block_ids(name, length, file.attributes).await? {
             self.put_blocks(name, file, &ids).await?
         } else {
-            let mut head = self.put_request(
-                directory.unwrap_or(name),
-                "",
-                file.attributes,
-                file.precondition,
-            )?;
+            let blob = directory.unwrap_or(name);
+            let mut head = self.put_request(blob, "", file.attributes, file.precondition)?;
             set_header(&mut head, "x-ms-blob-type", "BlockBlob")?;
             if directory.is_some() {
                 if let (WritePrecondition::None, Ok(existing)) =
@@ -90,17 +86,11 @@ impl Azure {
             (head, source.body(length))
         };
         let properties = self.send(head, body, name).await?.into_parts().0.headers;
-        let written = listing_status(
-            length,
-            rest::header_str(&properties, "etag").unwrap_or_default(),
-            headers::modified(&properties).unwrap_or_default(),
-        );
-        Ok(self
-            .stat(name)
-            .await
-            .ok()
-            .filter(|now| now.version == written.version)
-            .unwrap_or(written))
+        let etag = rest::header_str(&properties, "etag").unwrap_or_default();
+        let modified = headers::modified(&properties).unwrap_or_default();
+        let written = listing_status(length, etag, modified);
+        let current = self.stat(name).await.ok();
+        Ok(current.filter(|now| now.version == written.version).unwrap_or(written))
     }
 
     pub(super) async fn copy_blob(

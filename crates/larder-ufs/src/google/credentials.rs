@@ -26,14 +26,11 @@ impl GoogleTokenProvider {
         let path = |name| environment.first(&[name]).map(PathBuf::from);
         let settings = path("XDG_CONFIG_HOME").or(environment.home().map(|it| it.join(".config")));
         let gcloud_directory = path("CLOUDSDK_CONFIG").or(settings.map(|it| it.join("gcloud")));
-        Self {
-            configured_file: config
-                .credentials_file
-                .clone()
-                .or(path("GOOGLE_APPLICATION_CREDENTIALS")),
-            default_file: gcloud_directory
-                .map(|it| it.join("application_default_credentials.json")),
-        }
+        let configured_file =
+            config.credentials_file.clone().or(path("GOOGLE_APPLICATION_CREDENTIALS"));
+        let default_file =
+            gcloud_directory.map(|it| it.join("application_default_credentials.json"));
+        Self { configured_file, default_file }
     }
 }
 

@@ -194,14 +194,8 @@ impl Google {
         if wanted.is_none() {
             let query = query(&[("generation", generation), ("fields", Some(COPIED_FIELDS))]);
             let url = format!("{}/{}?{query}", self.objects(), encode_component(source));
-            wanted = Some(
-                self.request_json(
-                    rest::request_head(Method::GET, &url)?,
-                    OutgoingBody::empty(),
-                    from,
-                )
-                .await?,
-            );
+            let head = rest::request_head(Method::GET, &url)?;
+            wanted = Some(self.request_json(head, OutgoingBody::empty(), from).await?);
         }
         if let Some(Value::Object(fields)) = &mut wanted {
             fields.insert("storageClass".to_owned(), class.into());
@@ -213,12 +207,8 @@ impl Google {
     /// been overwritten.
     async fn written_status(&self, object: GoogleObject) -> Result<FileStatus> {
         let (name, status) = object.entry()?;
-        Ok(self
-            .stat(&name)
-            .await
-            .ok()
-            .filter(|now| now.version == status.version)
-            .unwrap_or(status))
+        let current = self.stat(&name).await.ok();
+        Ok(current.filter(|now| now.version == status.version).unwrap_or(status))
     }
 }
 
@@ -366,12 +356,8 @@ impl Adapter for Google {
             return Err(Error::invalid("the content type must not contain a line break"));
         }
         let part = |kind| format!("--{boundary}\r\nContent-Type: {kind}\r\n\r\n");
-        let before = format!(
-            "{}{}\r\n{}",
-            part("application/json"),
-            resource(name, file.attributes),
-            part(kind)
-        );
+        let metadata = resource(name, file.attributes);
+        let before = format!("{}{metadata}\r\n{}", part("application/json"), part(kind));
         let suffix = format!("\r\n--{boundary}--");
         let length = file.length + (before.len() + suffix.len()) as u64;
         let [before, suffix] = [before, suffix].map(|text| stream::iter([Ok(Bytes::from(text))]));

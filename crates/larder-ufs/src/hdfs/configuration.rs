@@ -74,11 +74,8 @@ impl Configuration {
 
     fn add_property(&mut self, property: &Element) {
         let field = |name: &str| {
-            property
-                .text(name)
-                .filter(|it| !it.is_empty())
-                .or(property.attribute(name))
-                .map(str::trim)
+            let text = property.text(name).filter(|it| !it.is_empty());
+            text.or(property.attribute(name)).map(str::trim)
         };
         let (Some(name), Some(value)) = (field("name"), field("value")) else { return };
         if !self.finals.contains(name) {

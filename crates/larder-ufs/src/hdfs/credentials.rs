@@ -44,11 +44,8 @@ impl HadoopCredentials {
         }
         let text = str::from_utf8(&bytes).unwrap_or_default().trim_start_matches('\u{feff}').trim();
         if text.is_empty() || !text.bytes().all(|it| it.is_ascii_graphic()) {
-            return Err(unusable(
-                file,
-                "not a keytab, ticket cache or delegation token",
-                "set credentials_file to one of these",
-            ));
+            let cause = "not a keytab, ticket cache or delegation token";
+            return Err(unusable(file, cause, "set credentials_file to one of these"));
         }
         Ok(Self::UrlString(text.to_owned()))
     }
@@ -67,11 +64,8 @@ pub(super) fn select_token(file: &Path, bytes: &[u8], authorities: &[String]) ->
         return Err(unusable(file, "it contains no HDFS delegation token", remedy));
     }
     let services: Vec<_> = tokens.iter().map(token::DelegationToken::authority).collect();
-    Err(unusable(
-        file,
-        format!("its tokens are for {}", sanitize(&services.join(", "), 200)),
-        remedy,
-    ))
+    let cause = format!("its tokens are for {}", sanitize(&services.join(", "), 200));
+    Err(unusable(file, cause, remedy))
 }
 
 pub(super) fn unusable(file: &Path, cause: impl Display, remedy: &str) -> Error {

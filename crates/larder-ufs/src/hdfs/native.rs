@@ -162,12 +162,8 @@ fn with_timeout<T>(
 }
 
 fn inode(response: &FileStatus, requested_path: &str) -> HdfsInode {
-    let name = response
-        .path
-        .get(requested_path.len() + 1..)
-        .unwrap_or_default()
-        .trim_start_matches('/')
-        .to_owned();
+    let relative = response.path.get(requested_path.len() + 1..).unwrap_or_default();
+    let name = relative.trim_start_matches('/').to_owned();
     HdfsInode {
         name,
         is_directory: response.isdir,
@@ -227,11 +223,8 @@ impl HdfsClient for NativeHdfs {
         length: u64,
     ) -> Result<()> {
         let options = WriteOptions::default().permission(self.permissions(path, mode).await?);
-        let mut writer = with_timeout(
-            path,
-            self.client_for_change().await?.create(&format!("/{path}"), options),
-        )
-        .await?;
+        let client = self.client_for_change().await?;
+        let mut writer = with_timeout(path, client.create(&format!("/{path}"), options)).await?;
         let mut body = source.stream(length);
         while let Some(bytes) = body.try_next().await? {
             fence::check()?;
@@ -242,23 +235,13 @@ impl HdfsClient for NativeHdfs {
 
     async fn make_directory(&self, path: &str, mode: CreateMode) -> Result<()> {
         let permissions = self.permissions(path, mode).await?;
-        with_timeout(
-            path,
-            self.client_for_change().await?.mkdirs(&format!("/{path}"), permissions, true),
-        )
-        .await
+        let client = self.client_for_change().await?;
+        with_timeout(path, client.mkdirs(&format!("/{path}"), permissions, true)).await
     }
 
     async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
-        with_timeout(
-            to,
-            self.client_for_change().await?.rename(
-                &format!("/{from}"),
-                &format!("/{to}"),
-                replaces,
-            ),
-        )
-        .await
+        let client = self.client_for_change().await?;
+        with_timeout(to, client.rename(&format!("/{from}"), &format!("/{to}"), replaces)).await
     }
 
     async fn delete(&self, path: &str) -> Result<()> {

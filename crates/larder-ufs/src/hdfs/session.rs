@@ -225,11 +225,8 @@ impl HdfsSession {
                 GssapiError::KdcUnreachable(cause) => unreachable(&cause),
                 GssapiError::NoTicket(cause) => credentials::no_ticket(&cause),
             })?;
-        rest::set_header(
-            head,
-            "authorization",
-            &format!("Negotiate {}", BASE64_STANDARD.encode(token)),
-        )
+        let authorization = format!("Negotiate {}", BASE64_STANDARD.encode(token));
+        rest::set_header(head, "authorization", &authorization)
     }
 
     fn initiator(&self) -> Result<Initiator> {

@@ -198,16 +198,12 @@ impl Adapter for Hdfs {
             Some(existing) => CreateMode::exactly(existing.permissions),
             None => {
                 self.make_parent(path, umask).await?;
-                umask.apply(
-                    PosixMetadata::from_attributes(file.attributes).permissions.unwrap_or(0o666),
-                )
+                let requested = PosixMetadata::from_attributes(file.attributes).permissions;
+                umask.apply(requested.unwrap_or(0o666))
             }
         };
-        let draft = format!(
-            "{}{TEMPORARY_PREFIX}{:x}",
-            &path[..path.rfind('/').map_or(0, |at| at + 1)],
-            Random::new().next()
-        );
+        let parent = &path[..path.rfind('/').map_or(0, |at| at + 1)];
+        let draft = format!("{parent}{TEMPORARY_PREFIX}{:x}", Random::new().next());
         let written = self.write_as(&draft, name, file, mode).await;
         if written.is_err()
             && let Err(error) = fence::exempt(self.data_client.delete(&draft)).await

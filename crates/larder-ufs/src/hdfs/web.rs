@@ -234,13 +234,8 @@ impl HdfsClient for WebHdfs {
     }
 
     async fn open(&self, path: &str, _: &Version, range: ByteRange) -> Result<ByteStream> {
-        let reply = self
-            .request(
-                Method::GET,
-                path,
-                &format!("OPEN&offset={}&length={}", range.start, range.length()),
-            )
-            .await?;
+        let operation = format!("OPEN&offset={}&length={}", range.start, range.length());
+        let reply = self.request(Method::GET, path, &operation).await?;
         Ok(RangeRead::exact_body(&self.rest.0, reply.into_body(), range.length(), path))
     }
 
@@ -265,13 +260,9 @@ impl HdfsClient for WebHdfs {
 
     async fn rename(&self, from: &str, to: &str, replaces: bool) -> Result<()> {
         let how = if replaces { "OVERWRITE" } else { "NONE" };
-        let reply = self
-            .request(
-                Method::PUT,
-                from,
-                &format!("RENAME&renameoptions={how}&destination=/{}", rest::encode_path(to)),
-            )
-            .await?;
+        let operation =
+            format!("RENAME&renameoptions={how}&destination=/{}", rest::encode_path(to));
+        let reply = self.request(Method::PUT, from, &operation).await?;
         // HttpFS ignores the overwrite option and reports failure only as `false`, so assume that
         // the destination exists.
         match serde_json::from_slice::<Value>(&self.rest.bytes(reply).await?) {
@@ -289,13 +280,8 @@ impl HdfsClient for WebHdfs {
     async fn snapshot(&self, path: &str, name: &str, should_exist: bool) -> bool {
         let (method, verb) =
             if should_exist { (Method::PUT, "CREATE") } else { (Method::DELETE, "DELETE") };
-        self.request(
-            method,
-            path,
-            &format!("{verb}SNAPSHOT&snapshotname={}", rest::encode_component(name)),
-        )
-        .await
-        .is_ok()
+        let operation = format!("{verb}SNAPSHOT&snapshotname={}", rest::encode_component(name));
+        self.request(method, path, &operation).await.is_ok()
     }
 
     async fn checksum(&self, path: &str) -> Option<(String, String)> {

@@ -102,13 +102,8 @@ impl RangeRead<'_> {
         what: &str,
     ) -> crate::ByteStream {
         let timer = StallTimer::new(client.clock().clone(), client.read_timeout());
-        CheckedBody::new(
-            body,
-            BodyWindow { skip: 0, length, rest: TrailingBytes::Reject },
-            timer,
-            what,
-        )
-        .boxed()
+        let window = BodyWindow { skip: 0, length, rest: TrailingBytes::Reject };
+        CheckedBody::new(body, window, timer, what).boxed()
     }
 
     /// Returns the outcome of a read whose range selects no bytes.

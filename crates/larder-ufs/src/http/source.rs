@@ -37,12 +37,8 @@ struct UploadSourceState {
 
 impl UploadSource {
     pub(crate) fn new(stream: ByteStream, length: u64) -> Self {
-        Self(Arc::new(Mutex::new(UploadSourceState {
-            stream,
-            rest: Bytes::new(),
-            left: length,
-            ended: false,
-        })))
+        let state = UploadSourceState { stream, rest: Bytes::new(), left: length, ended: false };
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// Returns the next `length` bytes as a stream.

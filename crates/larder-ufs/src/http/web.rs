@@ -23,12 +23,8 @@ impl DocumentClient {
     /// Fails if `ca_file` cannot be read.
     pub fn new(ca_file: Option<PathBuf>, clock: Clock) -> Result<Self> {
         let proxies = Proxies::for_stores(&Environment::from_process());
-        StoreHttpClient::new(
-            &HttpClientSettings { ca_file, ..HttpClientSettings::default() },
-            proxies,
-            clock,
-        )
-        .map(Self)
+        let settings = HttpClientSettings { ca_file, ..HttpClientSettings::default() };
+        StoreHttpClient::new(&settings, proxies, clock).map(Self)
     }
 
     /// Parses and validates a URL.

@@ -51,11 +51,8 @@ impl Downloads {
         read_request: &RangeRead<'_>,
     ) -> Result<Reply> {
         let repository = api.repository.strip_prefix("models/").unwrap_or(&api.repository);
-        let url = format!(
-            "{}/{repository}/resolve/{sha}/{}",
-            api.endpoint,
-            rest::encode_path(&file.path)
-        );
+        let encoded = rest::encode_path(&file.path);
+        let url = format!("{}/{repository}/resolve/{sha}/{encoded}", api.endpoint);
         let request = |url: &str| {
             let mut head = rest::range_request(url, read_request)?;
             // Always send a range for an LFS file, because the CDN refuses to send a very large
@@ -102,11 +99,8 @@ fn is_accepted(status: StatusCode) -> bool {
 /// Follows redirects from the `resolve` URL until one leaves the hub.
 async fn locate(api: &HubClient, resolve: &str) -> Result<Arc<DownloadUrl>> {
     let address = |url: &str, is_at_hub, ttl| {
-        Arc::new(DownloadUrl {
-            url: url.to_owned(),
-            is_at_hub,
-            expires: api.clock().elapsed() + ttl,
-        })
+        let expires = api.clock().elapsed() + ttl;
+        Arc::new(DownloadUrl { url: url.to_owned(), is_at_hub, expires })
     };
     let mut from = Url::parse(resolve).map_err(rest::invalid_response)?;
     for _ in 0..HUB_REDIRECTS_MAX {

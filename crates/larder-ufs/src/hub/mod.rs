@@ -326,11 +326,8 @@ impl Adapter for Hub {
         };
         let stat = async { Ok(status.clone()) };
         // The commit has the file, so a 404 concerns the repository.
-        self.api
-            .rest
-            .read_outcome(reply, request, check_length, stat)
-            .await
-            .map_err(missing_as_outage)
+        let outcome = self.api.rest.read_outcome(reply, request, check_length, stat).await;
+        outcome.map_err(missing_as_outage)
     }
 
     async fn list(&self, request: &ListRequest) -> Result<AdapterPage> {

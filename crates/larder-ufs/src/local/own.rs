@@ -75,11 +75,8 @@ impl OwnDirectories {
         });
         let entry = found.ok().and_then(|path| {
             let parent = stat_cached(CWD, path.parent()?).ok()?;
-            Some(OwnDirectory {
-                name: path.file_name()?.to_owned(),
-                parent: InodeId::of(&parent),
-                path,
-            })
+            let name = path.file_name()?.to_owned();
+            Some(OwnDirectory { name, parent: InodeId::of(&parent), path })
         });
         let Some(entry) = entry else {
             let directory = directory.display();

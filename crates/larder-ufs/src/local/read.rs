@@ -75,9 +75,8 @@ fn open(
             return Err(Error::stale(format!("precondition failed: {uri} has changed")));
         }
         Condition::NoneMatch(version) if *version == status.version => {
-            return Ok(OpenOutcome::Other(ReadOutcome::Unchanged {
-                modified: Some(status.modified),
-            }));
+            let modified = Some(status.modified);
+            return Ok(OpenOutcome::Other(ReadOutcome::Unchanged { modified }));
         }
         _ => {}
     }

@@ -26,13 +26,8 @@ impl MountedStore {
             local.native_attributes(key).await
         } else if let Some(s3) = self.s3.as_ref().filter(|it| it.needs_lookup(key, known, lookups))
         {
-            share
-                .with_permit(
-                    priority,
-                    Access::Read(key.name()),
-                    Box::pin(s3.look_up(key, known, lookups)),
-                )
-                .await
+            let lookup = Box::pin(s3.look_up(key, known, lookups));
+            share.with_permit(priority, Access::Read(key.name()), lookup).await
         } else if let Some((remote, meter)) = self.remote.as_ref().filter(|_| lookups.tags) {
             let look_up = || meter.count("stat", remote.tags(key));
             let tags = share.with_retries(priority, Access::Read(key.name()), look_up).await?;

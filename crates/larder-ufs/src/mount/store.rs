@@ -218,11 +218,8 @@ impl MountedStore {
     /// Returns the creation time of the bucket, if the store reports it.
     pub async fn created(&self) -> Result<Option<String>> {
         let (s3, share) = self.s3()?;
-        share
-            .with_retries(&Priority::new(Urgency::Foreground), Access::Read(""), || {
-                s3.bucket_creation_date()
-            })
-            .await
+        let priority = Priority::new(Urgency::Foreground);
+        share.with_retries(&priority, Access::Read(""), || s3.bucket_creation_date()).await
     }
 
     /// Reads or creates symbolic links in a local directory, or renames an entry.
@@ -243,13 +240,8 @@ impl MountedStore {
                 "the store of this mount does not support symbolic links",
             ));
         };
-        share
-            .with_permit(
-                &Priority::new(Urgency::Foreground),
-                Access::Read(""),
-                local.namespace_call(key, call),
-            )
-            .await
+        let priority = Priority::new(Urgency::Foreground);
+        share.with_permit(&priority, Access::Read(""), local.namespace_call(key, call)).await
     }
 
     /// Lists one page of a directory tree for a job.

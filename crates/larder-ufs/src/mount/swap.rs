@@ -24,12 +24,8 @@ impl MountedStore {
             let precondition =
                 expected.map_or(WritePrecondition::IfAbsent, WritePrecondition::IfVersion);
             let (length, attributes) = (content.len() as u64, &Attributes::default());
-            let file = NewFile {
-                length,
-                body: stream::iter([Ok(content)]).boxed(),
-                attributes,
-                precondition,
-            };
+            let body = stream::iter([Ok(content)]).boxed();
+            let file = NewFile { length, body, attributes, precondition };
             self.foreground().write(key, file).await.map(drop)
         };
         match written.as_ref().map_err(|it| it.kind()) {

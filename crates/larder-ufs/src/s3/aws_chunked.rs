@@ -67,13 +67,8 @@ pub(super) fn framed_length(length: u64, name: &str) -> Option<u64> {
 
 /// Encodes a body of `length` bytes as `aws-chunked`.
 pub(super) fn framed(body: ByteStream, length: u64, trailer: Trailer) -> ByteStream {
-    let frames = ChunkedEncoder {
-        source: UploadSource::new(body, length),
-        left: length,
-        in_frame: 0,
-        trailer,
-        is_started: false,
-    };
+    let source = UploadSource::new(body, length);
+    let frames = ChunkedEncoder { source, left: length, in_frame: 0, trailer, is_started: false };
     stream::try_unfold(Some(frames), |frames| async move {
         let Some(mut frames) = frames else { return Ok(None) };
         if frames.in_frame > 0 {

@@ -75,11 +75,8 @@ pub async fn list_buckets(
         let listed = root.all("Buckets").flat_map(|all| all.all("Bucket"));
         buckets.extend(listed.filter_map(|bucket| {
             let region = bucket.text("BucketRegion").map(str::to_owned);
-            Some(BucketInfo {
-                name: bucket.text("Name")?.to_owned(),
-                region,
-                created: bucket.text("CreationDate").map(str::to_owned),
-            })
+            let created = bucket.text("CreationDate").map(str::to_owned);
+            Some(BucketInfo { name: bucket.text("Name")?.to_owned(), region, created })
         }));
         match root.text("ContinuationToken").filter(|next| !next.is_empty() && *next != token) {
             Some(next) => token = next.to_owned(),

@@ -229,14 +229,8 @@ impl S3Store {
             call.headers.extend(condition);
             self.send_copy(call, "CopyObjectResult", &what)
         };
-        let copy = self
-            .write_conditionally(
-                [PreconditionKind::CopyAbsent, PreconditionKind::CopyVersion],
-                target,
-                Error::is_transient,
-                copy,
-            )
-            .await?;
+        let kinds = [PreconditionKind::CopyAbsent, PreconditionKind::CopyVersion];
+        let copy = self.write_conditionally(kinds, target, Error::is_transient, copy).await?;
         let version = copy.text("ETag").and_then(headers::version);
         Ok(version.zip(copy.text("LastModified").and_then(date)))
     }

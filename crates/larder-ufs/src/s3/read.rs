@@ -172,11 +172,8 @@ impl S3Store {
             (StatusCode::PARTIAL_CONTENT, _)
                 if is_suffix_of_empty_object(span, reply.headers()) =>
             {
-                request.outcome_without_body(head::without_checksums(head::status(
-                    reply.headers(),
-                    0,
-                    &what,
-                )?))
+                let status = head::status(reply.headers(), 0, &what)?;
+                request.outcome_without_body(head::without_checksums(status))
             }
             (StatusCode::PARTIAL_CONTENT, _) if span != RangeSpec::All => {
                 self.content(reply, &request)

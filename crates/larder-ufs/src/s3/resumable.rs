@@ -156,11 +156,8 @@ impl S3Store {
         key: &Key,
         file: &ResumableFile<'_>,
     ) -> Result<UploadToken> {
-        let started = self.create_multipart_upload(
-            target,
-            self.attribute_headers(&with_content_type(file.attributes, key)).await?,
-            true,
-        );
+        let headers = self.attribute_headers(&with_content_type(file.attributes, key)).await?;
+        let started = self.create_multipart_upload(target, headers, true);
         let id = self.meter.count("write", started).await?;
         let part_size = PartLayout::new(file.length, PART_SIZE).size();
         let saved = (file.save_token)(format!("{part_size} {id}")).await;

@@ -136,13 +136,8 @@ impl S3Store {
     ) -> Result<String> {
         let list = &xml::completion(parts.iter().map(|it| (&*it.etag, it.crc32.as_deref())));
         let complete = |condition| self.complete(target, upload, list, condition);
-        self.write_conditionally(
-            [PreconditionKind::CompleteAbsent, PreconditionKind::CompleteVersion],
-            target,
-            |error| !ends_upload(error),
-            complete,
-        )
-        .await
+        let kinds = [PreconditionKind::CompleteAbsent, PreconditionKind::CompleteVersion];
+        self.write_conditionally(kinds, target, |error| !ends_upload(error), complete).await
     }
 
     async fn complete(

@@ -155,14 +155,9 @@ impl S3Store {
         } else {
             target.precondition
         };
-        let response = self
-            .write_conditionally(
-                [absent, PreconditionKind::PutVersion],
-                &UploadTarget { precondition, ..*target },
-                payload.repeat(),
-                put,
-            )
-            .await;
+        let kinds = [absent, PreconditionKind::PutVersion];
+        let conditional = UploadTarget { precondition, ..*target };
+        let response = self.write_conditionally(kinds, &conditional, payload.repeat(), put).await;
         if response.is_err() && buffered.is_none() && refused != refuses_conditions() {
             // The store rejected the precondition header, and the streamed body is already
             // consumed, so the caller has to retry.

@@ -49,10 +49,8 @@ impl RequestLimits {
         now: Duration,
     ) {
         let bucket = per_second.map(|rate| {
-            MountRateLimiter::new(
-                TokenBucket::new(rate_limit(f64::from(rate), 1.0), now),
-                active_peers,
-            )
+            let bucket = TokenBucket::new(rate_limit(f64::from(rate), 1.0), now);
+            MountRateLimiter::new(bucket, active_peers)
         });
         self.mounts.push(MountRequestLimits { bucket, permits, held: [0; 2] });
     }

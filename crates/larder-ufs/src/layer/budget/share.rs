@@ -142,12 +142,9 @@ impl BudgetShare {
     ) -> Self {
         let now = clock.elapsed();
         let number = budget.requests.add_mount(|requests| {
-            requests.add_mount(
-                limits.concurrent_requests.max(1),
-                limits.requests_per_second.map(|rate| rate.max(1)),
-                Arc::clone(&active_peers),
-                now,
-            );
+            let concurrency = limits.concurrent_requests.max(1);
+            let per_second = limits.requests_per_second.map(|rate| rate.max(1));
+            requests.add_mount(concurrency, per_second, Arc::clone(&active_peers), now);
         });
         let bytes = limits.bytes_per_second.map(|rate| {
             let limit = ByteLimit::new(rate.max(1), active_peers, now);

@@ -180,12 +180,10 @@ impl ChainBuilder<'_> {
             }
         };
         let arn = profile.get("role_arn").unwrap_or_default();
+        let duration = profile.get("duration_seconds").filter(|it| it.parse::<u32>().is_ok());
         let role = Role::new(self.sts(), arn, profile.get("role_session_name"))
             .with("ExternalId", profile.get("external_id"))
-            .with(
-                "DurationSeconds",
-                profile.get("duration_seconds").filter(|it| it.parse::<u32>().is_ok()),
-            );
+            .with("DurationSeconds", duration);
         Source::Role(role, Sources::new(sources))
     }
 

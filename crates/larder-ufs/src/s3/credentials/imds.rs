@@ -110,11 +110,8 @@ impl ImdsProvider {
         let address = get("ec2_metadata_service_endpoint").unwrap_or(usual).trim_end_matches('/');
         let timeout = Duration::from_secs(number("metadata_service_timeout").into());
         let limits = ImdsLimits { timeout, attempts: number("metadata_service_num_attempts") };
-        Self {
-            address: address.to_owned(),
-            limits,
-            needs_token: is_true(get("ec2_metadata_v1_disabled")),
-        }
+        let needs_token = is_true(get("ec2_metadata_v1_disabled"));
+        Self { address: address.to_owned(), limits, needs_token }
     }
 
     /// Fetches an IMDSv2 session token, or returns `None` if none is available.
