@@ -44,13 +44,7 @@ impl CorruptParquetFiles {
     /// Returns the number of corrupt files, and up to `max_examples` of them with the reason.
     pub(crate) fn report(&self, max_examples: usize) -> (usize, Vec<String>) {
         let files = self.files.lock();
-        (
-            files.len(),
-            files
-                .iter()
-                .take(max_examples)
-                .map(|(path, reason)| format!("{path}: {reason}"))
-                .collect(),
-        )
+        let examples = files.iter().take(max_examples);
+        (files.len(), examples.map(|(path, reason)| format!("{path}: {reason}")).collect())
     }
 }

@@ -196,10 +196,8 @@ impl WindowCache {
             None => {
                 let bytes =
                     content.length.saturating_sub(range.start / WINDOW * WINDOW).min(WINDOW);
-                BlockChecksumTable::new(
-                    usize::try_from(bytes.div_ceil(PAGE_SIZE)).ok()?,
-                    &self.budget,
-                )?
+                let pages = usize::try_from(bytes.div_ceil(PAGE_SIZE)).ok()?;
+                BlockChecksumTable::new(pages, &self.budget)?
             }
         };
         let window = Arc::new(ExtentWindow {

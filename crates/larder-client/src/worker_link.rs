@@ -51,11 +51,7 @@ pub(crate) async fn with_timeout<T>(
     clock: &Clock,
     reply: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let late = || {
-        Error::unavailable(format!(
-            "no reply from the worker within {} s",
-            REPLY_WAIT_MAX.as_secs()
-        ))
-    };
+    let seconds = REPLY_WAIT_MAX.as_secs();
+    let late = || Error::unavailable(format!("no reply from the worker within {seconds} s"));
     clock.timeout(REPLY_WAIT_MAX, reply).await.ok_or_else(late)?
 }

@@ -204,13 +204,9 @@ impl AccessControl {
 
     /// Returns the credentials of the named key with this access key.
     pub fn credentials(&self, access_key: &str) -> Option<Credentials> {
-        self.keys()
-            .by_access_key
-            .get(access_key)?
-            .record
-            .all_credentials()
-            .find(|it| *it.access_key_id == *access_key)
-            .cloned()
+        let keys = self.keys();
+        let record = &keys.by_access_key.get(access_key)?.record;
+        record.all_credentials().find(|it| *it.access_key_id == *access_key).cloned()
     }
 
     /// Returns the identity of a caller who signed a request. `credentials` are those of the named

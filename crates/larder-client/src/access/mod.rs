@@ -219,11 +219,8 @@ impl AccessRecord {
         verdict: PolicyDecision,
     ) {
         if let Some(details) = &mut self.0 {
-            details.decision = Some(Decision {
-                identity: Arc::clone(identity),
-                action: action.to_owned(),
-                verdict,
-            });
+            let identity = Arc::clone(identity);
+            details.decision = Some(Decision { identity, action: action.to_owned(), verdict });
         }
     }
 

@@ -51,11 +51,8 @@ impl Permissions {
                 OwnedScope::Names(prefix.map(Box::from), delimiter.map(Box::from))
             }
         };
-        self.push(Permission {
-            action: Some(request.action.into()),
-            mount: request.mount.into(),
-            scope,
-        });
+        let action = Some(request.action.into());
+        self.push(Permission { action, mount: request.mount.into(), scope });
     }
 
     pub(crate) fn allow_lookup(&mut self, mount: &str, key: &str) {

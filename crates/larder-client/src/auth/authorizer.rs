@@ -84,11 +84,8 @@ impl Authorizer {
             let statement = Some("a snapshot of a mount whose store decides".into());
             return PolicyDecision { allowed: false, statement };
         }
-        identity.authorize(
-            request,
-            &caller.context(),
-            self.mounts.delegated_auth_ttl(request.mount).is_some(),
-        )
+        let is_delegated = self.mounts.delegated_auth_ttl(request.mount).is_some();
+        identity.authorize(request, &caller.context(), is_delegated)
     }
 
     /// Authorizes a request, and logs the decision.
@@ -103,11 +100,8 @@ impl Authorizer {
     /// As [`crate::Filesystem::authorize`]; the grant is then unchanged.
     pub fn extend_grant(&self, grant: &mut Grant, request: &AccessRequest<'_>) -> Result<()> {
         if let Some(identity) = self.identity(grant) {
-            self.enforce_decision(
-                grant,
-                request,
-                self.evaluate_identity(&identity, grant, request),
-            )?;
+            let decision = self.evaluate_identity(&identity, grant, request);
+            self.enforce_decision(grant, request, decision)?;
             grant.allow(request);
         }
         Ok(())

@@ -85,12 +85,9 @@ impl DelegatedAuth {
         prefix: &str,
         delimiter: Option<&str>,
     ) -> Result<()> {
-        self.check_with_store(
-            caller,
-            AuthTarget::Listing(mount.clone(), prefix.to_owned(), delimiter.map(str::to_owned)),
-            None,
-        )
-        .await
+        let delimiter = delimiter.map(str::to_owned);
+        let target = AuthTarget::Listing(mount.clone(), prefix.to_owned(), delimiter);
+        self.check_with_store(caller, target, None).await
     }
 
     /// Runs the file lookup `find`, and returns its result if the store authorizes the caller to
@@ -150,11 +147,8 @@ impl DelegatedAuth {
         if let (Err(error), Some(identity)) = (&result, self.authorizer.identity(caller))
             && error.kind() == ErrorKind::Denied
         {
-            access.record_decision(
-                &identity,
-                action,
-                PolicyDecision { allowed: false, statement: Some(Arc::from("store")) },
-            );
+            let denial = PolicyDecision { allowed: false, statement: Some(Arc::from("store")) };
+            access.record_decision(&identity, action, denial);
         }
         access.record_result(result)
     }
@@ -234,16 +228,15 @@ impl AuthTarget {
             Self::File(path) => {
                 (&path.mount, Method::HEAD, vec![("versionId", path.key.version_id())])
             }
-            Self::Listing(mount, _, delimiter) => (
-                mount,
-                Method::GET,
-                vec![
+            Self::Listing(mount, _, delimiter) => {
+                let query = vec![
                     ("list-type", Some("2")),
                     ("max-keys", Some("1")),
                     ("prefix", Some(&name)),
                     ("delimiter", delimiter.as_deref()),
-                ],
-            ),
+                ];
+                (mount, Method::GET, query)
+            }
         };
         ForwardRequest {
             mount: mount.clone(),

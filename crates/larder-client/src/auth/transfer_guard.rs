@@ -79,12 +79,8 @@ impl TransferLimiter {
     ) -> ByteStream {
         let Some(guard) = self.transfer_guard(caller, action, path) else { return body };
         self.charge(Some(&guard), path);
-        let all = Arc::new((
-            guard,
-            Arc::clone(self.authorizer.rights()),
-            self.clock.clone(),
-            path.clone(),
-        ));
+        let rights = Arc::clone(self.authorizer.rights());
+        let all = Arc::new((guard, rights, self.clock.clone(), path.clone()));
         body.and_then(move |bytes| {
             let all = Arc::clone(&all);
             async move {
@@ -137,11 +133,8 @@ impl TransferGuard {
         let timed = || self.depends_on_time().then(|| Arc::clone(&self.identity));
         let Some(identity) = rights.refresh(&self.identity).or_else(timed) else { return Ok(()) };
         let action = &self.action;
-        let request = AccessRequest {
-            action,
-            mount: path.mount.as_str(),
-            scope: Scope::File(path.key.name()),
-        };
+        let scope = Scope::File(path.key.name());
+        let request = AccessRequest { action, mount: path.mount.as_str(), scope };
         if identity.authorize(&request, &self.context, self.is_delegated).allowed {
             Ok(())
         } else {

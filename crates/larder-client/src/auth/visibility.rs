@@ -53,11 +53,8 @@ impl Visibility {
         {
             return self.authorizer.authorize(caller, request);
         }
-        self.authorizer.enforce_decision(
-            caller,
-            request,
-            PolicyDecision::allow("a right in the mount"),
-        )?;
+        let decision = PolicyDecision::allow("a right in the mount");
+        self.authorizer.enforce_decision(caller, request, decision)?;
         let mut grant = Grant::of(caller);
         grant.allow_lookup(request.mount, "");
         Ok(grant)
@@ -140,11 +137,8 @@ impl Visibility {
     pub fn lists_mount(&self, caller: &Caller, mount: &str) -> bool {
         let is_snapshot =
             self.authorizer.identity(caller).is_some_and(|it| it.origin(mount) != mount);
-        let all = AccessRequest {
-            action: action::LIST,
-            mount,
-            scope: Scope::Listing(Some(""), Some("/")),
-        };
+        let scope = Scope::Listing(Some(""), Some("/"));
+        let all = AccessRequest { action: action::LIST, mount, scope };
         if is_snapshot {
             self.authorizer.evaluate(caller, &all).allowed
         } else {

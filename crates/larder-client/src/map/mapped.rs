@@ -53,13 +53,8 @@ impl MappedBytes {
     ) -> Option<Self> {
         let length = usize::try_from(bytes.end - bytes.start).ok()?;
         let at = map.find(bytes.start, length)?;
-        Some(Self {
-            map,
-            at,
-            length,
-            sendfile_source: use_sendfile.then(|| Arc::clone(&extent.file)),
-            _hold: extent.hold.clone(),
-        })
+        let sendfile_source = use_sendfile.then(|| Arc::clone(&extent.file));
+        Some(Self { map, at, length, sendfile_source, _hold: extent.hold.clone() })
     }
 
     /// Returns the number of bytes.

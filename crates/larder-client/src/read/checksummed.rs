@@ -44,11 +44,8 @@ pub enum ChunkChecksumKind {
 impl ChecksummedChunk {
     /// Creates a chunk by checksumming `bytes`.
     pub fn of(bytes: Bytes) -> Self {
-        Self {
-            checksum: crc32c(&bytes),
-            bytes: BodyBytes::Bytes(bytes),
-            kind: ChunkChecksumKind::Bytes,
-        }
+        let checksum = crc32c(&bytes);
+        Self { checksum, bytes: BodyBytes::Bytes(bytes), kind: ChunkChecksumKind::Bytes }
     }
 }
 

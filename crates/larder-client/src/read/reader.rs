@@ -88,11 +88,8 @@ impl StreamReader {
         self.transfers.charge(guard.as_ref(), path);
         // Disable zero-copy sends for a rate-limited caller: bytes sent directly from the page
         // cache cannot be throttled.
-        let options = ReadOptions {
-            to_socket: options.to_socket
-                && !guard.as_ref().is_some_and(TransferGuard::is_rate_limited),
-            ..options
-        };
+        let is_limited = guard.as_ref().is_some_and(TransferGuard::is_rate_limited);
+        let options = ReadOptions { to_socket: options.to_socket && !is_limited, ..options };
         let account = self.authorizer.usage().account(caller, path.mount.as_str(), path.key.name());
         let mut stream = if guard.as_ref().is_some_and(|it| it.is_delegated) {
             let find = || self.read_version(path, options.clone(), &account);

@@ -124,11 +124,9 @@ impl ReplicatedKeyStore {
                 change.check_owners(known, &self.rights)?;
                 if key.as_ref() != known {
                     let entry = next_entry(&next, &change.name, key.as_ref(), now)?;
-                    keys.extend(report(
-                        &change.name,
-                        &entry,
-                        change.verb != KeyOperation::Set && change.credentials.is_none(),
-                    ));
+                    let shows_secret =
+                        change.verb != KeyOperation::Set && change.credentials.is_none();
+                    keys.extend(report(&change.name, &entry, shows_secret));
                     next_records.remove(&change.name);
                     next_records.extend(key.map(|key| (change.name.clone(), Arc::new(key))));
                     next.merge(&change.name, Arc::clone(&entry));
@@ -234,11 +232,8 @@ impl KeyChange {
             (KeyOperation::Set, Some(key)) => key.clone(),
             (KeyOperation::Rotate, Some(key)) => {
                 let until = UnixMillis(now.0 + i64::from(self.keep_s) * 1_000);
-                KeyRecord {
-                    credentials: credentials()?,
-                    former: (until > now).then(|| (key.credentials.clone(), until)),
-                    ..key.clone()
-                }
+                let former = (until > now).then(|| (key.credentials.clone(), until));
+                KeyRecord { credentials: credentials()?, former, ..key.clone() }
             }
         };
         if let Some(text) = &self.policy {

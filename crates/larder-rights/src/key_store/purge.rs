@@ -92,12 +92,8 @@ impl ReplicatedKeyStore {
         let own = (Peer { id: self.node.clone(), ..Peer::default() }, confirmation.local);
         let nodes = [own].into_iter().chain(confirmation.peers).map(|(node, result)| {
             let error = result.as_ref().err().map(|error| error.message().to_owned());
-            NodeReceipt {
-                node: node.id,
-                address: node.address,
-                purged: result.ok().and_then(|it| serde_json::from_value(it).ok()),
-                error,
-            }
+            let purged = result.ok().and_then(|it| serde_json::from_value(it).ok());
+            NodeReceipt { node: node.id, address: node.address, purged, error }
         });
         Ok(PurgeReceipt { path, time, nodes: nodes.collect(), warnings: Vec::new() })
     }

@@ -198,11 +198,8 @@ impl<'a> JsonNode<'a> {
         let StrictJson::List(items) = self.json else {
             return vec![Self { json: self.json, location: self.location.clone() }];
         };
-        items
-            .iter()
-            .enumerate()
-            .map(|(at, json)| Self { json, location: format!("{}[{at}]", self.location) })
-            .collect()
+        let item = |(at, json)| Self { json, location: format!("{}[{at}]", self.location) };
+        items.iter().enumerate().map(item).collect()
     }
 
     fn each<T>(&self, read: impl Fn(&'a str) -> Result<T, String>) -> Result<Vec<T>> {

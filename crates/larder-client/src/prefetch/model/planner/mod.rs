@@ -301,10 +301,8 @@ impl ModelPlanner {
         let is_short = self.has_short_read_ahead && self.long_read_bytes == 0;
         let margin = if is_short { 2 * SHORT_READ } else { KERNEL_AHEAD / 2 };
         let mut windows = tensors.upcoming(position).map(|ByteRange { start, .. }| {
-            ByteRange::new(
-                start.saturating_sub(margin + KERNEL_PAGE),
-                self.length.min(start + margin),
-            )
+            let end = self.length.min(start + margin);
+            ByteRange::new(start.saturating_sub(margin + KERNEL_PAGE), end)
         });
         let mut part = windows.find_map(|window| self.requested.first_gap(window))?;
         while part.length() < length
