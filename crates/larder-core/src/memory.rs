@@ -41,11 +41,8 @@ impl MemoryBudget {
         let units = (bytes.max(1 << 20) / UNIT).min(u64::from(u32::MAX >> 4));
         let total_units = u32::try_from(units).expect("clamped to 32 bits");
         let for_fetches = total_units - total_units / READERS_PART;
-        Self {
-            units: Arc::new(Semaphore::new(total_units as usize)),
-            total_units,
-            for_fetches: Arc::new(Semaphore::new(for_fetches as usize)),
-        }
+        let units = Arc::new(Semaphore::new(total_units as usize));
+        Self { units, total_units, for_fetches: Arc::new(Semaphore::new(for_fetches as usize)) }
     }
 
     /// Waits until `bytes` are available. Waiters are served in FIFO order. A request larger than

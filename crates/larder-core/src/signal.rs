@@ -60,11 +60,8 @@ impl ChainedHandler {
         unsafe {
             match previous {
                 Some(previous) if previous.sa_flags & libc::SA_SIGINFO != 0 => {
-                    transmute::<usize, SignalAction>(previous.sa_sigaction)(
-                        self.signal,
-                        info,
-                        context,
-                    );
+                    let handler = transmute::<usize, SignalAction>(previous.sa_sigaction);
+                    handler(self.signal, info, context);
                 }
                 Some(previous) => {
                     transmute::<usize, extern "C" fn(c_int)>(previous.sa_sigaction)(self.signal);

@@ -37,11 +37,8 @@ impl PageStoreOptions {
     fn queue_limits(&self) -> QueueLimits {
         let writing_max = self.unflushed_within_limits() / 2;
         let fitting = usize::try_from(writing_max / PAGE_SIZE).unwrap_or(usize::MAX);
-        QueueLimits {
-            bytes_max: self.fill_queue_bytes_max.0,
-            writing_max,
-            threads: self.fill_threads.clamp(1, fitting),
-        }
+        let threads = self.fill_threads.clamp(1, fitting);
+        QueueLimits { bytes_max: self.fill_queue_bytes_max.0, writing_max, threads }
     }
 
     /// Returns the size of the descriptor cache, leaving half of the process limit for other uses.

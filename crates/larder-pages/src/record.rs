@@ -128,13 +128,8 @@ impl SegmentRecord {
         let checksums = sums
             .chunks_exact(4)
             .map(|sum| u32::from_le_bytes(sum.try_into().expect("chunks of four bytes")));
-        fits.then(|| Self {
-            directory: DirectoryId(u128::from_le_bytes(*directory)),
-            length,
-            origin,
-            pages,
-            checksums: checksums.collect(),
-        })
+        let directory = DirectoryId(u128::from_le_bytes(*directory));
+        fits.then(|| Self { directory, length, origin, pages, checksums: checksums.collect() })
     }
 }
 

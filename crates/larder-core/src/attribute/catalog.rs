@@ -325,10 +325,8 @@ impl Attributes {
         let differs = |name| self.field(name).is_some_and(|it| copy.field(name) != Some(it));
         match kind {
             Attribute::Encryption => {
-                copy.encryption() < self.encryption()
-                    || [field::S3_KEY, field::AZURE_SCOPE, field::GOOGLE_KEY]
-                        .into_iter()
-                        .any(differs)
+                let key_fields = [field::S3_KEY, field::AZURE_SCOPE, field::GOOGLE_KEY];
+                copy.encryption() < self.encryption() || key_fields.into_iter().any(differs)
             }
             Attribute::Lock => {
                 self.fields(kind).any(|(name, own)| match (name, copy.field(name)) {

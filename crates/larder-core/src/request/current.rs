@@ -41,11 +41,8 @@ pub(super) enum Scope {
 
 impl Scope {
     pub(super) fn new() -> Self {
-        Self::Running {
-            path: SPARE_PATH.try_with(Cell::take).unwrap_or_default(),
-            bytes: 0,
-            account: None,
-        }
+        let path = SPARE_PATH.try_with(Cell::take).unwrap_or_default();
+        Self::Running { path, bytes: 0, account: None }
     }
 
     pub(super) fn of(activity: Activity) -> Self {

@@ -294,15 +294,9 @@ impl Catalogue {
             self.residents[at as usize];
         let after = self.weight(slot);
         self.classes.update_bytes(self.class_of(slot), before, after);
-        let mut evicted = EvictedSection {
-            key,
-            directory,
-            incarnation,
-            pages,
-            rest,
-            bytes: before - after,
-            last: false,
-        };
+        let bytes = before - after;
+        let mut evicted =
+            EvictedSection { key, directory, incarnation, pages, rest, bytes, last: false };
         if rest.is_empty() {
             evicted.bytes = before;
             evicted.last = segments == 1;

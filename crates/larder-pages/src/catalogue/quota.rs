@@ -22,13 +22,8 @@ pub(crate) struct Quota {
 
 impl Quota {
     pub(crate) fn new(capacity: u64, unrecorded: u64) -> Self {
-        Self {
-            capacity,
-            limit: capacity,
-            used: 0,
-            unrecorded: unrecorded.min(capacity),
-            stranded: 0,
-        }
+        let unrecorded = unrecorded.min(capacity);
+        Self { capacity, limit: capacity, used: 0, unrecorded, stranded: 0 }
     }
 
     pub(crate) fn capacity(&self) -> u64 {

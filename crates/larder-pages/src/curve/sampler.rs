@@ -239,9 +239,6 @@ impl ReadTotals {
 fn slope(missed: &[f64; HALVES.len()], at: usize) -> f64 {
     let falls = missed.windows(2).map(|pair| (pair[0] - pair[1]).abs() / LN_2);
     let beside = at.saturating_sub(1)..=at;
-    falls
-        .enumerate()
-        .filter(|(side, _)| beside.contains(side))
-        .map(|(_, fall)| fall)
-        .fold(0.0, f64::max)
+    let nearby = falls.enumerate().filter(|(side, _)| beside.contains(side));
+    nearby.map(|(_, fall)| fall).fold(0.0, f64::max)
 }

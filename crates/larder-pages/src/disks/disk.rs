@@ -384,12 +384,7 @@ fn reset_state(path: &Path) -> io::Result<()> {
 /// Checks that the file system supports hole punching, which eviction requires.
 fn probe_hole_punching(path: &Path) -> Result<()> {
     let name = path.join("probe");
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&name)
-        .map_err(|error| unusable(path, error))?;
+    let file = File::create(&name).map_err(|error| unusable(path, error))?;
     let punched = punch_hole(path, &file);
     // Ignore errors: the next probe overwrites a leftover file.
     drop(fs::remove_file(&name));

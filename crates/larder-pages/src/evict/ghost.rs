@@ -108,11 +108,8 @@ impl GhostEntry {
 
     fn history(self) -> EvictionHistory {
         let count = Frequency { reads: self.reads, epoch: self.epoch & !FROM_WINDOW };
-        EvictionHistory {
-            count,
-            evicted_at: self.evicted_at,
-            from_window: self.epoch & FROM_WINDOW != 0,
-        }
+        let from_window = self.epoch & FROM_WINDOW != 0;
+        EvictionHistory { count, evicted_at: self.evicted_at, from_window }
     }
 }
 

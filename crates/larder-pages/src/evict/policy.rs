@@ -54,11 +54,8 @@ struct Lane {
 impl Lane {
     fn new(capacity: u64, ghost_entries: u64) -> Self {
         let units = capacity / WEIGHT_UNIT;
-        Self {
-            queues: LaneQueues::new(RULES[0], units, ghost_entries as usize),
-            capacity: units,
-            selector: None,
-        }
+        let queues = LaneQueues::new(RULES[0], units, ghost_entries as usize);
+        Self { queues, capacity: units, selector: None }
     }
 }
 

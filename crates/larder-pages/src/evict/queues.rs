@@ -175,21 +175,16 @@ impl LaneQueues {
             true => QueueKind::Probation,
             false => QueueKind::Window,
         };
-        self.insert(
-            nodes,
-            slot,
-            QueueNode { queue, weight, count: count.incremented(self.epoch), ..QueueNode::OUTSIDE },
-        );
+        let count = count.incremented(self.epoch);
+        let node = QueueNode { queue, weight, count, ..QueueNode::OUTSIDE };
+        self.insert(nodes, slot, node);
     }
 
     /// Adds a previously cached section, without counting it as an admission or a hit.
     pub(super) fn restore(&mut self, nodes: &mut QueueNodes, slot: NodeId, weight: u16) {
         let count = Frequency::default().incremented(self.epoch);
-        self.insert(
-            nodes,
-            slot,
-            QueueNode { queue: QueueKind::Probation, weight, count, ..QueueNode::OUTSIDE },
-        );
+        let node = QueueNode { queue: QueueKind::Probation, weight, count, ..QueueNode::OUTSIDE };
+        self.insert(nodes, slot, node);
     }
 
     fn insert(&mut self, nodes: &mut QueueNodes, slot: NodeId, node: QueueNode) {

@@ -147,12 +147,8 @@ impl Catalogue {
             }
         }
         let file = self.slab_file(number.slab());
-        Some(PinnedSlot {
-            number,
-            entry,
-            file,
-            offset: file.header.class.slot_offset(number.slot()),
-        })
+        let offset = file.header.class.slot_offset(number.slot());
+        Some(PinnedSlot { number, entry, file, offset })
     }
 
     /// Releases one pin. If that leaves the slot ready to be freed, returns its directory.

@@ -29,14 +29,8 @@ impl SlotAllocator {
     pub(super) fn new(class: SizeClass) -> Self {
         let mut charged = BitSet::new(class.blocks());
         charged.insert(0);
-        Self {
-            class,
-            used: BitSet::new(class.slots()),
-            charged,
-            free: class.slots(),
-            charged_blocks: 1,
-            lowest_free: 0,
-        }
+        let used = BitSet::new(class.slots());
+        Self { class, used, charged, free: class.slots(), charged_blocks: 1, lowest_free: 0 }
     }
 
     pub(super) fn charged_blocks(&self) -> u32 {

@@ -59,10 +59,8 @@ impl Invalidator {
         }
         match entry {
             Some((status, checked)) => {
-                self.put_entry(
-                    path,
-                    MetadataEntry::new(PathState::Present(status), checked, false),
-                );
+                let entry = MetadataEntry::new(PathState::Present(status), checked, false);
+                self.put_entry(path, entry);
             }
             None => self.metadata.invalidate_metadata(path),
         }

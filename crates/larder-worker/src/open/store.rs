@@ -186,12 +186,10 @@ impl Opener {
             {
                 Ok(OpenResponse::FromPeer(reported, age))
             }
-            OpenStrategy::FromPeer(..) | OpenStrategy::Status => mount
-                .storage
-                .with_priority(priority)
-                .stat(&path.key)
-                .await
-                .map(OpenResponse::Status),
+            OpenStrategy::FromPeer(..) | OpenStrategy::Status => {
+                let store = mount.storage.with_priority(priority);
+                store.stat(&path.key).await.map(OpenResponse::Status)
+            }
             OpenStrategy::Bytes(span) => {
                 let is_cached =
                     |status: &FileStatus| self.starts_resident(mount, path, status, span);
@@ -256,12 +254,8 @@ impl Opener {
         status: FileStatus,
         requested_at: Timestamp,
     ) -> ResolvedFile {
-        self.invalidator.cache_metadata(
-            mount,
-            path,
-            PathState::Present(status.clone()),
-            requested_at,
-        );
+        let present = PathState::Present(status.clone());
+        self.invalidator.cache_metadata(mount, path, present, requested_at);
         ResolvedFile::new(status, requested_at.millis(), CacheOutcome::Miss)
     }
 
@@ -289,11 +283,8 @@ impl Opener {
             None => Condition::None,
         };
         let tail = before.and_then(|status| {
-            self.fetcher.tail_to_fetch(
-                path,
-                mount.content(&path.key, status),
-                span.resolve(status.length)?,
-            )
+            let content = mount.content(&path.key, status);
+            self.fetcher.tail_to_fetch(path, content, span.resolve(status.length)?)
         });
         let span = match span {
             // A suffix read usually looks for a footer.

@@ -84,12 +84,8 @@ impl PeerRouter {
     ) {
         let Some(peers) = self.peers(mount) else { return };
         let others = peers.others().into_iter().map(|node| async move {
-            (
-                node,
-                peers
-                    .send_request(node, peer_request(mount, PeerOperation::Free(request.clone())))
-                    .await,
-            )
+            let free = peer_request(mount, PeerOperation::Free(request.clone()));
+            (node, peers.send_request(node, free).await)
         });
         reply.unconfirmed.extend(peers.absent().iter().map(ToString::to_string));
         for (node, response) in join_all(others).await {

@@ -157,11 +157,8 @@ fn slots(mount: &Mount, key: &Key, length: u64) -> impl Iterator<Item = Slot> {
 
 /// Builds a peer request for `mount`.
 pub(crate) fn peer_request(mount: &Mount, request: PeerOperation) -> PeerRequest {
-    PeerRequest {
-        mount: mount.record.name.clone(),
-        location_id: mount.record.location_id(),
-        operation: request,
-    }
+    let location_id = mount.record.location_id();
+    PeerRequest { mount: mount.record.name.clone(), location_id, operation: request }
 }
 
 fn origin_of(clock: &Clock) -> UnixMillis {

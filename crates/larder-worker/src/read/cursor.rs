@@ -64,12 +64,8 @@ impl ContentReader {
         (status, checked): (&FileStatus, UnixMillis),
         range: ByteRange,
     ) -> ReadCursor {
-        let file = FileVersion {
-            mount: Arc::clone(mount),
-            path: path.clone(),
-            version: status.version.clone(),
-            checked,
-        };
+        let version = status.version.clone();
+        let file = FileVersion { mount: Arc::clone(mount), path: path.clone(), version, checked };
         let content = mount.content(&path.key, status);
         self.replaced.readers.enter(content, self.clock.elapsed());
         ReadCursor {

@@ -97,9 +97,6 @@ fn size(curve: &MissRatioCurve, mounts: &[Arc<Mount>], at: usize) -> SizeAdvice 
 fn saved(mount: &Mount, account: &AccountCurve, at: usize) -> Savings {
     let requests = account.missed_reads[CURRENT_SCALE] - account.missed_reads[at];
     let bytes = account.missed_bytes[CURRENT_SCALE] - account.missed_bytes[at];
-    Savings {
-        requests: requests.round() as i64,
-        bytes: bytes.round() as i64,
-        cost: mount.record.prices.map(|prices| prices.cost(requests, bytes)),
-    }
+    let cost = mount.record.prices.map(|prices| prices.cost(requests, bytes));
+    Savings { requests: requests.round() as i64, bytes: bytes.round() as i64, cost }
 }

@@ -127,13 +127,8 @@ impl Loader {
             (Some(MissingAttributes::Checksums), Some(Predictor::Siblings));
         let intent = OpenIntent { attributes, span: Some(RangeSpec::All), predictor, ..METADATA };
         let opened = self.opener.open_file(mount, &path, intent).await?;
-        self.load_opened(
-            mount,
-            LoadRequest { predictor, ..LoadRequest::whole(path) },
-            opened,
-            false,
-        )
-        .await
+        let request = LoadRequest { predictor, ..LoadRequest::whole(path) };
+        self.load_opened(mount, request, opened, false).await
     }
 
     /// Loads the first piece of a file's current version on this node, which owns it. Returns that

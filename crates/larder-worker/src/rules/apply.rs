@@ -157,12 +157,9 @@ impl RuleEngine {
                 tracing::warn!(%error, "failed to apply the rules to cached data");
             }
         };
-        thread::Builder::new().name("larder-rules".to_owned()).spawn(task).map(drop).map_err(
-            |error| {
-                Error::unavailable("failed to start the thread that applies cache rules")
-                    .with_source(error)
-            },
-        )
+        let spawned = thread::Builder::new().name("larder-rules".to_owned()).spawn(task);
+        let message = "failed to start the thread that applies cache rules";
+        spawned.map(drop).map_err(|error| Error::unavailable(message).with_source(error))
     }
 
     /// Reapplies the rules to a file after one of its pages was cached under rule revision

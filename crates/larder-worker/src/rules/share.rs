@@ -26,12 +26,8 @@ impl RuleEngine {
 
     /// Returns the access key that a file is currently charged to, and renews the charge.
     pub(crate) fn share_of(&self, path: &Path) -> Option<String> {
-        let (key, _) = self
-            .active
-            .charges
-            .0
-            .get(path)
-            .filter(|(_, at)| self.clock.elapsed() < *at + CHARGE_TTL)?;
+        let charge = self.active.charges.0.get(path);
+        let (key, _) = charge.filter(|(_, at)| self.clock.elapsed() < *at + CHARGE_TTL)?;
         self.charge_to(path, Some(&key));
         Some(key.to_string())
     }

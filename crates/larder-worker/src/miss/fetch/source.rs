@@ -47,11 +47,8 @@ pub(crate) struct SourceSelector {
 
 impl SourceSelector {
     pub(crate) fn new(source: FetchSource) -> Self {
-        Self {
-            source: Mutex::new((source, 0)),
-            saw_corruption: AtomicBool::new(false),
-            missing_at_owner: OnceLock::new(),
-        }
+        let source = Mutex::new((source, 0));
+        Self { source, saw_corruption: AtomicBool::new(false), missing_at_owner: OnceLock::new() }
     }
 
     pub(crate) fn source(&self) -> FetchSource {
