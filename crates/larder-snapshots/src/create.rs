@@ -115,11 +115,8 @@ impl SnapshotBuilder<'_> {
     pub(crate) async fn run(mut self, info: SnapshotInfo, file: File) -> Result<()> {
         let name = info.name.clone();
         ensure_name_unused(self.snapshot_store, &name).await?;
-        let mut index = ManifestIndex {
-            info,
-            created_native: self.create_native(&name).await?,
-            blocks: Vec::new(),
-        };
+        let created_native = self.create_native(&name).await?;
+        let mut index = ManifestIndex { info, created_native, blocks: Vec::new() };
         for root in NATIVE_SNAPSHOT_DIRECTORIES.map(|it| format!("{it}/{name}/")) {
             if self.kind != StoreKind::Objects
                 && let Ok(Some(_)) = self.snapshot_store.files(&root, "").try_next().await
@@ -188,18 +185,9 @@ impl SnapshotBuilder<'_> {
         // Check again that the name is unused, because some stores do not support conditional
         // writes.
         ensure_name_unused(self.snapshot_store, &index.info.name).await?;
-        store
-            .write(
-                &key,
-                NewFile {
-                    length,
-                    body,
-                    attributes: &Attributes::default(),
-                    precondition: WritePrecondition::IfAbsent,
-                },
-            )
-            .await
-            .map(drop)
+        let attributes = &Attributes::default();
+        let file = NewFile { length, body, attributes, precondition: WritePrecondition::IfAbsent };
+        store.write(&key, file).await.map(drop)
     }
 
     /// Writes the manifest blocks to `file`, and finds the files that changed meanwhile.
@@ -364,11 +352,8 @@ impl SnapshotBuilder<'_> {
                 (file, rest),
             )))
         });
-        let mut all = differences(
-            written.map_err(spool_error).try_flatten().boxed(),
-            self.list(&info.native_path, &info.path),
-        )
-        .fuse();
+        let written = written.map_err(spool_error).try_flatten().boxed();
+        let mut all = differences(written, self.list(&info.native_path, &info.path)).fuse();
         while let Some((what, key)) = all
             .try_next()
             .await?

@@ -105,13 +105,8 @@ fn gzip(text: &str, how: Compression) -> Vec<u8> {
 /// Compresses `lines` into a gzip member that starts at offset `start`.
 pub(crate) fn pack(lines: &[impl Serialize], start: u64) -> (ManifestBlock, Vec<u8>) {
     let bytes = gzip(&lines.iter().map(json).collect::<String>(), Compression::fast());
-    (
-        ManifestBlock {
-            range: ByteRange::new(start, start + bytes.len() as u64),
-            sha256: sha256(&bytes),
-        },
-        bytes,
-    )
+    let range = ByteRange::new(start, start + bytes.len() as u64);
+    (ManifestBlock { range, sha256: sha256(&bytes) }, bytes)
 }
 
 pub(crate) fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<Vec<T>> {
@@ -221,13 +216,11 @@ impl Manifest {
             self.index.blocks.partition_point(|(first, _)| first.as_str() <= key).saturating_sub(1);
         let blocks =
             stream::iter(first..self.index.blocks.len()).then(move |at| self.block(store, at));
-        blocks
-            .map_ok(move |block| {
-                let start = block.partition_point(|it| it.key.as_str() < key);
-                stream::iter(start..block.len()).map(move |at| Ok(block[at].clone()))
-            })
-            .try_flatten()
-            .boxed()
+        let entries = blocks.map_ok(move |block| {
+            let start = block.partition_point(|it| it.key.as_str() < key);
+            stream::iter(start..block.len()).map(move |at| Ok(block[at].clone()))
+        });
+        entries.try_flatten().boxed()
     }
 
     pub(crate) async fn get(

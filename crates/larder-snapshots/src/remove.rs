@@ -80,13 +80,8 @@ async fn unreferenced_copies(
     unneeded.retain(|(_, copies)| copies.contains(&true));
     for (other, _) in snapshot_store.manifests().await? {
         if other != *name && !unneeded.is_empty() {
-            exclude_referenced(
-                store,
-                manifest,
-                &Manifest::open(store, &other).await?,
-                &mut unneeded,
-            )
-            .await?;
+            let other = Manifest::open(store, &other).await?;
+            exclude_referenced(store, manifest, &other, &mut unneeded).await?;
         }
     }
     Ok(unneeded)

@@ -121,11 +121,8 @@ impl Snapshots {
             let (Some(key), Ok(store)) = (key, self.host.storage(&mount.name)) else { continue };
             let (snapshot_store, path) =
                 (SnapshotStore::new(store), Path::new(mount.name.clone(), key));
-            let found = tokio::time::timeout(
-                RETAINED_COPIES_TIMEOUT,
-                snapshot_store.retained_copies(&path).boxed(),
-            )
-            .await;
+            let copies = snapshot_store.retained_copies(&path).boxed();
+            let found = tokio::time::timeout(RETAINED_COPIES_TIMEOUT, copies).await;
             match found.unwrap_or_else(|_| Err(Error::unavailable("timed out"))) {
                 Ok(found) => messages.extend(found),
                 Err(error) => {
@@ -214,13 +211,8 @@ impl Snapshots {
             SnapshotRequest::Diff(old, new) => {
                 let old = self.find(&SnapshotName::parse(&old)?)?.2;
                 if let Ok((.., new)) = SnapshotName::parse(&new).and_then(|it| self.find(&it)) {
-                    return diff(
-                        &old,
-                        &(Arc::new(new.clone()) as _),
-                        new.manifest().await?.entries_from(&*new.store, ""),
-                        listener,
-                    )
-                    .await;
+                    let entries = new.manifest().await?.entries_from(&*new.store, "");
+                    return diff(&old, &(Arc::new(new.clone()) as _), entries, listener).await;
                 }
                 let now = SnapshotStore::new(self.host.storage(&new)?);
                 let info = &old.manifest().await?.index.info;
@@ -234,13 +226,8 @@ impl Snapshots {
                 let name = SnapshotName::parse(&name)?;
                 let (record, snapshot_store, view) = self.find(&name)?;
                 self.filesystem.authorizer().check_writable(&record.name)?;
-                self.lease
-                    .run_exclusive(
-                        &snapshot_store,
-                        &view.name,
-                        remove(&snapshot_store, &view.name).boxed(),
-                    )
-                    .await?;
+                let removal = remove(&snapshot_store, &view.name).boxed();
+                self.lease.run_exclusive(&snapshot_store, &view.name, removal).await?;
                 self.set_mounted(&name, &record, None);
                 Ok(())
             }

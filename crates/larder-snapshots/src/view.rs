@@ -215,11 +215,8 @@ impl UnderStorage for SnapshotView {
         match span.resolve(status.length) {
             None => return Ok(ReadOutcome::OutOfRange(status)),
             Some(range) if range.is_empty() => {
-                return Ok(ReadOutcome::Content(Content {
-                    status,
-                    range,
-                    body: Box::pin(futures::stream::empty()),
-                }));
+                let body = Box::pin(futures::stream::empty());
+                return Ok(ReadOutcome::Content(Content { status, range, body }));
             }
             _ => {}
         }

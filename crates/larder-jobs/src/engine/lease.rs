@@ -221,10 +221,8 @@ impl Scheduler {
             }
             Obstacle::NoMajority(missing) => {
                 let missing: Vec<String> = missing.iter().map(name).collect();
-                format!(
-                    "the job needs a majority of its nodes, and is {}",
-                    describe_unconfirmed(&missing)
-                )
+                let unconfirmed = describe_unconfirmed(&missing);
+                format!("the job needs a majority of its nodes, and is {unconfirmed}")
             }
             Obstacle::Busy(node) => {
                 format!("the job ends when the store has answered the requests of {}", name(node))

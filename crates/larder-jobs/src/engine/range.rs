@@ -326,12 +326,9 @@ impl JobRunner {
 
     /// Prunes the ledger for a finished range. `present` holds all source keys in the range.
     async fn prune_ledger(&self, range: &KeyRange, present: HashSet<String>) {
-        let saw_all = range.round == 0 && self.work.task().file_list.is_none();
-        let pair = self
-            .work
-            .task()
-            .ledger_pair
-            .filter(|_| saw_all && !self.work.task().options.is_dry_run);
+        let task = self.work.task();
+        let saw_all = range.round == 0 && task.file_list.is_none();
+        let pair = task.ledger_pair.filter(|_| saw_all && !task.options.is_dry_run);
         let Some(pair) = pair else { return };
         let (scheduler, after, end) =
             (Arc::clone(&self.scheduler), range.after.clone(), range.end.clone());

@@ -186,11 +186,8 @@ impl Jobs {
             // The failed files were already sampled.
             failed => (failed, JobOptions { sample: None, ..options }),
         };
-        self.start(
-            uid,
-            JobSpec { work: job.work.clone(), options, files, reports_files: names_files },
-        )
-        .await
+        let spec = JobSpec { work: job.work.clone(), options, files, reports_files: names_files };
+        self.start(uid, spec).await
     }
 }
 

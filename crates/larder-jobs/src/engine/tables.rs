@@ -29,12 +29,8 @@ impl Scheduler {
         let pins = (!spec.options.is_dry_run).then_some(&*self.pins);
         let ResolvedTable { directory, options, keys } =
             load_table::resolve(&reader, pins, path, table, &spec.options).await?;
-        Ok(JobSpec {
-            work: JobKind::Load { path: directory },
-            options: JobOptions { table: Some(options.into()), ..spec.options },
-            files: Some(keys),
-            ..spec
-        })
+        let options = JobOptions { table: Some(options.into()), ..spec.options };
+        Ok(JobSpec { work: JobKind::Load { path: directory }, options, files: Some(keys), ..spec })
     }
 
     /// Evicts the files that were in the previous run of a scheduled table load, but not in `job`.

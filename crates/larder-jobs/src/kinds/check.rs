@@ -158,11 +158,9 @@ impl Checker {
         let listed =
             async { Box::pin(self.task.from.list(&start)).await.map(|page| page.entries.into()) };
         let sample = context.samples.get_or_insert_async(directory, listed).await?;
-        let alike: Vec<_> = sample
-            .iter()
-            .filter(|it| directory_and_extension(&it.key) == directory_and_extension(&file.key))
-            .map(|it| &it.status)
-            .collect();
+        let group = directory_and_extension(&file.key);
+        let alike = sample.iter().filter(|it| directory_and_extension(&it.key) == group);
+        let alike: Vec<_> = alike.map(|it| &it.status).collect();
         if let Some((low, high)) = quartiles(alike.iter().map(|it| it.length))
             && !(low / 10..=high.saturating_mul(10)).contains(&file.status.length)
         {

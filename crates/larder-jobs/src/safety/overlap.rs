@@ -119,13 +119,8 @@ impl OverlapGuard {
         let (source, destination) = tokio::try_join!(self.source_side(), self.side(to))?;
         match self.nesting(source, &destination).await {
             Ok(Some(nesting)) => {
-                refuse_nesting(
-                    &nesting,
-                    &source.location,
-                    &destination.location,
-                    self.removes_extra,
-                )
-                .await?
+                let (from, to) = (&source.location, &destination.location);
+                refuse_nesting(&nesting, from, to, self.removes_extra).await?
             }
             // A non-destructive copy continues if the store rejects the scratch file.
             Err(error) if destroys || error.is_transient() => return Err(error),

@@ -45,13 +45,9 @@ impl Tombstones {
             return;
         }
         let state = json!(last.state);
-        let entry = Entry {
-            epoch,
-            changed: job.began,
-            id: xxh3_64(format!("{key} {} {state}", last.number).as_bytes()),
-            value: Some(state),
-            annotations: Map::new(),
-        };
+        let id = xxh3_64(format!("{key} {} {state}", last.number).as_bytes());
+        let value = Some(state);
+        let entry = Entry { epoch, changed: job.began, id, value, annotations: Map::new() };
         self.0.merge(vec![(key, Arc::new(entry))]);
     }
 

@@ -105,11 +105,9 @@ impl Task {
 
     /// Returns the outcome for a source file that the filters exclude.
     pub(crate) fn exclude(&self, file: &Entry, round: u8) -> StepOutcome {
-        StepOutcome::of(JobCounters {
-            excluded_files: u64::from(round == FIRST),
-            spared_files: self.count_spared(file, round),
-            ..JobCounters::default()
-        })
+        let excluded_files = u64::from(round == FIRST);
+        let spared_files = self.count_spared(file, round);
+        StepOutcome::of(JobCounters { excluded_files, spared_files, ..JobCounters::default() })
     }
 
     /// Checks whether a destination-only entry is the marker of a directory that the source also

@@ -99,10 +99,8 @@ impl Copier {
         self.overlap.ensure_distinct().await?;
         match &self.to {
             Location::Mount { filesystem, caller, directory, .. } => {
-                filesystem
-                    .writer()
-                    .by_name(caller, Path::new(directory.mount.clone(), key), call)
-                    .await?
+                let path = Path::new(directory.mount.clone(), key);
+                filesystem.writer().by_name(caller, path, call).await?
             }
             Location::Local { store, .. } => store.namespace_call(key, call).await?,
         };

@@ -78,10 +78,8 @@ impl Copier {
         };
         let then = self.task.from.full_status(from).await?;
         let has_date = |it: &FileStatus| {
-            it.attributes
-                .as_deref()
-                .and_then(|it| PosixMetadata::from_attributes(it).modified)
-                .is_some()
+            let attributes = it.attributes.as_deref();
+            attributes.is_some_and(|it| PosixMetadata::from_attributes(it).modified.is_some())
         };
         let (mode, gained_date) = (permissions(&then), has_date(&now) && !has_date(&then));
         if !gained_date && (mode.is_none() || mode == permissions(&now)) {
