@@ -66,14 +66,10 @@ impl PublicFrontEnd {
     pub async fn run(self, context: HttpContext, shutdown: impl Future<Output = ()>) {
         let transport = Transport::for_listener(self.tls.is_some());
         let routes = with_access_log(router(context.clone()), &context.filesystem, "API");
-        serve(
-            self.listener,
-            self.tls.map(Into::into),
-            with_timing(routes, &context.filesystem).layer(Extension(transport)),
-            |it| it.peer_addr().ok().map(|it| it.ip()),
-            shutdown,
-        )
-        .await;
+        let routes = with_timing(routes, &context.filesystem).layer(Extension(transport));
+        let tls = self.tls.map(Into::into);
+        serve(self.listener, tls, routes, |it| it.peer_addr().ok().map(|it| it.ip()), shutdown)
+            .await;
     }
 }
 

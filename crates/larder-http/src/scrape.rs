@@ -47,11 +47,8 @@ impl MetricsExporter {
             gauge
         });
         let problems = Family::default();
-        registry.register(
-            "larder_health_problems",
-            "Problems that the health checks report",
-            problems.clone(),
-        );
+        let help = "Problems that the health checks report";
+        registry.register("larder_health_problems", help, problems.clone());
         Self { registry, problems, nodes_away, stores_failing, jobs_failed, schedules_failing }
     }
 

@@ -115,11 +115,8 @@ async fn authorize_source(state: &S3State, grant: &mut Grant, source: CopySource
         .extend_grant(grant, &AccessRequest { action, mount: &bucket, scope: Scope::File(&key) })?;
     let key = Key::new(&key)?;
     let key = version_id.map_or(Ok(key.clone()), |id| key.with_version(&id))?;
-    state
-        .filesystem
-        .delegated()
-        .authorize_at_store(grant, &Path::new(MountName::new(&bucket)?, key))
-        .await
+    let path = Path::new(MountName::new(&bucket)?, key);
+    state.filesystem.delegated().authorize_at_store(grant, &path).await
 }
 
 fn action_of(operation: Operation, has_version: bool) -> &'static str {

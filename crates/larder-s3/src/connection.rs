@@ -158,14 +158,9 @@ impl S3Connection {
         let id = state.request_id();
         let client = ClientInfo::begin(state, *address, || {
             let (target, user_agent) = classify::log_fields(&received[..read.length]);
-            RequestHead {
-                id: &id,
-                method: "GET",
-                target,
-                user_agent,
-                operation: Some(Operation::GetObject),
-                address: Some(&read.address),
-            }
+            let operation = Some(Operation::GetObject);
+            let address = Some(&read.address);
+            RequestHead { id: &id, method: "GET", target, user_agent, operation, address }
         });
         let (shutdown, sent) = (&mut self.shutdown, SentReply::default());
         FastExchange { socket, received, shutdown, client, id, sent }

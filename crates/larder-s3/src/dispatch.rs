@@ -278,11 +278,8 @@ fn check_auth_fields(headers: &HeaderMap, query: &Query) -> Result<(), ErrorRepl
         && !expires.parse().is_ok_and(|seconds: u64| (1..=EXPIRES_MAX).contains(&seconds))
     {
         let message = format!("X-Amz-Expires must be between 1 and {EXPIRES_MAX} seconds");
-        return Err(ErrorReply::new(
-            StatusCode::FORBIDDEN,
-            "AuthorizationQueryParametersError",
-            message,
-        ));
+        let code = "AuthorizationQueryParametersError";
+        return Err(ErrorReply::new(StatusCode::FORBIDDEN, code, message));
     }
     crate::unsigned::check(headers, query)
 }

@@ -36,13 +36,8 @@ impl ErrorReply {
         code: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) -> Self {
-        Self {
-            status,
-            code: code.into(),
-            message: message.into(),
-            fields: Vec::new(),
-            headers: Vec::new(),
-        }
+        let (code, message) = (code.into(), message.into());
+        Self { status, code, message, fields: Vec::new(), headers: Vec::new() }
     }
 
     pub(crate) fn bad_request(code: &'static str, message: impl Into<String>) -> Self {

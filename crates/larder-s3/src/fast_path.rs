@@ -170,11 +170,8 @@ impl FastExchange<'_> {
             self.sent.sent += length as u64;
             request::count_bytes(length as u64);
             remaining = remaining.checked_sub(length as u64).ok_or_else(|| {
-                truncation_error(
-                    &path,
-                    remaining,
-                    &Error::internal("received more bytes than the object's length"),
-                )
+                let cause = Error::internal("received more bytes than the object's length");
+                truncation_error(&path, remaining, &cause)
             })?;
         }
         self.write(head, Bytes::new()).await

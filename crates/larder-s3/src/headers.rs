@@ -137,11 +137,8 @@ pub(crate) fn apply_overrides(
             ));
         }
         let valid = HeaderValue::try_from(value).map_err(|_| {
-            ErrorReply::argument(
-                parameter,
-                value,
-                format!("{parameter} is not a valid HTTP header value"),
-            )
+            let message = format!("{parameter} is not a valid HTTP header value");
+            ErrorReply::argument(parameter, value, message)
         })?;
         headers.insert(name, valid);
     }

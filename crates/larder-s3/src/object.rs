@@ -199,12 +199,8 @@ pub(crate) async fn get_fast(
     let path = path_of(address)?;
     state.filesystem.authorizer().throttle(caller).await?;
     let span = range.map(|(_, span)| *span).unwrap_or_default();
-    let options = ReadOptions {
-        span,
-        attributes: true,
-        to_socket: !state.is_encrypted,
-        ..ReadOptions::default()
-    };
+    let to_socket = !state.is_encrypted;
+    let options = ReadOptions { span, attributes: true, to_socket, ..ReadOptions::default() };
     let stream = read(state, caller, &path, options).await?;
     let length = stream.head.status.length;
     let is_partial = range.is_some() && !is_suffix_of_empty(span, length);

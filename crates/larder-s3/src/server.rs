@@ -85,13 +85,8 @@ impl S3FrontEnd {
         let anonymous = if settings.anonymous { Anonymous::Allowed } else { Anonymous::Denied };
         let verifier = Arc::new(FastVerifier::new(keys.clone(), settings.anonymous));
         let service = |skew_max| {
-            s3s_service::build(
-                Arc::clone(&state),
-                keys.clone(),
-                anonymous,
-                skew_max,
-                BucketNameValidator,
-            )
+            let state = Arc::clone(&state);
+            s3s_service::build(state, keys.clone(), anonymous, skew_max, BucketNameValidator)
         };
         let (service, forms) = (service(s3s_service::SKEW_MAX), service(s3s_service::FORM_AGE_MAX));
         let skew_max = s3s_service::SKEW_MAX;

@@ -141,12 +141,8 @@ impl FastVerifier {
         // Cache only after verification, so that unauthenticated clients cannot fill the cache with
         // arbitrary days and regions.
         let principal = self.keys.principal(&credentials, token, now).ok()?;
-        let signer = CachedSigner {
-            principal: principal.clone(),
-            token: token.map(str::to_owned),
-            generation,
-            key,
-        };
+        let token = token.map(str::to_owned);
+        let signer = CachedSigner { principal: principal.clone(), token, generation, key };
         self.signers.insert(signature.credential().to_owned(), Arc::new(signer));
         Some(principal)
     }

@@ -195,11 +195,8 @@ impl S3State {
                 if let Some("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "ExpiredToken") = code
                 {
                     let anonymous = Caller::new(FrontEndKind::S3, Principal::Anonymous);
-                    self.filesystem
-                        .authorizer()
-                        .usage()
-                        .account(&anonymous, "", "")
-                        .record_denial();
+                    let usage = self.filesystem.authorizer().usage();
+                    usage.account(&anonymous, "", "").record_denial();
                 }
                 let name = operation.map_or(OTHER, Operation::name);
                 let labels = labels(name, code.unwrap_or("ok").to_owned());

@@ -164,11 +164,7 @@ fn enforce(
     decision: PolicyDecision,
 ) -> Result<(), ErrorReply> {
     let access = AccessRequest { action, mount: "role", scope: Scope::File(role) };
-    state
-        .filesystem
-        .authorizer()
-        .enforce_decision(caller, &access, decision)
-        .map_err(|error| ErrorReply::from_error(&error))
+    Ok(state.filesystem.authorizer().enforce_decision(caller, &access, decision)?)
 }
 
 fn session(

@@ -114,11 +114,10 @@ async fn decisions(
     // Evaluate the policy as for a request to this node's S3 endpoint.
     let has_tls =
         context.front_ends.iter().any(|it| it.face == "s3" && it.address.starts_with("https:"));
-    let caller = Caller {
-        address: from,
-        transport: Transport::for_listener(has_tls),
-        ..Caller::new(FrontEndKind::Control, Principal::Restricted(key.into(), identity))
-    };
+    let transport = Transport::for_listener(has_tls);
+    let principal = Principal::Restricted(key.into(), identity);
+    let caller =
+        Caller { address: from, transport, ..Caller::new(FrontEndKind::Control, principal) };
     let (mount, name) = (path.mount.as_str(), path.key.as_str());
     let evaluate = |action| {
         let scope = if action == action::LIST {
@@ -126,13 +125,8 @@ async fn decisions(
         } else {
             Scope::File(name)
         };
-        (
-            action,
-            context
-                .filesystem
-                .authorizer()
-                .evaluate(&caller, &AccessRequest { action, mount, scope }),
-        )
+        let request = AccessRequest { action, mount, scope };
+        (action, context.filesystem.authorizer().evaluate(&caller, &request))
     };
     Ok(Json([action::GET, action::PUT, action::DELETE, action::LIST].map(evaluate).into()))
 }

@@ -75,12 +75,8 @@ impl MountedRepository {
 }
 
 fn error_response(status: StatusCode, code: &str, message: &str) -> Response {
-    (
-        status,
-        [("x-error-code", code), ("x-error-message", message)],
-        Json(json!({ "error": message })),
-    )
-        .into_response()
+    let headers = [("x-error-code", code), ("x-error-message", message)];
+    (status, headers, Json(json!({ "error": message }))).into_response()
 }
 
 impl HubApi {
@@ -271,10 +267,8 @@ fn handle_repository_request(
 ) -> Result<Response> {
     let mut denial = None;
     mounts.retain(|it| {
-        filesystem
-            .authorize(caller, &list_access(&it.name))
-            .map_err(|error| denial = Some(error))
-            .is_ok()
+        let authorized = filesystem.authorize(caller, &list_access(&it.name));
+        authorized.map_err(|error| denial = Some(error)).is_ok()
     });
     if let Some(denial) = denial.filter(|_| mounts.is_empty()) {
         return Err(denial);

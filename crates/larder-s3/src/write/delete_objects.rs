@@ -36,13 +36,10 @@ pub(super) async fn handle(
         let delete_action =
             if object.version_id.is_some() { DELETE_VERSION } else { action::DELETE };
         let access = |action| AccessRequest { action, mount, scope };
+        let authorizer = state.filesystem.authorizer();
         let authorized = bypass
-            .map_or(Ok(()), |action| {
-                state.filesystem.authorizer().reauthorize(&grant, &access(action))
-            })
-            .and_then(|()| {
-                state.filesystem.authorizer().extend_grant(&mut grant, &access(delete_action))
-            });
+            .map_or(Ok(()), |action| authorizer.reauthorize(&grant, &access(action)))
+            .and_then(|()| authorizer.extend_grant(&mut grant, &access(delete_action)));
         let Err(error) = authorized else { return true };
         let fields =
             [("Key", &*object.key), ("Code", "AccessDenied"), ("Message", error.message())];

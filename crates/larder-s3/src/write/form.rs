@@ -48,11 +48,8 @@ impl S3 for FormUploads {
         let bucket = request.input.bucket.clone();
         let address = Address::Object { bucket, key: request.input.key.clone() };
         if address.key().is_empty() {
-            return Err(error(
-                StatusCode::BAD_REQUEST,
-                "InvalidArgument",
-                "The form has no key field",
-            ));
+            let message = "The form has no key field";
+            return Err(error(StatusCode::BAD_REQUEST, "InvalidArgument", message));
         }
         let operation = Operation::PutObject;
         let first = request.extensions.get::<Arc<S3Call>>();

@@ -99,16 +99,11 @@ pub(crate) async fn handle(
         let message = "You must provide the Content-Length HTTP header.";
         return Err(ErrorReply::new(StatusCode::LENGTH_REQUIRED, "MissingContentLength", message));
     }
+    let head = CheckedHead { caller, call, operation };
     if operation == Operation::DeleteObjects && state.filesystem.identity(caller).is_some() {
-        return delete_objects::handle(
-            state,
-            CheckedHead { caller, call, operation },
-            record,
-            request,
-        )
-        .await;
+        return delete_objects::handle(state, head, record, request).await;
     }
-    forward::handle(state, CheckedHead { caller, call, operation }, record, request).await
+    forward::handle(state, head, record, request).await
 }
 
 /// Returns the tags that PutObjectTagging sets, and leaves the body in place.
