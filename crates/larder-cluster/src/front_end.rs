@@ -393,11 +393,8 @@ impl PeerServer {
             false => {
                 let status = request.status();
                 let is_cached = cached >= range.length();
-                Either::Right(self.read(
-                    request,
-                    status,
-                    PieceTransfer { range, is_cached, sendfile },
-                ))
+                let transfer = PieceTransfer { range, is_cached, sendfile };
+                Either::Right(self.read(request, status, transfer))
             }
         };
         let mut response = Response::new(body);

@@ -96,12 +96,8 @@ impl MountPeers for Cluster {
             let is_present =
                 self.members().peers.values().any(|it| !it.is_away && it.member.address == address);
             let wait = if is_present { wait } else { REQUEST_TIMEOUT };
-            let answer = self
-                .settings
-                .clock
-                .timeout(wait, self.send(&self.client, &address, MOUNT_CHANGE, question))
-                .await
-                .and_then(Result::ok);
+            let sending = self.send(&self.client, &address, MOUNT_CHANGE, question);
+            let answer = self.settings.clock.timeout(wait, sending).await.and_then(Result::ok);
             Some((address, answer?))
         };
         join_all(self.member_addresses().into_iter().map(ask)).await.into_iter().flatten().collect()

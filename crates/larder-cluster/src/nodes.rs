@@ -234,12 +234,9 @@ impl Cluster {
             return Err(Error::denied("it has a different cluster key or is not a Larder node"));
         }
         if reply.status() == StatusCode::OK {
-            reply
-                .headers()
-                .get(WAITS)
-                .and_then(|it| it.to_str().ok())
-                .into_iter()
-                .for_each(request::adopt_waits);
+            if let Some(waits) = reply.headers().get(WAITS).and_then(|it| it.to_str().ok()) {
+                request::adopt_waits(waits);
+            }
             return Ok(reply);
         }
         Err(Error::unavailable(format!("it returned HTTP {}", reply.status())))

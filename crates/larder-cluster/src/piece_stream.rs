@@ -54,15 +54,9 @@ impl PieceStream {
         if !reply.headers().contains_key(MARKS) {
             verified.push_back(PiecePart::Unread(range));
         }
-        Self {
-            nodes,
-            peer,
-            body: reply.into_body(),
-            decoder,
-            verified,
-            remaining: range.length(),
-            cached,
-        }
+        let body = reply.into_body();
+        let remaining = range.length();
+        Self { nodes, peer, body, decoder, verified, remaining, cached }
     }
 
     /// Returns the next part, or `None` after the last byte.

@@ -142,15 +142,10 @@ impl Membership {
     pub(crate) fn probe_former_address(&mut self) {
         let former = self.roster.get(self.me.id).map(|record| record.address.clone());
         if let Some(former) = former.filter(|former| *former != self.me.address) {
-            self.record_twin(
-                &former,
-                Twin {
-                    id: self.me.id,
-                    evidence: Evidence::Hint,
-                    seen_at: Duration::ZERO,
-                    is_away: true,
-                },
-            );
+            let id = self.me.id;
+            let twin =
+                Twin { id, evidence: Evidence::Hint, seen_at: Duration::ZERO, is_away: true };
+            self.record_twin(&former, twin);
         }
     }
 

@@ -168,12 +168,8 @@ impl MountLocks {
 
     fn create(&self, id: u64, domain: Option<Domain>, standing: Standing) -> Arc<Session> {
         let shared = self.service.environment.get().zip(domain);
-        Session::new(
-            id,
-            shared.map(|(it, domain)| Membership::new(it, domain, id, standing)),
-            &self.journal,
-            &self.clock,
-        )
+        let membership = shared.map(|(it, domain)| Membership::new(it, domain, id, standing));
+        Session::new(id, membership, &self.journal, &self.clock)
     }
 
     fn start(&self, session: Arc<Session>) -> Arc<Session> {

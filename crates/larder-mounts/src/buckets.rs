@@ -170,11 +170,8 @@ impl BucketMounts {
             Some(FreshnessSetting(Freshness::Immutable)) | None => *POLL_INTERVAL.end(),
         };
         loop {
-            let wait = self
-                .table
-                .filesystem
-                .clock()
-                .sleep(every.clamp(*POLL_INTERVAL.start(), *POLL_INTERVAL.end()));
+            let interval = every.clamp(*POLL_INTERVAL.start(), *POLL_INTERVAL.end());
+            let wait = self.table.filesystem.clock().sleep(interval);
             let change = tokio::select! {
                 () = wait => None,
                 change = self.changes.recv() => change,

@@ -312,10 +312,8 @@ impl StatsRecorder {
             let view = match self.peers.get() {
                 _ if at == 0 => self.view(seconds).await.ok(),
                 Some(peers) if node.state != "away" => {
-                    timeout(WAIT_MAX, peers.view(&node.address, seconds))
-                        .await
-                        .ok()
-                        .and_then(Result::ok)
+                    let view = peers.view(&node.address, seconds);
+                    timeout(WAIT_MAX, view).await.ok().and_then(Result::ok)
                 }
                 _ => None,
             };

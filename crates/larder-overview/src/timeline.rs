@@ -57,11 +57,8 @@ impl Timeline {
             let running: Vec<_> = nodes.iter().filter_map(|it| it.get(&at)).collect();
             TimelinePoint::of(at, step, &running)
         });
-        Self {
-            step_seconds: step,
-            total: ActivitySummary::of(nodes.iter().flat_map(|it| it.values())),
-            points: points.collect(),
-        }
+        let total = ActivitySummary::of(nodes.iter().flat_map(|it| it.values()));
+        Self { step_seconds: step, total, points: points.collect() }
     }
 }
 
@@ -69,12 +66,9 @@ impl ActivitySummary {
     pub(crate) fn of<'a>(all: impl Iterator<Item = &'a NodeActivity>) -> Self {
         let mut sum = NodeActivity::default();
         all.for_each(|it| sum.add(it));
-        Self {
-            latency: percentiles(&sum.latency),
-            read_latency: percentiles(&sum.read_latency),
-            bytes: sum.bytes,
-            errors: sum.errors,
-        }
+        let latency = percentiles(&sum.latency);
+        let read_latency = percentiles(&sum.read_latency);
+        Self { latency, read_latency, bytes: sum.bytes, errors: sum.errors }
     }
 }
 

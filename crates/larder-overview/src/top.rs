@@ -55,12 +55,8 @@ impl TopTables {
         let Some(key) = &account.key else { return };
         add(GroupBy::Prefix, &prefix, "", counts);
         add(GroupBy::Key, key, "", counts);
-        add(
-            GroupBy::Client,
-            &account.address.map_or("local".to_owned(), |it| it.to_string()),
-            "",
-            counts,
-        );
+        let client = account.address.map_or("local".to_owned(), |it| it.to_string());
+        add(GroupBy::Client, &client, "", counts);
         add(GroupBy::Reader, &prefix, key, counts);
     }
 
@@ -123,20 +119,15 @@ impl From<TopTables> for Packed {
 
 impl From<Packed> for TopTables {
     fn from(packed: Packed) -> Self {
-        let rows =
-            packed.into_iter().map(|(subject, [reads, bytes, misses, missed_bytes, refusals])| {
-                (
-                    subject,
-                    UsageCounts {
-                        reads,
-                        bytes,
-                        misses,
-                        missed_bytes,
-                        refusals,
-                        ..Default::default()
-                    },
-                )
-            });
+        let unpack = |[reads, bytes, misses, missed_bytes, refusals]: [u64; 5]| UsageCounts {
+            reads,
+            bytes,
+            misses,
+            missed_bytes,
+            refusals,
+            ..Default::default()
+        };
+        let rows = packed.into_iter().map(|(subject, counts)| (subject, unpack(counts)));
         Self(rows.collect())
     }
 }

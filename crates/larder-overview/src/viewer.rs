@@ -44,11 +44,8 @@ impl Viewer {
         let Self::Named(identity, context) = self else { return self.is_owner() };
         let Ok(path) = location.parse::<Path>() else { return false };
         let name = path.key.as_str();
-        let request = AccessRequest {
-            action: action::LIST,
-            mount: path.mount.as_str(),
-            scope: Scope::Listing(Some(name), Some("/")),
-        };
+        let scope = Scope::Listing(Some(name), Some("/"));
+        let request = AccessRequest { action: action::LIST, mount: path.mount.as_str(), scope };
         location.starts_with('/') && identity.authorize(&request, context, false).allowed
     }
 

@@ -145,12 +145,8 @@ impl ReplicatedMap {
 
     /// Returns a field that is saved with the map but not replicated, or its default.
     pub fn local<T: DeserializeOwned + Default>(&self, field: &str) -> T {
-        self.content
-            .lock()
-            .local
-            .get(field)
-            .and_then(|it| T::deserialize(it).ok())
-            .unwrap_or_default()
+        let content = self.content.lock();
+        content.local.get(field).and_then(|it| T::deserialize(it).ok()).unwrap_or_default()
     }
 
     /// Sets a field for [`ReplicatedMap::local`].

@@ -5,12 +5,9 @@
 /// likely typo.
 pub fn nearest<'a>(wrong: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let limit = (wrong.chars().count() / 2).clamp(1, 3);
-    candidates
-        .into_iter()
-        .map(|candidate| (distance(&wrong.to_lowercase().replace('-', "_"), candidate), candidate))
-        .filter(|(edits, _)| *edits <= limit)
-        .min()
-        .map(|(_, candidate)| candidate)
+    let wrong = wrong.to_lowercase().replace('-', "_");
+    let scored = candidates.into_iter().map(|candidate| (distance(&wrong, candidate), candidate));
+    scored.filter(|(edits, _)| *edits <= limit).min().map(|(_, candidate)| candidate)
 }
 
 /// Returns the optimal string alignment distance: the number of insertions, deletions,

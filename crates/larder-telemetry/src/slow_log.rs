@@ -85,11 +85,8 @@ struct LineLimiter {
 
 impl LineLimiter {
     fn new(clock: &Clock) -> Self {
-        Self {
-            clock: clock.clone(),
-            lines: TokenBucket::new(LINES, clock.elapsed()),
-            suppressed: 0,
-        }
+        let lines = TokenBucket::new(LINES, clock.elapsed());
+        Self { clock: clock.clone(), lines, suppressed: 0 }
     }
 
     /// If a line may be written, returns how many were suppressed since the last one.

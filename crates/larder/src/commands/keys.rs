@@ -296,10 +296,7 @@ fn warn_of_shares(worker: &WorkerReport) {
     let shares = worker.rules.iter().filter(|it| it.is_cluster_wide && it.path.starts_with("key "));
     let sum = shares.filter_map(|it| it.quota_bytes).fold(0, u64::saturating_add);
     if sum > total {
-        output::warning(format!(
-            "the shares add up to {}, but the cache holds {}",
-            ByteSize(sum),
-            ByteSize(total)
-        ));
+        let (sum, total) = (ByteSize(sum), ByteSize(total));
+        output::warning(format!("the shares add up to {sum}, but the cache holds {total}"));
     }
 }

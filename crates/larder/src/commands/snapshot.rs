@@ -209,12 +209,8 @@ async fn restore(
     let (path, kind) = restored_path(state, &snapshot, path, wanted).await?;
     let (from, to) = (format!("/{snapshot}/{path}"), format!("/{mount}/{path}"));
     let delete = delete && kind == LocationKind::Directory;
-    let work = JobKind::Copy(CopySpec {
-        from,
-        to,
-        removes_extra: delete.then_some(100),
-        ..CopySpec::default()
-    });
+    let removes_extra = delete.then_some(100);
+    let work = JobKind::Copy(CopySpec { from, to, removes_extra, ..CopySpec::default() });
     let choose = &kind.apply_to(&JobArgs::by_checksum(excluded, !yes));
     let missing = "the snapshot contains no files";
     JobSubmission { state, work, seen: None, choose, missing, detach: false, format }.run().await?;

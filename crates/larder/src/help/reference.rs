@@ -72,11 +72,8 @@ fn command_section(command: &Command, parent: &str, shared: &mut SharedOptions) 
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string);
     let usage = command.clone().render_usage().to_string().replacen("Usage:", "", 1);
     let usage: Vec<_> = usage.lines().map(str::trim).collect();
-    let mut text = format!(
-        "\n### {name}\n\n{}.\n\n```text\n{}\n```\n",
-        about.unwrap_or_default().trim_end_matches('.'),
-        usage.join("\n")
-    );
+    let about = about.as_deref().unwrap_or_default().trim_end_matches('.');
+    let mut text = format!("\n### {name}\n\n{about}.\n\n```text\n{}\n```\n", usage.join("\n"));
     let (mut own, mut named) = (String::new(), BTreeMap::<_, Vec<_>>::new());
     for argument in command.get_arguments().filter(|it| !it.is_hide_set() && it.get_id() != "help")
     {

@@ -77,11 +77,8 @@ impl NodeAdmin for Admin {
                 let value = it.value.and_then(|value| serde_json::to_value(value).ok());
                 RunningSetting { key: it.key, value, source: it.source }
             });
-            RunningConfig {
-                file: running.absolute_file(),
-                settings: settings.collect(),
-                pending: pending.into_iter().map(|check| check.finding).collect(),
-            }
+            let pending = pending.into_iter().map(|check| check.finding).collect();
+            RunningConfig { file: running.absolute_file(), settings: settings.collect(), pending }
         })
     }
 
@@ -127,12 +124,8 @@ impl Admin {
         let problems = self.components.mounts.problems().into_iter();
         let describe =
             |(name, why)| format!("mount {name}: its definition is not in effect: {why}");
-        let locks = self
-            .components
-            .locks
-            .warnings()
-            .into_iter()
-            .map(|it| Check::new(Verdict::Warn, "locks", it));
+        let warnings = self.components.locks.warnings();
+        let locks = warnings.into_iter().map(|it| Check::new(Verdict::Warn, "locks", it));
         problems.map(|it| Check::new(Verdict::Fail, "mount", describe(it))).chain(locks).collect()
     }
 }

@@ -44,11 +44,8 @@ pub(super) fn started(
         log.print(&format!("{:8} {}", face.face, face.address));
     }
     for face in front_ends.addresses.iter().filter(|it| it.face == "http") {
-        log.print(&format!(
-            "{:8} the dashboard at {}/",
-            "open",
-            face.address.replace("0.0.0.0", "127.0.0.1")
-        ));
+        let address = face.address.replace("0.0.0.0", "127.0.0.1");
+        log.print(&format!("{:8} the dashboard at {address}/", "open"));
     }
     log.print(&format!("{:8} {credentials} (profile default)", "keys"));
     let shared = front_ends.cluster_credentials.as_ref().map(|path| path.display().to_string());

@@ -62,13 +62,8 @@ pub(super) fn join(
     let key = key_of(settings)?;
     let front_end = PeerFrontEnd::bind(address, key.clone())?;
     let zone = settings.zone.clone().unwrap_or_default();
-    let me = Member {
-        address: settings.advertise.clone().unwrap_or(front_end.address()?.to_string()),
-        zone,
-        id,
-        weight,
-        ..Member::default()
-    };
+    let address = settings.advertise.clone().unwrap_or(front_end.address()?.to_string());
+    let me = Member { address, zone, id, weight, ..Member::default() };
     let (tls, clock) = (settings.tls, clock.clone());
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let instance = Random::new().next();

@@ -296,11 +296,9 @@ async fn open(
         seams,
     })?;
     let observer = StatsRecorder::new(&filesystem, state.path("history"));
-    observer.set_departed(DepartedHistory::open(
-        state.path("departed"),
-        &replicator,
-        filesystem.clock().clone(),
-    )?);
+    let departed =
+        DepartedHistory::open(state.path("departed"), &replicator, filesystem.clock().clone())?;
+    observer.set_departed(departed);
     let purge_targets = Arc::new(purge_targets::PurgeTargets {
         worker: Arc::downgrade(&worker),
         filesystem: Arc::downgrade(&filesystem),

@@ -78,11 +78,8 @@ impl Takeover {
         if count > 0 {
             tracing::info!("took over from the keeper");
         }
-        let keep_for = config
-            .fuse
-            .keep_for
-            .0
-            .min(larder_fuse::uninterruptible_wait_max().unwrap_or(Duration::MAX));
+        let wait_max = larder_fuse::uninterruptible_wait_max().unwrap_or(Duration::MAX);
+        let keep_for = config.fuse.keep_for.0.min(wait_max);
         let own = Holdings { keep_for, ..Holdings::default() };
         let node = state.worker_id()?;
         Ok(Self { keeper, is_successor: count > 0, invocation, inherited, own, node, keeps_mount })
