@@ -4,7 +4,8 @@
 //! The close of a file that was truncated or newly created replaces whatever the store has, because
 //! the last close wins. Two kinds of uploads must not:
 //! - An *edit*, such as an append, contains the bytes of its base, and would undo what another
-//!   writer has changed since. If the file was removed, the edit creates it again.
+//!   writer has changed since. If the file was removed, the edit creates it again, except in a
+//!   cluster: this node may have missed a rename, and the bytes would then exist twice.
 //! - A *late* upload follows a failed save, or the end of the process that staged the file. Its
 //!   program may have been run again elsewhere, and the newer file, or its removal, must survive.
 //!
@@ -67,16 +68,17 @@ impl Draft {
     pub(crate) async fn follow_store(&self) -> Result<bool> {
         let path = self.path();
         let found = self.staging.current_status(&Caller::larder(), &path).await?;
-        let (stored, is_late) = {
+        let (stored, is_late, keeps_base) = {
             let state = self.lock();
             if found.as_ref().map(|status| &status.version) == state.base() {
                 return Ok(false);
             }
-            (state.stored.clone(), state.is_late)
+            (state.stored.clone(), state.is_late, state.edits.emptied <= state.bytes.saved)
         };
+        let restores_bytes = keeps_base && stored.as_ref().is_some_and(|it| it.length > 0);
         let kind = self.staging.filesystem.kind(&path.mount);
         match &found {
-            None if is_late => {
+            None if is_late || (self.staging.is_shared && restores_bytes) => {
                 return Err(self.give_way("another client removed the file in the meantime"));
             }
             None => self.claim.set(ClaimState::OpenOrCreate),
