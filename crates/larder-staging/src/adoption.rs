@@ -148,10 +148,10 @@ impl DerefMut for StateGuard<'_> {
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         let Self { draft, state, is_changed } = self;
-        let DraftState { creation, append_turn, path, stored, phase, bytes, .. } = &mut **state;
+        let DraftState { creation, append_turns, path, stored, phase, bytes, .. } = &mut **state;
         creation.take_if(|it| it.0 != *path || stored.is_some() || !phase.is_linked());
         let is_settled = bytes.are_saved() || !phase.is_linked();
-        append_turn.take_if(|it| it.0 != *path || it.1.is_closed() || is_settled);
+        append_turns.retain(|it| !it.is_closed() && !is_settled);
         if *is_changed && state.slot.is_some() {
             let encode = |out: &mut Vec<u8>| draft.snapshot(state).encode(out);
             let slot = draft.staging.journal.put((RecordKind::Draft, draft.id), 0, encode);

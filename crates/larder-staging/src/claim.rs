@@ -102,14 +102,20 @@ impl Draft {
     /// Returns whether an append needs a new turn. One that is being uploaded is about to end.
     pub fn needs_append_turn(&self) -> bool {
         let (has_data, state) = (self.has_own_data(), self.lock());
-        let is_turn_ending = state.append_turn.is_some() && state.attempt.is_some();
+        let is_turn_ending = !state.append_turns.is_empty() && state.attempt.is_some();
         state.phase.is_linked() && (!has_data || state.bytes.are_saved() || is_turn_ending)
+    }
+
+    /// Returns whether data that was written with `O_APPEND` is unsaved.
+    pub fn has_unsaved_append(&self) -> bool {
+        let state = self.lock();
+        state.edits.appended > state.bytes.saved
     }
 
     /// Returns a future that ends when the appended data is saved or given up.
     pub fn begin_append_turn(&self) -> oneshot::Receiver<()> {
         let (turn, ended) = oneshot::channel();
-        self.lock().append_turn = Some((self.path(), turn));
+        self.lock().append_turns.push(turn);
         ended
     }
 

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::{
     adoption::StateGuard,
-    claim::Claim,
+    claim::{Claim, ClaimState},
     lineage::EditLog,
     mount_journal::Slot,
     phase::{Event, Phase},
@@ -117,8 +117,8 @@ pub(crate) struct DraftState {
     pub(crate) path: Path,
     /// Keeps other nodes from creating that path, for as long as only this draft has it.
     pub(crate) creation: Option<(Path, MoveGuard)>,
-    /// Lets other nodes append when it is dropped, once the data is saved.
-    pub(crate) append_turn: Option<(Path, tokio::sync::oneshot::Sender<()>)>,
+    /// Keeps other nodes from appending, under each name it has had, until the data is saved.
+    pub(crate) append_turns: Vec<tokio::sync::oneshot::Sender<()>>,
     pub(crate) phase: Phase,
     pub(crate) source: DataSource,
     pub(crate) stat: StatFields,
@@ -221,7 +221,7 @@ impl Draft {
             edits: staging.edit_log(&path),
             path,
             creation: None,
-            append_turn: None,
+            append_turns: Vec::new(),
             phase: Phase::Linked,
             source,
             stat,
@@ -329,7 +329,10 @@ impl Draft {
         replaces: Option<Version>,
     ) {
         let mut state = self.lock();
-        (state.path, state.is_stored_uncertain, state.stored) = (path, stored.is_none(), stored);
+        // A new file keeps that claim only if it moves with its directory, and so replaces nothing.
+        let may_replace = state.is_stored_uncertain || self.claim.get() != ClaimState::OpenOrCreate;
+        state.is_stored_uncertain = stored.is_none() && may_replace;
+        (state.path, state.stored) = (path, stored);
         (state.replaces, state.user) = (replaces, user_of(renamer));
         state.restart_streaming();
         self.update_record(&state);

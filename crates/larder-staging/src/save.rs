@@ -43,6 +43,15 @@ impl Draft {
         // survives if this process is killed.
         self.mark_complete(trigger).await;
         let _lock = waiting(Wait::Store, self.operation_lock.lock()).await;
+        self.save_locked(caller, trigger).await
+    }
+
+    /// Like [`Draft::save`], for a caller that holds the operation lock.
+    pub async fn save_locked(
+        self: &Arc<Self>,
+        caller: &Caller,
+        trigger: SaveTrigger,
+    ) -> Result<()> {
         self.resolve_inherited_attempt().await;
         self.claim.check_savable(&self.path())?;
         if trigger == SaveTrigger::Program {
@@ -91,6 +100,14 @@ impl Draft {
     pub fn has_unsaved_data(&self) -> bool {
         let state = self.lock();
         state.phase.is_linked() && !state.bytes.are_saved()
+    }
+
+    /// Returns whether a save may upload over the stored version. Before it begins, a second writer
+    /// can store the file or write to it.
+    pub fn may_replace_stored(&self) -> bool {
+        let state = self.lock();
+        let is_due = state.stored.is_some() && !state.bytes.are_saved();
+        state.phase.is_linked() && (is_due || state.writers > 1)
     }
 
     /// Returns whether the draft has been closed or synced, but the store still lacks its data.

@@ -40,7 +40,7 @@ impl Draft {
     }
 
     /// Returns the grant for uploading the draft.
-    pub(crate) fn writer(&self) -> Grant {
+    pub fn writer(&self) -> Grant {
         self.staging.grant_of(self.lock().user)
     }
 }

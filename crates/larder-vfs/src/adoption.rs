@@ -97,7 +97,7 @@ impl Vfs {
         *self.adopted_renames.lock() =
             copied.map(|(_, rename)| self.rename_locks.begin(rename, Intent::Read)).collect();
         let named = drafts.iter().map(|it| (it.path(), Arc::clone(it))).collect();
-        runtime.spawn(Arc::clone(self).relock_creations(named));
+        runtime.spawn(Arc::clone(self).relock_names(named));
         for draft in drafts.into_iter().filter(|it| !it.is_retired() && it.has_no_writer()) {
             runtime.spawn(Arc::clone(self).finalize(draft));
         }

@@ -3,17 +3,21 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use larder_core::{Error, Result};
 
 use crate::{
     inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
     link_discovery::is_a_link,
     refusal::{too_long, unmounted},
-    rename_locks::Intent,
+    rename_locks::{Intent, LockGuard},
     request::Request,
     store::ResolvedEntry,
     vfs::{EntryName, NAME_LENGTH_MAX, Vfs, forgotten},
 };
+
+/// How long a lookup waits for another node to remove an old name.
+const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Vfs {
     /// Looks up a name.
@@ -21,7 +25,10 @@ impl Vfs {
         if name.name.len() > NAME_LENGTH_MAX {
             return Err(too_long());
         }
-        let _paths = self.lock_paths(Intent::Read, &[name.parent]).await;
+        let _paths = match self.lock_entry(Intent::Read, name).now_or_never() {
+            Some(guard) => guard,
+            None => Box::pin(self.outwait_rename(name)).await?,
+        };
         let began = self.elapsed();
         let resolve = pin!(async {
             let resolved = match self.is_retrying(request) {
@@ -42,8 +49,21 @@ impl Vfs {
         Ok(self.lease_name(request, &inode, entry, began))
     }
 
+    /// Waits for the rename of `name`. Removing a large directory would outlast a lookup's timeout.
+    async fn outwait_rename(&self, name: &EntryName) -> Result<Option<LockGuard>> {
+        loop {
+            let lock = self.lock_entry(Intent::Read, name);
+            if let Some(guard) = self.clock().timeout(REMOVAL_WAIT_MAX, lock).await {
+                return Ok(guard);
+            } else if self.entry_lock_path(name).is_some_and(|it| self.rename_locks.is_vacated(&it))
+            {
+                return Err(Error::not_found("another node has renamed it"));
+            }
+        }
+    }
+
     /// Replaces a version that is an edit of a known inode with that inode.
-    async fn as_followed(&self, mut resolved: ResolvedEntry) -> ResolvedEntry {
+    pub(crate) async fn as_followed(&self, mut resolved: ResolvedEntry) -> ResolvedEntry {
         if let (Inode::File(path, status), true) = (&resolved.inode, self.is_shared)
             && let Some(inode) = Box::pin(self.follow_name(path, status)).await
         {

@@ -67,7 +67,9 @@ impl Vfs {
             let entry = self.new_entry(request, &Inode::Draft(Arc::clone(&handle.draft)));
             return Ok((entry, opened_draft(&handle, false)));
         }
-        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
+        let _paths = self.lock_entry(Intent::Change, name).await;
+        // It may open an existing file, so the rename of that on another node must wait for it.
+        let _file = self.lock_entry(Intent::Read, name).await;
         let create = pin!(async {
             let grant = self.authorize(EntryAction::Create, name).await?;
             let attempt = || async {
@@ -123,7 +125,7 @@ impl Vfs {
         number: u64,
         flags: OFlags,
     ) -> Result<Opened> {
-        self.check_opener(request, number)?;
+        self.check_opener(request, number, !is_read_only(flags))?;
         if self.is_retrying(request) {
             Box::pin(self.follow_if_bound(request, number)).await?;
         }

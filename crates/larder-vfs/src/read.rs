@@ -12,6 +12,7 @@ use crate::{
     handles::{DRAFT_HANDLE_BASE, OpenFile, ReadDecision},
     inodes::Inode,
     open_retry::is_outdated,
+    rename_locks::Intent,
     request::Request,
     vfs::Vfs,
 };
@@ -116,6 +117,7 @@ impl Vfs {
         if find().is_none() {
             self.files.changes.all_settled(old.handle.path()).await;
             let number = self.inode_of(handle).ok()?;
+            self.lock_paths(Intent::Read, &[number]).await;
             if self.is_shared && self.follow(number, Succession::Edited).await.is_ok() {
                 self.expire_inode(number);
             }

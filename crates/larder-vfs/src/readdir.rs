@@ -8,7 +8,7 @@ use larder_core::{Error, ErrorKind, Path, Result};
 
 use crate::{
     directories::{SUBDIRECTORIES_MAX, TimeSource},
-    inodes::{Entry, IMMUTABLE_TTL, Inode, Stat, parent_directory},
+    inodes::{Entry, Inode, Stat, parent_directory},
     listing::{DOTS, ListingWindow, OpenDirectory},
     rename_locks::{Intent, LockGuard},
     request::Request,
@@ -133,7 +133,7 @@ impl ReaddirPage {
             let stat =
                 if is_dot { self.stat(&inode) } else { self.vfs.remember(self.request, &inode) };
             let ttl = self.vfs.remaining_lease(stat.inode).unwrap_or(ttl);
-            if add(&name, next_position, &Entry { stat, ttl }) {
+            if add(&name, next_position, &self.vfs.lease_directory(&inode, Entry { stat, ttl })) {
                 return self.vfs.forget(stat.inode, (!is_dot).into());
             }
         }
@@ -155,7 +155,7 @@ impl ReaddirPage {
             name: name.to_owned(),
             next_position,
             inode,
-            ttl: IMMUTABLE_TTL,
+            ttl: Duration::ZERO,
         });
         let extra =
             self.window.extra_from(position.max(DOTS)).map(|(next_position, name, inode)| {

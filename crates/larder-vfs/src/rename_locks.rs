@@ -3,16 +3,21 @@
 //!
 //! The kernel locks only the two parents, but here every path below the directory changes. So
 //! changes below it wait for the whole rename, and reads wait while the inodes get their new paths.
-//! A call takes its lock once, before it uses a path: taking a second one could deadlock.
+//! A call takes its lock before it uses a path. A second could deadlock, unless a change reads.
 //!
 //! Locking: one mutex guards both lists, and is held while a call looks up its paths.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use larder_core::Path;
 use larder_staging::DirectoryRename;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+/// Directories are hashed into this many slots for the expiry of their names.
+const NAME_SLOTS: u64 = 4096;
+/// How long the kernel may take to apply the reply to a lookup.
+const REPLY_MARGIN: Duration = Duration::from_millis(250);
 
 /// What a call does at its paths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +39,8 @@ struct LockState {
     calls: Vec<Lock>,
     /// Each excludes the calls that have at least its intent.
     renames: Vec<Lock>,
+    /// Until when the kernel may use the names of the directories in each slot.
+    names: HashMap<u64, Duration>,
 }
 
 #[derive(Debug)]
@@ -41,6 +48,8 @@ struct Lock {
     id: u64,
     intent: Intent,
     paths: Vec<Path>,
+    /// The old name, once a rename has only its removal left to do.
+    vacated: Option<Path>,
 }
 
 /// The lock of a call or of a rename, which is released on drop.
@@ -68,8 +77,13 @@ impl RenameLocks {
 
     /// Keeps new calls with at least `intent` out of both directories of a rename.
     pub(crate) fn begin(self: &Arc<Self>, rename: &DirectoryRename, intent: Intent) -> LockGuard {
+        self.begin_at(vec![rename.from.clone(), rename.to.clone()], intent)
+    }
+
+    /// Like [`RenameLocks::begin`], for any files or directories.
+    pub(crate) fn begin_at(self: &Arc<Self>, paths: Vec<Path>, intent: Intent) -> LockGuard {
         let mut state = self.state.lock();
-        let lock = state.new_lock(intent, vec![rename.from.clone(), rename.to.clone()]);
+        let lock = state.new_lock(intent, paths);
         let guard = LockGuard(Arc::clone(self), lock.id);
         state.renames.push(lock);
         guard
@@ -82,12 +96,30 @@ impl RenameLocks {
         intent: Intent,
     ) -> LockGuard {
         let guard = self.begin(rename, intent);
-        self.wait_for(|state| {
-            let own = state.renames.iter().find(|it| it.id == guard.1)?;
-            (!state.calls.iter().any(|call| own.excludes(call))).then_some(())
-        })
-        .await;
+        guard.drain(|_| true).await;
         guard
+    }
+
+    /// Returns whether a rename is removing `path`, whose files have their new names.
+    pub(crate) fn is_vacated(&self, path: &Path) -> bool {
+        let state = self.state.lock();
+        state.renames.iter().flat_map(|it| &it.vacated).any(|it| is_at_or_below(path, it))
+    }
+
+    /// Returns whether the kernel may cache the name of a directory until `end`, and records that.
+    pub(crate) fn lease_name(&self, number: u64, directory: &Path, end: Duration) -> bool {
+        let mut state = self.state.lock();
+        let is_stable = state.renames.iter().all(|it| !it.paths.contains(directory));
+        if is_stable {
+            let expiry = state.names.entry(number % NAME_SLOTS).or_default();
+            *expiry = (end + REPLY_MARGIN).max(*expiry);
+        }
+        is_stable
+    }
+
+    /// Returns when the kernel has stopped using the name of the directory `number`.
+    pub(crate) fn name_expiry(&self, number: u64) -> Duration {
+        self.state.lock().names.get(&(number % NAME_SLOTS)).copied().unwrap_or_default()
     }
 
     async fn wait_for<T>(&self, attempt: impl Fn(&mut LockState) -> Option<T>) -> T {
@@ -104,7 +136,7 @@ impl RenameLocks {
 impl LockState {
     fn new_lock(&mut self, intent: Intent, paths: Vec<Path>) -> Lock {
         self.last_id += 1;
-        Lock { id: self.last_id, intent, paths }
+        Lock { id: self.last_id, intent, paths, vacated: None }
     }
 }
 
@@ -112,6 +144,28 @@ impl Lock {
     fn excludes(&self, call: &Self) -> bool {
         let is_below = |path| self.paths.iter().any(|directory| is_at_or_below(path, directory));
         call.intent >= self.intent && call.paths.iter().any(is_below)
+    }
+}
+
+impl LockGuard {
+    /// Records that `path` no longer exists, although the store may still have it.
+    pub(crate) fn vacate(&self, path: Path) {
+        let mut state = self.0.state.lock();
+        state.renames.iter_mut().find(|it| it.id == self.1).map(|it| it.vacated.insert(path));
+    }
+
+    /// Waits for the excluded calls with at `most` that intent. It skips those with two paths,
+    /// because the renames of two nodes would wait for each other.
+    pub(crate) async fn drain_for_peer(&self, most: Intent) {
+        self.drain(|call| call.intent <= most && call.paths.len() == 1).await;
+    }
+
+    async fn drain(&self, counts: impl Fn(&Lock) -> bool) {
+        let drained = self.0.wait_for(|state| {
+            let own = state.renames.iter().find(|it| it.id == self.1)?;
+            (!state.calls.iter().any(|call| counts(call) && own.excludes(call))).then_some(())
+        });
+        drained.await;
     }
 }
 
@@ -127,6 +181,9 @@ impl Drop for LockGuard {
     }
 }
 
-pub(crate) fn is_at_or_below(path: &Path, directory: &Path) -> bool {
-    path.mount == directory.mount && path.key.as_str().starts_with(directory.key.as_str())
+/// Returns whether `path` is the file or directory `top`, or is below its name.
+pub(crate) fn is_at_or_below(path: &Path, top: &Path) -> bool {
+    let is_directory = top.key.is_root() || top.key.as_str().ends_with('/');
+    let rest = path.key.as_str().strip_prefix(top.key.as_str()).filter(|_| path.mount == top.mount);
+    rest.is_some_and(|it| is_directory || it.is_empty() || it.starts_with('/'))
 }

@@ -23,7 +23,7 @@ use crate::{
     directories::Directories,
     handles::{DraftHandle, OpenFiles, OpenLinks, OpenTable},
     in_place::NameIndex,
-    inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT},
+    inodes::{AttributeDefaults, Inode, InodeTable, Link, ROOT, child_path},
     kernel::Kernel,
     listing::OpenDirectory,
     mount_changes::CachedMounts,
@@ -295,6 +295,19 @@ impl Vfs {
         self.drafts.as_ref()?;
         let path = |number: &u64| self.inodes.get(*number)?.path();
         Some(self.rename_locks.enter(intent, || inodes.iter().filter_map(path).collect()).await)
+    }
+
+    /// Like [`Self::lock_paths`], for an entry. Another node's rename does not lock its parent.
+    pub(crate) async fn lock_entry(&self, intent: Intent, name: &EntryName) -> Option<LockGuard> {
+        self.drafts.as_ref()?;
+        Some(self.rename_locks.enter(intent, || Vec::from_iter(self.entry_lock_path(name))).await)
+    }
+
+    /// Returns the path at which an entry is locked: in a cluster its own, as a directory.
+    pub(crate) fn entry_lock_path(&self, name: &EntryName) -> Option<Path> {
+        let parent = self.inodes.get(name.parent)?.path()?;
+        let entry = self.is_shared.then(|| format!("{}/", name.name.display()));
+        entry.and_then(|it| child_path(&parent, &it).ok()).or(Some(parent))
     }
 
     /// Runs `change` while no directory rename can change the path of `draft`.

@@ -289,15 +289,16 @@ def test_a_renamed_file_stays_locked_for_a_node_that_has_it_open(lakes):
         assert is_free(lakes[2] / "job")
 
 
-def test_a_file_that_another_node_has_renamed_is_removed_for_its_descriptors(lakes):
-    (lakes[0] / "job").write_text("work")
-    late = os.open(lakes[1] / "job", os.O_RDWR)
-    (lakes[0] / "job").rename(lakes[0] / "taken")
-    fcntl.flock(late, fcntl.LOCK_EX)
-    assert os.fstat(late).st_nlink == 0
-    with pytest.raises(OSError, match=os.strerror(errno.ESTALE)), open(late, "wb", buffering=0) as file:
-        file.write(b"x")
-    assert {it.name: it.read_text() for it in lakes[2].iterdir()} == {"taken": "work"}
+@pytest.mark.parametrize("content", ["", "work"])
+def test_the_next_holder_finds_a_file_that_was_written_and_renamed(lakes, content):
+    (lakes[0] / "job").write_text(content)
+    with open(lakes[1] / "job", "r+b", 0) as late:
+        with open(lakes[0] / "job", "r+b", 0) as first:
+            fcntl.flock(first, fcntl.LOCK_EX), first.write(b"mine"), (lakes[0] / "job").rename(lakes[0] / "taken")
+        fcntl.flock(late, fcntl.LOCK_EX)
+        assert late.read() == b"mine" and not is_free(lakes[2] / "taken")
+        late.write(b"!")
+    assert {it.name: it.read_text() for it in lakes[2].iterdir()} == {"taken": "mine!"}
 
 
 def test_a_locked_file_replaces_none_that_another_node_has_locked(lakes):

@@ -130,11 +130,12 @@ def test_an_overwrite_takes_the_last_mode_of_later_versions(make_cluster):
 def test_a_chown_does_not_bring_back_a_directory_that_has_moved(make_cluster, proxy, stored):
     one, other = (it.fuse / "lake/d" for it in make_cluster(2, mounted=True, writable=["lake"]).nodes)
     one.mkdir(), (one / "f").touch()
+    held = os.open(other, os.O_RDONLY)
     proxy.faults({"match": {"method": "PUT", "path_contains": "/e/f"}, "action": {"delay": {"ms": 1_000}}})
-    with subprocess.Popen(["mv", "d", "e"], cwd=one.parent), pytest.raises(FileNotFoundError):
+    with subprocess.Popen(["mv", "d", "e"], cwd=one.parent):
         until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
-        os.chown(other, 7, -1)
-    assert stored("d") == {}
+        os.fchown(held, 7, -1), os.close(held)
+    assert (stored("d"), one.with_name("e").stat().st_uid) == ({}, 7)
 
 
 def test_the_time_of_a_directory_does_not_undo_a_chmod_on_another_node(make_cluster, proxy):

@@ -9,7 +9,7 @@ use larder_core::{
 };
 use larder_protocol::wire::{
     message::{ListRequest, ListStart},
-    move_lock::{MoveGuard, MoveKind},
+    move_lock::{MoveGuard, MoveKind, Rename},
     write::{Receipt, Removal},
 };
 
@@ -68,6 +68,11 @@ impl Filesystem {
     /// Fails with `Exhausted` if another move or an upload takes too long.
     pub async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard> {
         self.worker.writes.lock_move(kind, from, to).await
+    }
+
+    /// Has the other mounts apply a step of a rename, which lasts until the guard is dropped.
+    pub async fn announce_rename(&self, step: Rename) -> Result<MoveGuard> {
+        self.worker.writes.announce_rename(step).await
     }
 
     /// Returns whether the store currently lists a file under exactly this name, or `None` if it

@@ -17,7 +17,7 @@ use larder_protocol::wire::{
         CacheRequest, DiskReport, Explanation, FreeReply, FreeRequest, LeaveReport, LoadReply,
         LoadRequest, OmittedReport, StatRequest, WorkerReport,
     },
-    move_lock::{MoveGuard, MoveKind},
+    move_lock::{MoveGuard, MoveKind, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
@@ -96,6 +96,7 @@ implement!(WriteService [
     async fn lock_move(&self, _: MoveKind, _: &Path, _: &Path) -> Result<MoveGuard> {
         unsupported()
     }
+    async fn announce_rename(&self, _: Rename) -> Result<MoveGuard> { unsupported() }
     async fn atomic_create(&self, _: &Path, _: u64) -> Result<AtomicCreate> { unsupported() }
 });
 

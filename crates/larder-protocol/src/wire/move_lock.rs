@@ -2,11 +2,16 @@
 //! The locks of moves. An object store moves a file by a copy and a removal, and other changes must
 //! not come between the two.
 
-use std::fmt::Debug;
+use std::{collections::BTreeSet, fmt::Debug, sync::Arc};
 
+use larder_core::{Path, Version};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::member::WorkerId;
+
+/// The most copies that fit into one request.
+const COPIES_MAX: usize = 40_000;
 
 tokio::task_local! {
     static IS_RENAMING: ();
@@ -29,6 +34,8 @@ pub enum MoveKind {
     SharedCreation,
     /// An append, until it is saved. Waits for the earlier appends to that file.
     Append,
+    /// A step of a rename. Excludes nothing, and has the location id of its mount for both names.
+    Rename,
 }
 
 /// A lock, as its holder sends it to a peer.
@@ -44,6 +51,20 @@ pub struct MoveLock {
     pub from: String,
     /// The URI of the destination.
     pub to: String,
+    /// The step that a lock of that kind announces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename: Option<Arc<Rename>>,
+}
+
+/// A step of a rename, which the open files of other mounts follow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rename {
+    /// The old name. That of a directory ends with a slash.
+    pub from: Path,
+    /// The new name.
+    pub to: Path,
+    /// Set once the new name has the files: a hash for each whose copy has another version.
+    pub copies: Option<BTreeSet<u64>>,
 }
 
 /// A node's answer to a [`MoveLock`], from best to worst.
@@ -62,6 +83,28 @@ pub enum LockReply {
 #[derive(Debug)]
 pub struct MoveGuard {
     _release: Box<dyn Debug + Send + Sync>,
+}
+
+impl Rename {
+    /// Creates a step. `copies` pairs the version of each file with that of its copy.
+    pub fn new(from: Path, to: Path, copies: Option<&[(&Version, &Version)]>) -> Self {
+        let changed = copies.map(|all| all.iter().copied().filter(|it| it.0 != it.1));
+        Self { from, to, copies: changed.map(|it| it.take(COPIES_MAX).map(Self::hash).collect()) }
+    }
+
+    /// Returns whether a directory is renamed.
+    pub fn is_directory(&self) -> bool {
+        self.from.key.as_str().ends_with('/')
+    }
+
+    /// Returns whether the rename has made the version `copy` from a different `source`.
+    pub fn has_copied(&self, source: &Version, copy: &Version) -> bool {
+        self.copies.as_ref().is_some_and(|it| it.contains(&Self::hash((source, copy))))
+    }
+
+    fn hash((source, copy): (&Version, &Version)) -> u64 {
+        xxh3_64([source.as_str(), copy.as_str()].join("\n").as_bytes())
+    }
 }
 
 impl MoveGuard {

@@ -24,7 +24,7 @@ use super::{
         ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         WorkerReport,
     },
-    move_lock::{MoveGuard, MoveKind},
+    move_lock::{MoveGuard, MoveKind, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     table::CachePolicy,
     write::{
@@ -44,6 +44,12 @@ pub trait ChangeListener: Send + Sync {
 
     /// Called while another node renames the directory `uri`. Implementations must not block.
     fn on_renaming(&self, uri: &str);
+
+    /// Applies a step of another mount's rename. Calls wait until the guard is dropped.
+    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, MoveGuard>>;
+
+    /// Returns the files that are being written, whose renames the listener must be told of.
+    fn written_files(&self) -> Vec<Path>;
 
     /// Returns what is left to do before the changes reported so far may be acknowledged.
     fn settled(&self) -> Option<BoxFuture<'static, ()>>;
@@ -192,6 +198,8 @@ pub trait WriteService: Send + Sync + Debug {
     async fn copy(&self, request: CopyRequest) -> Result<FileStatus>;
     /// Locks the names of a move on the nodes that need to know, until the guard is dropped.
     async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard>;
+    /// Has the other mounts apply a step of a rename, which lasts until the guard is dropped.
+    async fn announce_rename(&self, step: Rename) -> Result<MoveGuard>;
     /// Returns how a file of `length` bytes can be created atomically. This may probe the store, so
     /// call it only for an authorized writer.
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate>;

@@ -7,7 +7,11 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use larder_client::{ChangeListener, message::StatRequest};
+use larder_client::{
+    ChangeListener,
+    message::StatRequest,
+    move_lock::{MoveGuard, Rename},
+};
 use larder_core::{Error, FileStatus, Path, Result};
 
 use super::{leases::LeaseState, system_call::SystemCall};
@@ -31,7 +35,7 @@ impl Vfs {
         began: Duration,
     ) -> Entry {
         let Some(path) = inode.file_path().filter(|it| self.namespace.may_change(it)) else {
-            return entry;
+            return self.lease_directory(inode, entry);
         };
         let (number, now) = (entry.stat.inode, self.elapsed());
         // A path walk does not ask for the attributes of a link. An open file can't be pruned.
@@ -48,6 +52,20 @@ impl Vfs {
         Entry { stat: self.uncached_if_revoked(entry.stat), ttl: Duration::ZERO }
     }
 
+    /// Keeps the kernel from caching the name of a directory that another node is renaming.
+    pub(crate) fn lease_directory(&self, inode: &Inode, entry: Entry) -> Entry {
+        let Inode::Directory(path) = inode else { return entry };
+        let is_refused = !entry.ttl.is_zero()
+            && self.follows_renames(path)
+            && !self.rename_locks.lease_name(entry.stat.inode, path, self.elapsed() + entry.ttl);
+        if is_refused { Entry { ttl: Duration::ZERO, ..entry } } else { entry }
+    }
+
+    /// Returns whether a name that has changed may still lead to the inode `number`.
+    pub(crate) fn is_name_cached(&self, number: u64) -> bool {
+        self.name_leases.lock().is_revoked(number, self.elapsed())
+    }
+
     /// Returns the rest of a valid lease, which a listing would otherwise end.
     pub(crate) fn remaining_lease(&self, number: u64) -> Option<Duration> {
         self.name_leases.lock().remaining(number, self.elapsed())
@@ -55,8 +73,10 @@ impl Vfs {
 
     /// Keeps the kernel from caching attributes that an outdated name may lead to.
     pub(crate) fn uncached_if_revoked(&self, stat: Stat) -> Stat {
-        let is_revoked = self.name_leases.lock().is_revoked(stat.inode, self.elapsed());
-        Stat { ttl: if is_revoked { Duration::ZERO } else { stat.ttl }, ..stat }
+        Stat {
+            ttl: if self.is_name_cached(stat.inode) { Duration::ZERO } else { stat.ttl },
+            ..stat
+        }
     }
 
     /// Checks that a call has not reached the inode `number` through a name that has changed.
@@ -74,12 +94,14 @@ impl Vfs {
         }
     }
 
-    /// Checks that a program that can't be traced does not open a file whose name is cached.
+    /// Checks that a cached name is not opened by an untraced program, or by a writer in a cluster.
     /// Fails with `Stale`. The lookup of the kernel's retry then ends the caching.
-    pub(crate) fn check_opener(&self, request: Request, number: u64) -> Result<()> {
+    pub(crate) fn check_opener(&self, request: Request, number: u64, writes: bool) -> Result<()> {
         let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {
-            Some(LeaseState::Valid(_)) if !self.may_trace(request) => {
+            Some(LeaseState::Valid(_))
+                if (writes && self.is_shared) || !self.may_trace(request) =>
+            {
                 Err(self.turn_away(request, number))
             }
             _ => Ok(()),
@@ -148,6 +170,11 @@ impl Vfs {
         Error::stale("the name that the kernel has cached may lead to another file by now")
     }
 
+    /// On an immutable mount, the kernel keeps an old name for too long.
+    fn follows_renames(&self, path: &Path) -> bool {
+        self.is_shared && self.drafts.is_some() && self.namespace.may_change(path)
+    }
+
     /// Only a kernel that checks permissions asks for attributes in every call. In a directory or
     /// on HDFS, a file can change through another name.
     fn may_lease(&self, path: &Path) -> bool {
@@ -197,6 +224,15 @@ impl ChangeListener for Vfs {
     /// A delayed marker would bring the old name back.
     fn on_renaming(&self, uri: &str) {
         self.directories.emptied.retain(|it| !self.uri_of(it).starts_with(uri));
+    }
+
+    fn apply(&self, step: &Rename) -> Option<BoxFuture<'static, MoveGuard>> {
+        let vfs = self.this.upgrade().filter(|_| self.follows_renames(&step.from))?;
+        Some(Box::pin(vfs.follow_rename(step.clone())))
+    }
+
+    fn written_files(&self) -> Vec<Path> {
+        self.draft_handles.find(|_| true).iter().map(|it| it.draft.path()).collect()
     }
 
     fn settled(&self) -> Option<BoxFuture<'static, ()>> {

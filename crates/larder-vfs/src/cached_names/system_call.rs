@@ -77,6 +77,7 @@ impl SystemCall {
         Some(match number {
             libc::SYS_openat => open(argument(2)?),
             libc::SYS_execve => open(0),
+            libc::SYS_truncate => Self::Open(OFlags::WRONLY),
             libc::SYS_statx => by_flags(argument(2)?),
             libc::SYS_newfstatat | libc::SYS_faccessat2 | FCHMODAT2 => by_flags(argument(3)?),
             libc::SYS_linkat | libc::SYS_fchownat => by_flags(argument(4)?),
@@ -94,6 +95,8 @@ impl SystemCall {
             | libc::SYS_lstat
             | libc::SYS_access
             | libc::SYS_chmod
+            | libc::SYS_chown
+            | libc::SYS_lchown
             | libc::SYS_link => Self::ByPath,
             _ => Self::Other,
         })

@@ -67,15 +67,23 @@ impl Vfs {
             handle.draft.mark_overwritten();
         }
         // A shell closes a descriptor before it appends, which must not lose the name.
-        let turn = self.append_turn(&handle.draft, handle.draft.is_shared_creation()).await;
-        if turn.is_some() {
-            _ = self.follow(handle.draft.number, Succession::Overwritten).await;
-        }
-        self.save_for_program(&handle.draft).await
+        let draft = &handle.draft;
+        let Some((_turn, [_directory, file])) =
+            self.append_turn(draft, draft.is_shared_creation()).await
+        else {
+            return self.save_for_program(draft).await;
+        };
+        _ = self.follow(draft.number, Succession::Overwritten).await;
+        drop(file);
+        self.save_and_mark_clean(draft).await
     }
 
     pub(crate) async fn save_for_program(&self, draft: &Arc<Draft>) -> Result<()> {
-        self.at_fixed_path(draft, self.save_in_turn(draft)).await?;
+        self.at_fixed_path(draft, self.save_and_mark_clean(draft)).await
+    }
+
+    async fn save_and_mark_clean(&self, draft: &Arc<Draft>) -> Result<()> {
+        self.save_in_turn(draft).await?;
         for handle in self.draft_handles.find(|it| it.draft.id == draft.id) {
             *handle.is_dirty.lock() &= draft.has_unsaved_data();
         }

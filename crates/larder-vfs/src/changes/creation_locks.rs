@@ -90,13 +90,28 @@ impl Vfs {
         }
     }
 
-    /// Locks the names of unsaved new files again, after a restart or a rename.
-    pub(crate) async fn relock_creations(self: Arc<Self>, drafts: Vec<(Path, Arc<Draft>)>) {
-        for (path, draft) in drafts.iter().filter(|it| self.is_shared && it.1.stored().is_none()) {
+    /// Locks the name of an unsaved new file or append again, after a restart or a rename.
+    pub(crate) async fn relock_name(&self, draft: &Arc<Draft>) {
+        let (filesystem, path) = (&self.namespace.filesystem, &draft.path());
+        if self.is_shared && draft.stored().is_none() {
             let is_exclusive = draft.claim.is_exclusive();
             let kind = if is_exclusive { MoveKind::Creation } else { MoveKind::SharedCreation };
-            let lock = self.namespace.filesystem.lock_move(kind, path, path).await;
+            let lock = filesystem.lock_move(kind, path, path).await;
             draft.hold_name(lock.ok().filter(|_| draft.path() == *path));
+        }
+        let turn = filesystem.lock_move(MoveKind::Append, path, path);
+        if self.is_shared
+            && draft.has_unsaved_append()
+            && let Some(Ok(turn)) = self.clock().timeout(STORE_WAIT_MAX, turn).await
+        {
+            self.hold_turn(Arc::clone(draft), turn);
+        }
+    }
+
+    /// Calls [`Self::relock_name`] for each of `drafts`.
+    pub(crate) async fn relock_names(self: Arc<Self>, drafts: Vec<(Path, Arc<Draft>)>) {
+        for (_, draft) in &drafts {
+            self.relock_name(draft).await;
         }
     }
 }

@@ -52,6 +52,9 @@ impl Vfs {
         name: &EntryName,
     ) -> Result<Entry> {
         self.check_name(request, number).await?;
+        if self.inodes.is_hidden(number) {
+            return Err(Error::stale("another node has renamed the file"));
+        }
         let _paths = self.lock_paths(Intent::Change, &[number, name.parent]).await;
         let create = pin!(self.make_hard_link(number, name, request.user));
         let inode = self.change_entry(request, (EntryAction::Link, name), create).await?;

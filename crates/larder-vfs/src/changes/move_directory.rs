@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt, stream};
 use larder_client::{
-    Caller,
+    Caller, Grant,
     move_lock::MoveKind,
     write::{Precondition, Receipt},
 };
@@ -21,8 +21,8 @@ use crate::{
     vfs::Vfs,
 };
 
-/// Maximum number of drafts whose permissions and times are saved concurrently.
-const CONCURRENCY: usize = 16;
+/// Maximum number of open files that a rename works on concurrently.
+pub(super) const CONCURRENCY: usize = 16;
 
 impl Vfs {
     pub(super) async fn move_directory(
@@ -51,8 +51,11 @@ impl Vfs {
                 self.save_metadata_now(&draft).await;
             })
             .await;
+        self.follow_open_files(from).await;
         let _guard = self.files.changes.begin(from.clone());
         if !self.namespace.is_object_store(from) {
+            // Now that all nodes have ended their uploads, they follow those once more.
+            self.announce((from, to), None).await;
             self.check_empty(to, only_if).await?;
             let renaming = async { self.namespace.rename_native(from, to, None).await.map(drop) };
             return match self.move_native(&rename, renaming).await {
@@ -134,6 +137,9 @@ impl Vfs {
         let reads = self.rename_locks.exclude(rename, Intent::Read).await;
         self.switch_to_copies((journal, rename), &copied).await?;
         drop(reads);
+        let copies =
+            Vec::from_iter(copied.values().map(|it| (&it.source.version, &it.copy.version)));
+        let _switch = self.announce((from, &rename.to), Some(&copies)).await;
         staging.finish_rename(grant, journal, rename).await
     }
 
@@ -149,6 +155,8 @@ impl Vfs {
             let _lock = draft.operation_lock.lock().await;
             let path = draft.path();
             let stored = match (copied.get(&path.key), draft.copy_source().map(|it| it.0)) {
+                // Another node has created the same name.
+                (_, None) if self.is_shared && !draft.may_be_stored() => None,
                 (Some(receipt), own)
                     if own.as_ref().is_none_or(|it| it.version == receipt.source.version) =>
                 {
@@ -165,8 +173,9 @@ impl Vfs {
                 }
                 (_, None) => None,
             };
-            move_draft(drafts, &draft, rename, stored)?;
+            move_draft(drafts, (&draft, &current_grant()), rename, stored)?;
         }
+        self.detach_replaced(rename);
         self.rebind_all(rename, copied);
         Ok(())
     }
@@ -186,8 +195,9 @@ impl Vfs {
         }
         renaming.await?;
         for draft in &below {
-            move_draft(drafts, draft, rename, draft.copy_source().map(|(status, _)| status))?;
+            move_draft(drafts, (draft, &current_grant()), rename, draft.stored_status())?;
         }
+        self.detach_replaced(rename);
         self.rebind_all(rename, &HashMap::new());
         Ok(())
     }
@@ -197,17 +207,22 @@ impl Vfs {
         Ok(below.iter().filter_map(|(_, draft)| self.hold_or_release(draft)).collect())
     }
 
+    /// Detaches the directory that a rename replaces, unless a previous process has done that.
+    fn detach_replaced(&self, rename: &DirectoryRename) {
+        let is_source = |it: &Inode| matches!(it, Inode::Directory(path) if *path == rename.from);
+        if !self.inodes.find(is_source).is_empty() {
+            self.detach_directory(&rename.to);
+        }
+    }
+
     /// Rebinds all inodes below the old directory to their new paths.
-    fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, Receipt>) {
+    pub(super) fn rebind_all(&self, rename: &DirectoryRename, copied: &HashMap<Key, Receipt>) {
         let from = &rename.from;
         self.directories.on_renamed(rename);
         let mut known = self.inodes.find(|inode| match inode {
             Inode::Directory(path) | Inode::File(path, _) => is_at_or_below(path, from),
             Inode::Root | Inode::Draft(_) => false,
         });
-        if known.iter().any(|(_, it)| matches!(&**it, Inode::Directory(path) if path == from)) {
-            self.detach_directory(&rename.to);
-        }
         for (_, draft) in self.drafts.iter().flat_map(|it| it.below(&rename.to)) {
             self.index_name(draft.number, &Inode::Draft(draft));
         }
@@ -235,9 +250,9 @@ impl Vfs {
 }
 
 /// Gives a draft its new path, at which the store has `stored`, unless it has lost the old one.
-fn move_draft(
+pub(super) fn move_draft(
     drafts: &Drafts,
-    draft: &Arc<Draft>,
+    (draft, writer): (&Arc<Draft>, &Grant),
     rename: &DirectoryRename,
     stored: Option<FileStatus>,
 ) -> Result<()> {
@@ -247,9 +262,10 @@ fn move_draft(
     {
         let to = rename.new_path(&path)?;
         drafts.remove(draft);
-        draft.rename(&current_grant(), to, stored, None);
+        drafts.get(&to).inspect(|replaced| drafts.displace(replaced));
+        draft.rename(writer, to, stored, None);
         drafts.insert(draft);
-        draft.reopen(&current_grant());
+        draft.reopen(writer);
     }
     Ok(())
 }

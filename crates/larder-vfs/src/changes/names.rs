@@ -295,7 +295,7 @@ impl Vfs {
         name: &EntryName,
         mode: u16,
     ) -> Result<Entry> {
-        let _paths = self.lock_paths(Intent::Change, &[name.parent]).await;
+        let _paths = self.lock_entry(Intent::Change, name).await;
         let create = pin!(self.create_marker(name, mode));
         let inode =
             self.change_entry(request, (EntryAction::CreateDirectory, name), create).await?;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use larder_client::write::Precondition;
 use larder_core::Result;
-use larder_staging::{Draft, OpenMode};
+use larder_staging::{Draft, OpenMode, SaveTrigger};
 
 use super::names::EntryLocation;
 use crate::{process::ProcessTask, request::current_grant, vfs::Vfs};
@@ -56,6 +56,12 @@ impl Vfs {
             }
         }
         let grant = current_grant();
+        // The other nodes that have the file open can only follow a copy of it.
+        if self.is_shared && draft.stored().is_some() && !draft.is_overdue() {
+            let saved = draft.save_locked(&grant, SaveTrigger::Program).await;
+            self.forget_if_abandoned(draft);
+            return saved.map(|()| false);
+        }
         let moved = self.record_moved(draft).await?;
         let upload = draft.upload_as(&grant, to.file.clone(), only_if);
         let Some(uploaded) = self.replacing(to, upload).await? else { return Ok(false) };

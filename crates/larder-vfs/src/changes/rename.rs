@@ -23,7 +23,7 @@ use crate::{
     open_retry::is_outdated,
     process::ProcessTask,
     refusal::Refusal,
-    rename_locks::Intent,
+    rename_locks::{Intent, is_at_or_below},
     request::{Request, current_grant, current_request, with_grant},
     vfs::{EntryName, Vfs},
 };
@@ -66,25 +66,62 @@ impl Vfs {
         if from.file == to.file {
             return Ok(());
         }
+        // The kernel misses these if another node has moved one directory into the other.
+        if is_at_or_below(&to.file, &from.file) {
+            return Err(Error::invalid(format!("cannot move {} into itself", from.file)));
+        } else if is_at_or_below(&from.file, &to.file) {
+            return Err(Error::not_empty(format!("{} is not empty", to.file)));
+        }
         if only_if.is_some() && to.drafts.get(&to.file).is_some() {
             return Err(name_conflict(&to.file));
         }
         // Until the guards are dropped, neither file can become a draft.
         let _source = self.files.changes.begin(from.file.clone());
         let _target = self.files.preserve_for_readers(to.file.clone()).await;
-        let (inode, _hold) = self.lookup_held(old).await?;
+        let (mut inode, mut _hold) = self.lookup_held(old).await?;
+        let lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
+        // Another node may have edited the file meanwhile, or renamed a directory above it.
+        if self.is_shared && lock.is_some() {
+            (inode, _hold) = self.lookup_held(old).await?;
+            if self.locate(old)?.file != from.file || self.locate(new)?.file != to.file {
+                return Err(Error::stale("the directory was renamed meanwhile"));
+            }
+        }
         let number = self.inodes.number(&inode);
         self.requests.begin(current_request(), number);
-        let _lock = self.lock_file_move(&inode, &from.file, &to.file).await?;
         self.check_not_locked(&from.file, inode.file_path().as_slice()).await?;
         Box::pin(self.reserve_locks(number, &to.file, current_request().number())).await?;
-        match &inode {
-            Inode::Directory(path) => self.rename_directory(path, &to, only_if).await?,
+        let is_native = !self.namespace.is_object_store(&from.file);
+        let (source, target) = &match &inode {
+            Inode::Directory(path) => (path.clone(), to.as_directory()?),
+            _ => (from.file.clone(), to.file.clone()),
+        };
+        let _begin = match is_native || lock.is_none() {
+            true => self.announce((source, target), None).await,
+            false => None,
+        };
+        self.move_inode((number, &inode), (&from, &to), only_if, renamer).await?;
+        if is_native {
+            self.announce((source, target), Some(&[])).await;
+        }
+        self.on_renamed(number, &from, &to);
+        Ok(())
+    }
+
+    async fn move_inode(
+        self: &Arc<Self>,
+        (number, inode): (u64, &Inode),
+        (from, to): (&EntryLocation<'_>, &EntryLocation<'_>),
+        only_if: Option<Precondition>,
+        renamer: ProcessTask,
+    ) -> Result<()> {
+        match inode {
+            Inode::Directory(path) => self.rename_directory(path, to, only_if).await?,
             Inode::File(_, status)
                 if status.is_link() && !self.namespace.is_object_store(&from.file) =>
             {
                 let renaming = self.namespace.rename_native(&from.file, &to.file, only_if.as_ref());
-                if let Some(link) = self.replacing(&to, renaming).await? {
+                if let Some(link) = self.replacing(to, renaming).await? {
                     self.inodes.rebind(number, Inode::File(to.file.clone(), link.status));
                 }
             }
@@ -93,27 +130,25 @@ impl Vfs {
             {
                 self.namespace.revalidate(&from.file, status).await?;
                 let renaming = self.namespace.rename_native(&from.file, &to.file, only_if.as_ref());
-                self.replacing(&to, renaming).await?;
+                self.replacing(to, renaming).await?;
                 self.inodes.rebind(number, Inode::File(to.file.clone(), status.clone()));
             }
             Inode::Draft(draft) => {
-                self.remove_destination_symlink(&to, only_if.as_ref()).await?;
-                let renamed = self.rename_draft(draft, (&from, &to), only_if, renamer).await;
+                self.remove_destination_symlink(to, only_if.as_ref()).await?;
+                let renamed = self.rename_draft(draft, (from, to), only_if, renamer).await;
                 if renamed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Stale) {
                     // The kernel will retry the rename. Save the batched metadata now, so that the
                     // retry does not find this draft again.
                     self.save_metadata_now(draft).await;
                 }
                 renamed?;
-                Arc::clone(self).relock_creations(vec![(draft.path(), Arc::clone(draft))]).await;
             }
             Inode::File(_, status) => {
-                self.remove_destination_symlink(&to, only_if.as_ref()).await?;
-                self.rename_version((number, status), &from, &to, only_if).await?;
+                self.remove_destination_symlink(to, only_if.as_ref()).await?;
+                self.rename_version((number, status), from, to, only_if).await?;
             }
             Inode::Root => return Err(crate::refusal::read_only()),
         }
-        self.on_renamed(number, &from, &to);
         Ok(())
     }
 
@@ -127,7 +162,7 @@ impl Vfs {
         // Fail if the destination is a file, because the renamed directory would hide it.
         self.namespace.check_absent(&to.file).await?;
         self.move_directory(path, &to.as_directory()?, only_if).await?;
-        Arc::clone(self).relock_creations(to.drafts.below(&to.as_directory()?)).await;
+        Arc::clone(self).relock_names(to.drafts.below(&to.as_directory()?)).await;
         Ok(())
     }
 
@@ -161,7 +196,7 @@ impl Vfs {
     /// Looks up a name. If it is a draft, it stays one until the hold is dropped.
     async fn lookup_held(self: &Arc<Self>, name: &EntryName) -> Result<(Inode, Option<DraftHold>)> {
         loop {
-            match self.lookup_writable(name).await?.inode {
+            match self.as_followed(self.lookup_writable(name).await?).await.inode {
                 Inode::Draft(draft) => match self.hold_or_release(&draft) {
                     None => self.locate(name)?.drafts.remove(&draft),
                     hold => return Ok((Inode::Draft(draft), hold)),
@@ -219,13 +254,15 @@ impl Vfs {
         let own = status.attributes.as_deref().cloned();
         let request = CopyRequest { only_if, ..self.copy_request(from, to, (&status, own)).await };
         let Receipt { source, copy, .. } = self.replacing(to, self.namespace.copy(request)).await?;
-        let (moved, copied) = (Some(source.version), copy.version.clone());
+        let (moved, copied) = (Some(source.version.clone()), copy.version.clone());
         self.requests.record_moved(current_request(), moved.clone());
         self.record_copy(number, &status.version, &copy.version);
         // If the copy's length differs, so does its content. Keep the old version in this inode, so
         // that the kernel looks up a new inode for the copy.
         let copy = if copy.length == status.length { copy } else { status };
         self.inodes.rebind(number, Inode::File(to.file.clone(), copy));
+        let copies = [(&source.version, &copied)];
+        let _switch = self.announce((&from.file, &to.file), Some(&copies)).await;
         self.remove_moved(&from.file, moved, Some(&copied)).await
     }
 
@@ -313,9 +350,8 @@ impl Vfs {
             Ok((None, self.namespace.replaced_version(&to.file).await?))
         };
         let (stored, replaces) = self.replacing(to, copy).await?;
-        if let Some((of, copy)) = draft.stored().zip(stored.as_ref()) {
-            self.record_copy(draft.number, &of, &copy.version);
-        }
+        let versions = draft.stored().zip(stored.as_ref().map(|it| it.version.clone()));
+        versions.iter().for_each(|(of, copy)| self.record_copy(draft.number, of, copy));
 
         from.drafts.remove(draft);
         draft.claim.set(if stored.is_some() { ClaimState::Overwrite } else { claim });
@@ -325,6 +361,11 @@ impl Vfs {
         }
         to.drafts.insert(draft);
         draft.reopen(&current_grant());
+        self.relock_name(draft).await;
+        let _switch = match &versions {
+            Some((of, copy)) => self.announce((&from.file, &to.file), Some(&[(of, copy)])).await,
+            None => None,
+        };
         let copied = draft.saved_version().map(|it| it.version);
         self.remove_moved(&from.file, moved, copied.as_ref()).await
     }

@@ -25,6 +25,9 @@ impl Vfs {
         number: u64,
         changes: StoredChanges,
     ) -> Result<()> {
+        if changes.handle.is_none() && self.is_shared {
+            self.check_opener(request, number, true)?;
+        }
         let draft = self.draft_of(number, self.finish_retry(request, number)).await?;
         if let Some(length) = changes.length.filter(|it| *it < draft.stat().length) {
             let truncation = Truncation { request: request.id, inode: number, length };

@@ -187,7 +187,7 @@ impl Vfs {
         let begin = move |at| journaled.iter().for_each(|it| it.requests.begin(request.id, at));
         let write = move |it: &Draft, now| it.write((offset, args.is_append), &bytes, now, &begin);
         self.change_through(request, &handle, write).await?;
-        turn.into_iter().for_each(|it| self.hold_turn(Arc::clone(&handle.draft), it));
+        turn.into_iter().for_each(|it| self.hold_turn(Arc::clone(&handle.draft), it.0));
         Ok(())
     }
 
@@ -390,7 +390,12 @@ impl Vfs {
     pub(crate) async fn finalize(self: Arc<Self>, draft: Arc<Draft>) {
         self.at_fixed_path(&draft, self.finish_links(&draft)).await;
         self.save_metadata(&draft).await;
-        let save = || self.at_fixed_path(&draft, self.save_closed(&draft, SaveTrigger::Background));
+        let save = || {
+            self.at_fixed_path(&draft, async {
+                let _lock = self.lock_upload(&draft, SaveTrigger::Background).await;
+                self.save_closed(&draft, SaveTrigger::Background).await
+            })
+        };
         draft.save_in_background(save).await;
         let end = async {
             self.release_name(&draft).await;

@@ -7,7 +7,12 @@ use std::{sync::Arc, time::Duration};
 use larder_client::move_lock::{MoveGuard, MoveKind};
 use larder_staging::{DataSource, Draft, Succession};
 
-use crate::{changes::WriteArgs, request::Request, vfs::Vfs};
+use crate::{
+    changes::WriteArgs,
+    rename_locks::{Intent, LockGuard},
+    request::Request,
+    vfs::Vfs,
+};
 
 /// How long an unsaved append holds up others, unless its upload has begun.
 const TURN_MAX: Duration = Duration::from_secs(5);
@@ -23,17 +28,32 @@ impl Vfs {
     }
 
     /// Waits for the earlier appends to the file. Without a turn, the upload reports a conflict.
-    pub(crate) async fn append_turn(&self, draft: &Draft, is_append: bool) -> Option<MoveGuard> {
-        let path =
-            (self.is_shared && is_append && draft.needs_append_turn()).then(|| draft.path())?;
-        let turn = self.namespace.filesystem.lock_move(MoveKind::Append, &path, &path);
-        self.clock().timeout(TURN_WAIT_MAX, turn).await?.ok()
+    /// The other guards keep the path: the first against the rename of a directory, the second also
+    /// against that of the file. Drop the second before a save, which waits for such a rename.
+    pub(crate) async fn append_turn(
+        &self,
+        draft: &Draft,
+        is_append: bool,
+    ) -> Option<(MoveGuard, [LockGuard; 2])> {
+        let enter = |intent| self.rename_locks.enter(intent, || vec![draft.path()]);
+        while self.is_shared && is_append && draft.needs_append_turn() {
+            let path = self.at_fixed_path(draft, async { draft.path() }).await;
+            let turn = self.namespace.filesystem.lock_move(MoveKind::Append, &path, &path);
+            let turn = self.clock().timeout(TURN_WAIT_MAX, turn).await;
+            let fixed = [enter(Intent::Change).await, enter(Intent::Read).await];
+            if draft.path() == path {
+                return Some((turn?.ok()?, fixed));
+            }
+        }
+        None
     }
 
-    /// Holds `turn` until the draft is saved.
+    /// Holds `turn` until the draft is saved. Its time starts once no rename prevents that.
     pub(crate) fn hold_turn(&self, draft: Arc<Draft>, turn: MoveGuard) {
         let (saved, clock) = (draft.begin_append_turn(), self.clock().clone());
+        let renames = Arc::clone(&self.rename_locks);
         self.runtime.spawn(async move {
+            drop(renames.enter(Intent::Change, || vec![draft.path()]).await);
             if clock.timeout(TURN_MAX, saved).await.is_none() {
                 drop(draft.operation_lock.lock().await);
             }

@@ -7,7 +7,7 @@ mod inode;
 mod table;
 
 pub(crate) use attribute::{
-    AttributeDefaults, DRAFT_TTL, ENTRY_TTL_MAX, IMMUTABLE_TTL, MOUNT_TTL, UsePosixMetadata,
+    AttributeDefaults, DRAFT_TTL, ENTRY_TTL_MAX, MOUNT_TTL, UsePosixMetadata,
     WRITABLE_DIRECTORY_TTL, entry_ttl,
 };
 pub use attribute::{Entry, Stat};

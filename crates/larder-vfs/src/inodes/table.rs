@@ -90,6 +90,8 @@ struct InodeEntry {
     has_pages: bool,
     /// Whether it may have had a backing file, which may still be mapped.
     is_exposed: bool,
+    /// Whether lookups avoid it although it has a name.
+    is_hidden: bool,
     /// Boxed because few inodes have any.
     state: Option<Box<InodeState>>,
 }
@@ -183,6 +185,7 @@ impl InodeTable {
                 inserted: 0,
                 has_pages: false,
                 is_exposed: true,
+                is_hidden: false,
                 state,
             };
             self.shard(number).insert(number, entry);
@@ -203,17 +206,8 @@ impl InodeTable {
     fn with_limit(count_max: u64) -> Self {
         let count_max = usize::try_from(count_max).unwrap_or(usize::MAX);
         let shards = (0..SHARDS).map(|_| Mutex::default()).collect();
-        let (aliases, cursor) = (RwLock::default(), Mutex::default());
-        let (journal, count) = (MountJournal::default(), AtomicUsize::new(0));
-        Self {
-            journal,
-            shards,
-            aliases,
-            count_max,
-            count,
-            insertions: 0.into(),
-            prune_cursor: cursor,
-        }
+        let (journal, aliases, count, insertions, prune_cursor) = Default::default();
+        Self { journal, shards, aliases, count_max, count, insertions, prune_cursor }
     }
 
     /// Returns the inode with this number, if the kernel references it.
@@ -292,7 +286,7 @@ impl InodeTable {
         let Some(entry) = shard.get_mut(&number).filter(|it| is_expected(&it.inode)) else {
             return;
         };
-        if entry.link() == Link::Named {
+        if entry.link() == Link::Named && !entry.is_hidden {
             self.set_alias(hash, number);
         }
         let before = std::mem::replace(&mut entry.inode, Arc::new(inode));
@@ -354,6 +348,15 @@ impl InodeTable {
         }
     }
 
+    /// Keeps lookups from returning `number` again, if it refers to `inode`.
+    pub(crate) fn hide(&self, number: u64, inode: &Inode) {
+        self.shard(number).entry(number).and_modify(|it| it.is_hidden |= it.inode.is_same(inode));
+    }
+
+    pub(crate) fn is_hidden(&self, number: u64) -> bool {
+        self.shard(number).get(&number).is_some_and(|entry| entry.is_hidden)
+    }
+
     /// Records that the inode `number` has lost its name.
     pub(crate) fn detach(&self, number: u64, link: Link) {
         self.update_state(number, |state| state.link = link);
@@ -393,6 +396,7 @@ impl InodeTable {
                 inserted,
                 has_pages: false,
                 is_exposed: false,
+                is_hidden: false,
                 state: None,
             };
             entry.write(&self.journal, number);
@@ -414,7 +418,7 @@ impl InodeTable {
             entry.inode = Arc::new(inode.clone());
             entry.write(&self.journal, number);
         }
-        if !entry.inode.is_same(inode) || entry.link() != Link::Named {
+        if !entry.inode.is_same(inode) || entry.link() != Link::Named || entry.is_hidden {
             return false;
         }
         entry.set_lookups(entry.lookups + 1);

@@ -5,7 +5,11 @@
 use std::{future::ready, pin::pin, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use larder_client::{Caller, message::StatRequest, move_lock::MoveKind};
+use larder_client::{
+    Caller,
+    message::StatRequest,
+    move_lock::{MoveGuard, MoveKind},
+};
 use larder_core::{Error, Key, Path, Random, Result, optional, path::SNAPSHOTS, unblock};
 use larder_locks::{Blocking, Lock, Session, Span};
 use larder_staging::{Draft, OpenMode, SaveTrigger, Succession};
@@ -140,19 +144,32 @@ impl Vfs {
             Box::pin(session.lock(!name, turn, Blocking::Wait, || ready(Ok(())))).await?;
             _turn.0 = Some((session, !name, turn));
         }
-        // The upload would undo a `chmod` on another node. A move from an unused name excludes one,
-        // but not other uploads.
-        let (path, mut metadata) = (draft.path(), None);
-        if self.is_shared && draft.has_unsaved_data() && draft.stored().is_some() {
-            let unused = Key::new(&format!("{SNAPSHOTS}{:x}", Random::new().next()))?;
-            let from = Path::new(path.mount.clone(), unused);
-            draft.mark_complete(SaveTrigger::Program).await;
-            metadata = self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await.ok();
-            self.try_follow(draft.number).await;
-        }
+        let lock = self.lock_upload(draft, SaveTrigger::Program).await;
         self.save_to_own_name(draft, SaveTrigger::Program).await?;
-        drop(metadata);
+        drop(lock);
         self.update_links(draft).await
+    }
+
+    /// Keeps an upload from undoing a `chmod` or a rename on another node. A move from an unused
+    /// name excludes those, but not other uploads.
+    pub(crate) async fn lock_upload(
+        &self,
+        draft: &Arc<Draft>,
+        trigger: SaveTrigger,
+    ) -> Option<MoveGuard> {
+        while self.is_shared && draft.may_replace_stored() {
+            let unused = Key::new(&format!("{SNAPSHOTS}{:x}", Random::new().next())).ok()?;
+            let path = draft.path();
+            let from = Path::new(path.mount.clone(), unused);
+            draft.mark_complete(trigger).await;
+            let lock = self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await;
+            // The lock's last holder may have renamed the file.
+            if draft.path() == path {
+                self.try_follow(draft.number).await;
+                return lock.ok();
+            }
+        }
+        None
     }
 
     /// Ends the lock sessions of a mount that is gone. Blocks for up to two seconds.

@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct ReplacedVersions {
     pub(crate) readers: ActiveReaders,
-    listeners: Listeners<dyn ChangeListener>,
+    pub(crate) listeners: Listeners<dyn ChangeListener>,
     mounts: Arc<WorkerMounts>,
     pages: Arc<PageStore>,
     clock: Clock,

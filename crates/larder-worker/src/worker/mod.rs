@@ -38,7 +38,7 @@ use crate::{
     status::{LeafResolver, StatResolver},
     trees::TreePrefetcher,
     write::{
-        CatchUp, ChangePublisher, CopySources, Forwarder, MoveLocks, PreconditionChecker,
+        CatchUp, ChangePublisher, CopySources, Forwarder, MoveLocks, PreconditionChecker, Renames,
         WriteCache, Writer,
     },
 };
@@ -94,6 +94,7 @@ pub struct Worker {
     leaves: Arc<LeafResolver>,
     publisher: Arc<ChangePublisher>,
     catch_up: Arc<CatchUp>,
+    renames: Arc<Renames>,
     writer: Arc<Writer>,
     forwarder: Arc<Forwarder>,
     loader: Arc<Loader>,
@@ -209,7 +210,8 @@ impl Worker {
     /// missed, and declares this node's interests. It must run for as long as the worker has peers.
     pub fn keep_peers_consistent(&self) -> impl Future<Output = ()> + use<> {
         let (catch_up, interests) = (Arc::clone(&self.catch_up), Arc::clone(&self.interests));
-        async move { _ = tokio::join!(catch_up.run(), interests.keep_declared()) }
+        let open_files = Arc::clone(&self.renames).keep_interests();
+        async move { _ = tokio::join!(catch_up.run(), interests.keep_declared(), open_files) }
     }
 
     /// Expires the absences of earlier processes, whose watermark is lost. On a shared mount all
@@ -322,6 +324,7 @@ impl Worker {
             uncached: UncachedReader::new(&resources),
             leaves: LeafResolver::new(&resources, &foundation, &lister, &stats),
             catch_up: CatchUp::new(&resources, &foundation.router, &publisher),
+            renames: Renames::new(resources.clone(), Arc::clone(shared.1), Arc::clone(&publisher)),
             writer: Writer::new(&resources, &publisher, &preconditions, &write_cache, shared),
             forwarder: Forwarder::new(&resources, &publisher, &write_cache, shared),
             trees: TreePrefetcher::new(&resources, &foundation, &fetcher, (&lister, &loader)),

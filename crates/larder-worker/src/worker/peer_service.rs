@@ -18,7 +18,7 @@ use crate::{mount::Mount, open::OpenIntent};
 #[async_trait]
 impl PeerService for Worker {
     async fn handle_request(&self, envelope: PeerRequest) -> Result<PeerResponse> {
-        if let Some(response) = self.handle_for_all_mounts(&envelope.operation) {
+        if let Some(response) = self.handle_for_all_mounts(&envelope.operation).await {
             return response;
         }
         let Some(mount) = self.mount_of(&envelope)? else { return Ok(PeerResponse::Ack) };
@@ -135,7 +135,10 @@ impl Worker {
     }
 
     /// Handles an operation if it does not need this node to have the request's mount.
-    fn handle_for_all_mounts(&self, operation: &PeerOperation) -> Option<Result<PeerResponse>> {
+    async fn handle_for_all_mounts(
+        &self,
+        operation: &PeerOperation,
+    ) -> Option<Result<PeerResponse>> {
         let notifier = &self.publisher.notifier;
         Some(match operation {
             PeerOperation::CatchUp { node, age } => {
@@ -155,7 +158,8 @@ impl Worker {
                 if lock.kind == MoveKind::Directory {
                     self.replaced.notify_renaming(&lock.from);
                 }
-                Ok(PeerResponse::Lock(self.writer.locks.lock_for_peer(lock)))
+                let reply = self.writer.locks.lock_for_peer(lock);
+                Ok(PeerResponse::Lock(reply.max(self.renames.apply(lock).await)))
             }
             PeerOperation::UnlockMove(lock) => {
                 self.writer.locks.unlock(lock);

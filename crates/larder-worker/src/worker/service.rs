@@ -19,7 +19,7 @@ use larder_protocol::wire::{
         ReadReply, ReadRequest, RepeatedReads, StatReply, StatRequest, WholeFileRequest,
         WorkerReport,
     },
-    move_lock::{MoveGuard, MoveKind},
+    move_lock::{MoveGuard, MoveKind, Rename},
     prefetch::{PrefetchRequest, Prefetched},
     service::{
         AdminService, ChangeListener, FreshnessService, LoadService, MetadataService, ReadService,
@@ -178,6 +178,10 @@ impl WriteService for Worker {
 
     async fn lock_move(&self, kind: MoveKind, from: &Path, to: &Path) -> Result<MoveGuard> {
         self.writer.locks.lock(kind, from, to).await
+    }
+
+    async fn announce_rename(&self, step: Rename) -> Result<MoveGuard> {
+        self.renames.announce(step).await
     }
 
     async fn atomic_create(&self, path: &Path, length: u64) -> Result<AtomicCreate> {

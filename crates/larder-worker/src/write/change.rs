@@ -43,8 +43,8 @@ pub(crate) struct ChangePublisher {
     mounts: Arc<WorkerMounts>,
     meta: Arc<MetaStore>,
     clock: Clock,
-    invalidator: Arc<Invalidator>,
-    replaced: Arc<ReplacedVersions>,
+    pub(super) invalidator: Arc<Invalidator>,
+    pub(super) replaced: Arc<ReplacedVersions>,
     pub(crate) notifier: Arc<Notifier>,
     /// When a peer last expired files here, in [`UnixMillis`]; 0 if none has.
     expired_by_peer_at: AtomicI64,

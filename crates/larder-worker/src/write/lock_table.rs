@@ -53,6 +53,10 @@ impl LockTable {
         }
     }
 
+    pub(super) fn holds(&self, lock: &MoveLock, now: Duration) -> bool {
+        self.locks.iter().any(|(other, expiry)| other.id == lock.id && *expiry > now)
+    }
+
     pub(super) fn unlock(&mut self, lock: &MoveLock) {
         self.locks.retain(|(other, _)| other != lock);
     }
@@ -101,7 +105,7 @@ fn holds_back(lock: &MoveLock, kind: ChangeKind, files: &[String]) -> bool {
 }
 
 fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
-    use MoveKind::{Append, Creation, Directory, File, Removal, SharedCreation};
+    use MoveKind::{Append, Creation, Directory, File, Removal, Rename, SharedCreation};
     let contains = |outer, inner: &MoveLock| covers(outer, &inner.from) || covers(outer, &inner.to);
     let is_mkdir = |it: &MoveLock| it.kind == Creation && it.from.ends_with('/');
     let is_rival = held.to == new.to && held.node != new.node;
@@ -109,7 +113,7 @@ fn excludes(held: &MoveLock, new: &MoveLock) -> bool {
         (File, File) => held.from == new.from || held.from == new.to || held.to == new.from,
         // The store decides between two directories, and the loser must find the winner's.
         (Creation | SharedCreation, Creation) => is_rival && !(is_mkdir(held) && is_mkdir(new)),
-        (Removal | Append, _) | (_, Removal | Append) => false,
+        (Removal | Append | Rename, _) | (_, Removal | Append | Rename) => false,
         (Creation | SharedCreation, _) | (_, Creation | SharedCreation) => {
             is_rival && (is_mkdir(held) || is_mkdir(new))
         }
@@ -128,7 +132,7 @@ mod tests {
     const LEASE: (Duration, Duration) = (Duration::ZERO, Duration::from_secs(10));
 
     fn lock(kind: MoveKind, from: &str, to: &str) -> MoveLock {
-        MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into() }
+        MoveLock { node: WorkerId(1), id: 0, kind, from: from.into(), to: to.into(), rename: None }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! - `forward` passes S3 requests through to an S3 store.
 //! - `multipart` uploads a file in parts.
 //! - `move_locks` keeps other changes out of a move, and `lock_table` holds those locks.
+//! - `renames` lets the open files of other mounts follow a rename.
 //!
 //! Each change runs in its own task (`task`), because the caller may be cancelled after the store
 //! has already applied it.
@@ -28,6 +29,7 @@ mod move_locks;
 mod multipart;
 mod notifier;
 mod provisional_pages;
+mod renames;
 mod task;
 mod write_through;
 mod writer;
@@ -38,5 +40,6 @@ pub(crate) use condition::PreconditionChecker;
 pub(crate) use copy_proof::CopySources;
 pub(crate) use forward::Forwarder;
 pub(crate) use move_locks::MoveLocks;
+pub(crate) use renames::Renames;
 pub(crate) use write_through::WriteCache;
 pub(crate) use writer::Writer;

@@ -132,7 +132,7 @@ impl MoveLocks {
     ) -> Result<MoveGuard> {
         let ends = [(self.mounts.get(&from.mount)?, from), (self.mounts.get(&to.mount)?, to)];
         let [from_uri, to_uri] = ends.each_ref().map(|(it, path)| it.record.store_uri(&path.key));
-        let mut lock = MoveLock { node: self.id, id: 0, kind, from: from_uri, to: to_uri };
+        let mut lock = MoveLock { to: to_uri, ..self.new_lock(kind, from_uri) };
         let (began, mut failed) = (self.clock.elapsed(), Vec::new());
         while self.clock.elapsed() < began + LOCK_WAIT_MAX {
             let nodes = ends.iter().flat_map(|(mount, it)| self.targets(kind, mount, it, &failed));
@@ -175,15 +175,26 @@ impl MoveLocks {
         nodes
     }
 
-    /// Holds back the writes to a file on this node and on `nodes`, once those in progress end.
-    pub(super) async fn lock_removal(
+    /// Returns a new lock of one name.
+    pub(super) fn new_lock(&self, kind: MoveKind, to: String) -> MoveLock {
+        MoveLock { node: self.id, id: self.random.next(), kind, from: to.clone(), to, rename: None }
+    }
+
+    /// Takes a lock that no other excludes, on this node and on `nodes`.
+    pub(super) async fn lock_on(
         self: &Arc<Self>,
-        uri: String,
+        lock: &MoveLock,
         nodes: Vec<WorkerId>,
     ) -> Result<MoveGuard> {
-        let (id, kind) = (self.random.next(), MoveKind::Removal);
-        let lock = MoveLock { node: self.id, id, kind, from: uri.clone(), to: uri };
-        waiting(Wait::Peer, self.try_lock(&lock, nodes, None)).await.map(MoveGuard::new)
+        waiting(Wait::Peer, self.try_lock(lock, nodes, None)).await.map(MoveGuard::new)
+    }
+
+    /// Waits until a lock is released or has expired.
+    pub(super) async fn released(&self, lock: &MoveLock) {
+        let holds = || self.table.lock().holds(lock, self.clock.elapsed());
+        while let (unlocked, true) = (self.unlocked.notified(), holds()) {
+            self.clock.timeout(PAUSE_MAX, unlocked).await;
+        }
     }
 
     /// Takes or renews a peer's lock. The peer keeps its own moves apart, so an earlier lock of the
@@ -249,7 +260,9 @@ impl MoveLocks {
         let is_silent = || self.router.cluster().is_none_or(|peers| peers.is_silent(node));
         // These outwait a stall, because the store would report their conflict only at `close`.
         let is_append = lock.kind == MoveKind::Append;
-        let is_exclusive = is_append || (lock.kind == MoveKind::Creation && lock.from == lock.to);
+        let is_exclusive = is_append
+            || lock.kind == MoveKind::Rename
+            || (lock.kind == MoveKind::Creation && lock.from == lock.to);
         let timeout = self.clock.elapsed() + TELL_WAIT_MAX;
         // A peer that is gone, or runs an earlier release, fails before the timeout.
         let has_stalled = || self.clock.elapsed() >= timeout || (is_exclusive && is_silent());

@@ -7,7 +7,7 @@ use futures::{FutureExt, future::BoxFuture};
 use larder_core::{Clock, ErrorKind, FileStatus, Key, Path, RemovalCondition, Result, Timestamp};
 use larder_meta::{MetaStore, PathState};
 use larder_protocol::wire::{
-    move_lock::MoveGuard,
+    move_lock::{MoveGuard, MoveKind},
     write::{Precondition, Removal, WriteRequest},
 };
 use larder_ufs::{
@@ -142,8 +142,9 @@ impl Writer {
             let (_guard, mut _writes) = (guard, None);
             if is_checked_first {
                 let peers = this.publisher.interested_peers(&mount, &path.key).await;
-                _writes =
-                    Some(this.locks.lock_removal(mount.record.store_uri(&path.key), peers).await?);
+                let lock =
+                    this.locks.new_lock(MoveKind::Removal, mount.record.store_uri(&path.key));
+                _writes = Some(this.locks.lock_on(&lock, peers).await?);
             }
             // The removal of a file that lives on under another name must not succeed.
             if may_have_moved {

@@ -1,0 +1,176 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lets open files and working directories follow a rename on another node.
+//!
+//! | step | announced | the other mounts |
+//! |---|---|---|
+//! | begin | before a directory is copied, or a native rename | finish their calls, hold new ones |
+//! | switch | once the new name has the files | move their inodes, and hold calls at the old name |
+//!
+//! The kernel can't be made to drop the old name, which must not lead to the moved inode. So a
+//! directory waits for its name to expire, a writer's open ends the lease of its name, and no
+//! lookup returns a reader's inode that still has one.
+//!
+//! All waits are bounded. A file that misses the switch counts as removed; see `late` in staging.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt, future::join_all, stream};
+use larder_client::{
+    Caller, ChangeListener,
+    message::StatRequest,
+    move_lock::{MoveGuard, Rename},
+    write::Receipt,
+};
+use larder_core::{Key, Path, Version};
+use larder_staging::{DirectoryRename, Draft, has_same_content};
+
+use super::move_directory::{CONCURRENCY, move_draft};
+use crate::{
+    inodes::Inode,
+    rename_locks::{Intent, is_at_or_below},
+    vfs::Vfs,
+};
+
+/// How long a step waits for a call, which may in turn be waiting for the rename.
+const CALL_WAIT_MAX: Duration = Duration::from_secs(5);
+
+impl Vfs {
+    /// Announces the beginning of a rename, or its switch to `copies`; see [`Rename`].
+    pub(super) async fn announce(
+        &self,
+        (from, to): (&Path, &Path),
+        copies: Option<&[(&Version, &Version)]>,
+    ) -> Option<MoveGuard> {
+        let rename = self.is_shared.then(|| Rename::new(from.clone(), to.clone(), copies))?;
+        // This mount has moved only the inode that a lookup returns.
+        for (number, _) in self.open_at(from) {
+            if copies.is_some() && self.inodes.is_hidden(number) {
+                self.try_follow(number).await;
+                self.switch_reader(number, &rename).await;
+            }
+        }
+        self.namespace.filesystem.announce_rename(rename).await.ok()
+    }
+
+    /// Applies a step that another mount has announced.
+    pub(crate) async fn follow_rename(self: Arc<Self>, step: Rename) -> MoveGuard {
+        let Rename { from, to, .. } = step.clone();
+        let is_native = !self.namespace.is_object_store(&from);
+        let is_switch = step.copies.is_some();
+        let intent = if is_switch || is_native { Intent::Read } else { Intent::Change };
+        // Appends wait at the new name until every node has moved its turn there.
+        let holds_new = !is_switch || !(step.is_directory() || self.drafts_at(&from).is_empty());
+        let paths = [from.clone()].into_iter().chain(holds_new.then_some(to)).collect();
+        let guard = self.rename_locks.begin_at(paths, intent);
+        // Any other change waits for the renamer's lock, and then checks its path.
+        let most = if step.is_directory() && !is_switch { Intent::Change } else { Intent::Read };
+        self.clock().timeout(CALL_WAIT_MAX, guard.drain_for_peer(most)).await;
+        if is_switch != is_native {
+            self.follow_open_files(&from).await;
+        }
+        if is_switch {
+            self.switch(&step).await;
+            guard.vacate(from);
+        }
+        MoveGuard::new(guard)
+    }
+
+    /// Brings the open files at or below `path` up to date. A copy starts a new lineage.
+    pub(super) async fn follow_open_files(&self, path: &Path) {
+        let follow = |(number, _)| async move { _ = self.try_follow(number).await };
+        stream::iter(self.open_at(path)).for_each_concurrent(CONCURRENCY, follow).await;
+    }
+
+    async fn switch(self: &Arc<Self>, step: &Rename) {
+        let is_in_use = step.is_directory() && self.outwait_name(&step.from).await;
+        self.open_at(&step.from).iter().for_each(|it| self.on_changed(&it.1));
+        join_all(self.drafts_at(&step.from).iter().map(|it| self.switch_draft(it, step))).await;
+        let readers = self.open_at(&step.from);
+        if is_in_use {
+            let copies = stream::iter(readers).map(|it| self.copy_of(it.0, step));
+            let copies: Vec<_> = copies.buffered(CONCURRENCY).collect().await;
+            self.rebind_all(&names(step), &copies.into_iter().flatten().collect());
+        } else {
+            join_all(readers.iter().map(|it| self.switch_reader(it.0, step))).await;
+        }
+        self.rename_locks_of_files(u64::MAX).await;
+    }
+
+    async fn switch_reader(&self, number: u64, step: &Rename) -> Option<()> {
+        let (key, Receipt { source, copy, .. }) = self.copy_of(number, step).await?;
+        let path = Path::new(step.from.mount.clone(), key);
+        let new = Inode::File(names(step).new_path(&path).ok()?, copy);
+        let old = Inode::File(path, source);
+        if self.is_name_cached(number) {
+            self.inodes.hide(number, &old);
+        }
+        self.inodes.rebind_if(number, new, |it| it.is_same(&old));
+        self.inodes.get(number).map(|it| self.index_name(number, &it))
+    }
+
+    async fn switch_draft(self: &Arc<Self>, draft: &Arc<Draft>, step: &Rename) -> Option<()> {
+        let (drafts, _hold) = (self.drafts.as_ref()?, self.hold_or_release(draft)?);
+        let lock = self.clock().timeout(CALL_WAIT_MAX, draft.operation_lock.lock()).await?;
+        let (path, own) = (draft.path(), draft.stored_status());
+        let copy = self.copy_of(draft.number, step).await.map(|it| it.1.copy);
+        // Only a reader's backing file becomes a draft without ending the lease of its name.
+        let is_reader = draft.backing_number().is_some() && !draft.is_active();
+        let stays = copy.is_none() || (is_reader && self.is_name_cached(draft.number));
+        if stays && !step.is_directory() {
+            return None;
+        }
+        move_draft(drafts, (draft, &draft.writer()), &names(step), copy.or(own)).ok()?;
+        drop(lock);
+        self.open_links.rename(&path, &draft.path());
+        self.relock_name(draft).await;
+        Some(())
+    }
+
+    /// Returns the copy of the version that an inode has, if the rename has made one.
+    async fn copy_of(&self, number: u64, step: &Rename) -> Option<(Key, Receipt)> {
+        let (path, source) =
+            self.version_of(number).filter(|it| is_at_or_below(&it.0, &step.from))?;
+        let (filesystem, source) = (&self.namespace.filesystem, source?);
+        let request = StatRequest::with_attributes(names(step).new_path(&path).ok()?);
+        let copy = filesystem.stat(&Caller::larder(), request).await.ok()?.status;
+        let is_copy = has_same_content(filesystem.kind(&path.mount), &source, &copy)
+            || (source.length == copy.length && step.has_copied(&source.version, &copy.version));
+        is_copy.then_some((path.key, Receipt { source, copy, dropped: Vec::new() }))
+    }
+
+    /// Returns whether a program may be using `directory`. If so, waits for its name to expire.
+    async fn outwait_name(&self, directory: &Path) -> bool {
+        let number = self.inodes.number(&Inode::Directory(directory.clone()));
+        if self.inodes.get(number).is_none() {
+            return false;
+        }
+        let is_below = |it: &Inode| it.path().is_some_and(|it| is_at_or_below(&it, directory));
+        let mut known = self.inodes.find(|it| matches!(it, Inode::Draft(_)) || is_below(it));
+        known.sort_by_cached_key(|it| it.1.path());
+        self.prune(&Vec::from_iter(known.iter().rev().filter(|it| is_below(&it.1)).map(|it| it.0)));
+        let is_in_use = self.kernel.expire_attributes(number);
+        if is_in_use {
+            let expiry = self.rename_locks.name_expiry(number);
+            self.clock().sleep(expiry.saturating_sub(self.elapsed())).await;
+        }
+        is_in_use
+    }
+
+    /// Returns the inodes and paths of the open files at or below `path`.
+    fn open_at(&self, path: &Path) -> Vec<(u64, Path)> {
+        let mut open = self.files.inodes();
+        open.extend(self.drafts_at(path).iter().map(|it| it.number));
+        let open = open.into_iter().filter_map(|it| Some((it, self.version_of(it)?.0)));
+        open.filter(|it| is_at_or_below(&it.1, path)).collect()
+    }
+
+    fn drafts_at(&self, path: &Path) -> Vec<Arc<Draft>> {
+        let all = self.drafts.iter().flat_map(|it| it.below(path));
+        all.filter(|it| is_at_or_below(&it.0, path)).map(|it| it.1).collect()
+    }
+}
+
+/// Returns the names of `step`, which also map the path of a single file.
+fn names(Rename { from, to, .. }: &Rename) -> DirectoryRename {
+    DirectoryRename { from: from.clone(), to: to.clone(), is_copied: true, location: None }
+}

@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One node renames what programs on another have open."""
+
+import errno
+import itertools
+import json
+import os
+import subprocess
+import sys
+import time
+from io import FileIO
+
+import pytest
+from support.harness import FULL, call, contents, until
+from support.nodes import wait_for_registration
+
+
+@pytest.fixture
+def cluster(make_cluster):
+    return make_cluster(2, mounted=True, writable=["lake"])
+
+
+@pytest.fixture(params=["bucket", "directory", "two names"])
+def lakes(request, make_cluster, tmp_path):
+    cluster = make_cluster(0, mounted=True, writable=["lake"])
+    if request.param == "two names":
+        cluster.mounts["alias"] = cluster.mounts["lake"]
+        cluster.options["writable"] = list(cluster.mounts)
+        node = cluster.add()
+        return [node.fuse / name for name in cluster.mounts]
+    if request.param == "directory":
+        (tmp_path / "files").mkdir()
+        cluster.mounts["lake"] = f"file://{tmp_path}/files"
+    lakes = [cluster.add().fuse / "lake" for _ in range(2)]
+    cluster.agree()
+    return lakes
+
+
+def tree(top):
+    return {str(it.relative_to(top)): it.is_dir() or it.read_bytes() for it in top.rglob("*")}
+
+
+def test_open_files_follow_a_rename_as_on_a_disk(lakes, tmp_path):
+    def rotate(one, two, mode, early):
+        one.mkdir(parents=True), (one / "f").write_bytes(b"0")
+        with FileIO(two / "f", mode) as writer:
+            writer.write(early)
+            for old, new in ("f", "f.1"), ("f.1", "f.2"):
+                (one / old).rename(one / new), writer.write(b"b")
+                with FileIO(two / "f", "a") as reopened:
+                    reopened.write(b"new")
+            assert os.path.samestat(os.fstat(writer.fileno()), (two / "f.2").stat())
+        return tree(one), tree(two)
+
+    for at, case in enumerate(itertools.product(["a", "r+", "w"], [b"", b"a"])):
+        disk = tmp_path / f"disk/{at}"
+        assert rotate(*(it / str(at) for it in lakes), *case) == rotate(disk, disk, *case), case
+
+
+def test_a_working_directory_follows_its_rename(lakes):
+    one, two = lakes
+    (one / "run/sub").mkdir(parents=True), (one / "run/sub/log").write_bytes(b"0")
+    job = subprocess.Popen(["sh", "-c", "read _; printf x > late"], cwd=two / "run/sub", stdin=subprocess.PIPE)
+    with job, FileIO(two / "run/sub/log", "a") as log, FileIO(two / "run/new", "w") as new:
+        log.write(b"1"), new.write(b"unsaved")
+        (one / "run").rename(one / "done"), (one / "run").mkdir()
+        (two / "run/next").write_bytes(b"next")
+    moved = {"done": True, "done/new": b"unsaved", "done/sub": True, "done/sub/log": b"01", "done/sub/late": b"x"}
+    assert tree(one) == tree(two) == moved | {"run": True, "run/next": b"next"}
+
+
+def test_a_directory_cannot_move_into_one_that_another_node_has_moved_into_it(cluster):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    (one / "a/x").mkdir(parents=True), (one / "b").mkdir()
+    inner = os.open(two / "a", os.O_RDONLY)
+    (one / "a").rename(one / "b/a")
+    with pytest.raises(OSError, match=os.strerror(errno.EINVAL)):
+        os.rename(two / "b", "b", dst_dir_fd=inner)
+    with pytest.raises(OSError, match=os.strerror(errno.ENOTEMPTY)):
+        os.rename("x", two / "b", src_dir_fd=inner)
+    os.close(inner)
+
+
+def test_both_names_answer_during_a_slow_removal(cluster, proxy):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    (one / "d").mkdir(), (one / "d/f").write_bytes(b"0")
+    proxy.faults({"match": {"method": "DELETE", "path_contains": "/d/"}, "action": {"delay": {"ms": 6_000}}})
+    with FileIO(two / "d/f", "a") as log, subprocess.Popen(["mv", "d", "e"], cwd=one):
+        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
+        assert (two / "e/f").read_bytes() == b"0"
+        with pytest.raises(FileNotFoundError):
+            os.stat(two / "d")
+        log.write(b"1"), (two / "d").mkdir()
+    assert tree(one) == {"d": True, "e": True, "e/f": b"01"}
+
+
+@pytest.mark.parametrize("use", [lambda it: os.truncate(it, 0), lambda it: os.link(it, f"{it}2")], ids=["truncate", "link"])
+@pytest.mark.parametrize("mode", ["r", "a+"])
+def test_a_cached_old_name_does_not_lead_to_the_renamed_file(cluster, origin, bucket, mode, use):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    origin.s3.put_object(Bucket=bucket, Key="f", Body=b"0")
+    time.sleep(1.5)  # No name is cached in the second after a node has joined.
+    with FileIO(two / "f", mode) as held:
+        (one / "f").rename(one / "g")
+        with FileIO(one / "g", "a") as writer:
+            writer.write(b"1")
+        assert (two / "g").read_bytes() == os.pread(held.fileno(), 9, 0) == b"01"
+        with pytest.raises(FileNotFoundError):
+            use(two / "f")
+        (two / "f").write_bytes(b"new"), (two / "g").rename(two / "h")
+        with FileIO(one / "h", "a") as writer:
+            writer.write(b"2")
+        assert os.pread(held.fileno(), 9, 0) == b"012"
+    assert tree(one) == {"f": b"new", "h": b"012"}
+
+
+@pytest.mark.parametrize("name", ["d/f", "d"])
+def test_a_reader_continues_in_a_copy_with_another_version(cluster, origin, bucket, name):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    body, upload = os.urandom(24 << 20), {"Bucket": bucket, "Key": "d/f"}
+    upload["UploadId"] = origin.s3.create_multipart_upload(**upload)["UploadId"]
+    part = {"ETag": origin.s3.upload_part(**upload, PartNumber=1, Body=body)["ETag"], "PartNumber": 1}
+    origin.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    with FileIO(two / "d/f") as reader:
+        (one / name).rename(one / "moved")
+        assert os.pread(reader.fileno(), 99, 20 << 20) == body[20 << 20 :][:99]
+
+
+@pytest.mark.parametrize("rotated", ["file", "directory"])
+def test_each_line_is_stored_once_while_its_log_is_renamed(cluster, stored, rotated):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    (one / "d0").mkdir()
+    script = "for at in $(seq 20); do echo $0.$at >> log; done"
+    shells = [subprocess.Popen(["sh", "-ec", script, str(at)], cwd=it / "d0") for at, it in enumerate([one, two, two])]
+    for at in itertools.takewhile(lambda _: any(it.poll() is None for it in shells), itertools.count()):
+        time.sleep(0.2)
+        old, new = ("d0/log", f"d0/log.{at}") if rotated == "file" else (f"d{at}", f"d{at + 1}")
+        if (one / old).exists():
+            (one / old).rename(one / new)
+    assert {it: it.read_text() for node in cluster.nodes for it in node.state.glob("**/kept/*/*")} == {}
+    lines = b"".join(stored("d").values()).decode().split()
+    assert sorted(lines) == sorted(f"{shell}.{at + 1}" for shell in range(3) for at in range(20))
+    assert len(os.listdir(one)) == 1
+
+
+def test_an_append_fails_if_its_node_has_missed_the_rename(cluster, stored):
+    one, two = (it.fuse / "lake" for it in cluster.nodes)
+    (one / "f").write_bytes(b"0")
+    program = "import sys; f = open(sys.argv[1], 'ab', 0); f.write(b'1'); input('\\n'); f.close()"
+    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", program, two / "f"], text=True, **pipes) as writer:
+        writer.stdout.readline()
+        cluster.nodes[1].crash(), (one / "f").rename(one / "f.1"), cluster.nodes[1].start()
+        assert os.strerror(errno.ESTALE) in writer.communicate("\n")[1]
+    assert stored("f") == {"f.1": b"0"}
+    until(lambda: b"01" in contents(cluster.nodes[1].state, "**/kept/*/*"))
+
+
+@FULL
+def test_an_idle_writer_follows_a_rename_in_a_large_cluster(make_cluster, stored):
+    cluster = make_cluster(0, mounted=True)
+    cluster.more = 'writable = true\nfreshness = "1s"'
+    one, two, *_ = [cluster.add().fuse / "lake" for _ in range(6)]
+    wait_for_registration(cluster.nodes)
+    (one / "d").mkdir(), (one / "d/f").write_bytes(b"0")
+    with FileIO(two / "d/f", "a") as writer:
+        time.sleep(75)  # The interest that the open has registered ends after a minute.
+        (one / "d/f").rename(one / "d/f.1"), writer.write(b"1")
+    assert stored("d/f") == {"d/f.1": b"01"}
