@@ -71,11 +71,8 @@ pub(crate) struct EditLog {
 impl Lineage {
     /// Returns the lineage of a version of the object `uri`.
     pub fn of(uri: &str, status: &FileStatus) -> Self {
-        status
-            .attributes
-            .as_ref()
-            .and_then(|it| Self::parse(uri, it))
-            .unwrap_or_else(|| Self::start(status))
+        let recorded = status.attributes.as_ref().and_then(|it| Self::parse(uri, it));
+        recorded.unwrap_or_else(|| Self::start(status))
     }
 
     /// Returns how the version `later` of the object `uri` came from `earlier`.

@@ -31,12 +31,8 @@ impl Draft {
 
     /// Returns whether the user who last modified the draft has lost permission to upload it.
     pub fn is_revoked(&self) -> bool {
-        !self
-            .staging
-            .filesystem
-            .authorizer()
-            .evaluate(&self.writer(), &upload_to(&self.path()))
-            .allowed
+        let authorizer = self.staging.filesystem.authorizer();
+        !authorizer.evaluate(&self.writer(), &upload_to(&self.path())).allowed
     }
 
     /// Returns the grant for uploading the draft.

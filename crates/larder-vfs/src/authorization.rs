@@ -123,13 +123,9 @@ impl Vfs {
         let grant = filesystem.authorize(&current_grant(), &access_request(LIST, directory))?;
         let (mount, prefix) = (&directory.mount, directory.key.as_str());
         if self.is_restricted(&grant) {
-            Box::pin(filesystem.delegated().authorize_listing_at_store(
-                &grant,
-                mount,
-                prefix,
-                Some("/"),
-            ))
-            .await?;
+            let delegated = filesystem.delegated();
+            Box::pin(delegated.authorize_listing_at_store(&grant, mount, prefix, Some("/")))
+                .await?;
         }
         Ok(grant)
     }

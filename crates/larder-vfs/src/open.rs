@@ -106,12 +106,8 @@ impl Vfs {
             return Some(opened_draft(&handle, false));
         }
         let backing = self.files.io_modes.backing(inode).map(|backing| backing.id);
-        self.files.get(handle).is_ok().then_some(Opened {
-            handle,
-            needs_flush: false,
-            keeps_cache: false,
-            backing,
-        })
+        self.files.get(handle).ok()?;
+        Some(Opened { handle, needs_flush: false, keeps_cache: false, backing })
     }
 
     fn repeated_draft_handle(&self, request: Request) -> Option<Arc<DraftHandle>> {

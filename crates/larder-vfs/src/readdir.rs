@@ -48,16 +48,8 @@ impl Vfs {
         let directory = listing.directory().cloned();
         let directories = window.page.entries.iter().filter(|it| it.node == Node::Directory);
         let is_wide = directories.count() > SUBDIRECTORIES_MAX;
-        Ok(ReaddirPage {
-            is_wide,
-            vfs: Arc::clone(self),
-            request,
-            directory,
-            window,
-            age,
-            position,
-            _paths: paths,
-        })
+        let vfs = Arc::clone(self);
+        Ok(ReaddirPage { is_wide, vfs, request, directory, window, age, position, _paths: paths })
     }
 
     /// Returns the entries of `directory` that the store may not list: drafts and emptied

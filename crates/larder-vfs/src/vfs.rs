@@ -156,13 +156,9 @@ impl Vfs {
         let staging = drafts.as_ref().map(|drafts| Arc::clone(&drafts.staging));
         let inodes = InodeTable::new(filesystem.budget(), journal.clone(), kernel.supports_prune());
         let inodes = Arc::new(inodes);
-        let files = OpenFiles::new(
-            callers.clone(),
-            (Arc::clone(&kernel), Arc::clone(&inodes)),
-            journal.clone(),
-            runtime.clone(),
-            staging,
-        );
+        let shared = (Arc::clone(&kernel), Arc::clone(&inodes));
+        let files =
+            OpenFiles::new(callers.clone(), shared, journal.clone(), runtime.clone(), staging);
         let defaults = AttributeDefaults {
             mounted: mounted.unwrap_or_else(|| filesystem.clock().now().to_system_time()),
             uid: rustix::process::geteuid().as_raw(),
@@ -359,16 +355,14 @@ impl VfsParts {
     fn namespace(&self) -> Namespace {
         let Self { always_show_posix, owners, allows_others, is_id_mappable, .. } = *self;
         let can_write = self.staging.is_some();
-        Namespace::new(
-            Arc::clone(&self.filesystem),
-            NamespaceSettings {
-                can_write,
-                always_show_posix,
-                owners,
-                allows_others,
-                is_id_mappable,
-            },
-        )
+        let settings = NamespaceSettings {
+            can_write,
+            always_show_posix,
+            owners,
+            allows_others,
+            is_id_mappable,
+        };
+        Namespace::new(Arc::clone(&self.filesystem), settings)
     }
 }
 

@@ -376,11 +376,8 @@ impl Directories {
 
     /// Expires the cached time of `directory`.
     pub(super) fn expire(&self, directory: &Path) {
-        self.cache
-            .lock()
-            .times
-            .entry(directory.clone())
-            .and_modify(|it| it.expires = Duration::ZERO);
+        let times = &mut self.cache.lock().times;
+        times.entry(directory.clone()).and_modify(|it| it.expires = Duration::ZERO);
     }
 
     /// Drops the cached times at and below `directory`.

@@ -86,11 +86,8 @@ impl AttributeDefaults {
         let (kind, links, stat) = match inode {
             Inode::Root | Inode::Directory(_) => {
                 let permissions = if self.is_writable() { 0o755 } else { 0o555 };
-                (
-                    InodeKind::Directory,
-                    2,
-                    StatFields { length: 0, permissions, modified: self.mounted },
-                )
+                let fields = StatFields { length: 0, permissions, modified: self.mounted };
+                (InodeKind::Directory, 2, fields)
             }
             Inode::File(_, status) if posix == UsePosixMetadata::Yes && status.is_link() => (
                 InodeKind::Symlink,
@@ -126,11 +123,8 @@ impl AttributeDefaults {
     /// store reports.
     pub(crate) fn stat(&self, status: &FileStatus, posix: UsePosixMetadata) -> StatFields {
         let default_mode = if self.is_writable() { 0o644 } else { 0o444 };
-        let stored = status
-            .attributes
-            .as_deref()
-            .filter(|_| posix == UsePosixMetadata::Yes)
-            .map(PosixMetadata::from_attributes);
+        let attributes = status.attributes.as_deref().filter(|_| posix == UsePosixMetadata::Yes);
+        let stored = attributes.map(PosixMetadata::from_attributes);
         let stored = stored.unwrap_or_default();
         StatFields {
             length: status.length,

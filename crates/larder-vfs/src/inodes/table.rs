@@ -97,6 +97,11 @@ struct InodeEntry {
 }
 
 impl InodeEntry {
+    fn new(inode: Arc<Inode>, inserted: u32) -> Self {
+        let (slot, has_pages, is_exposed, is_hidden, state) = Default::default();
+        Self { slot, inode, lookups: 1, inserted, has_pages, is_exposed, is_hidden, state }
+    }
+
     fn link(&self) -> Link {
         self.state.as_ref().map_or(Link::Named, |state| state.link)
     }
@@ -178,16 +183,8 @@ impl InodeTable {
                 retired.push((number, inode.clone()));
             }
             let (lookups, inode) = (slot.counter(), Arc::new(inode));
-            let entry = InodeEntry {
-                slot,
-                inode,
-                lookups,
-                inserted: 0,
-                has_pages: false,
-                is_exposed: true,
-                is_hidden: false,
-                state,
-            };
+            let entry =
+                InodeEntry { slot, lookups, is_exposed: true, state, ..InodeEntry::new(inode, 0) };
             self.shard(number).insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);
             self.insertions.fetch_add(1, Ordering::Relaxed);
@@ -387,18 +384,8 @@ impl InodeTable {
     fn try_remember(&self, number: u64, inode: &Inode) -> bool {
         let mut shard = self.shard(number);
         let Some(entry) = shard.get_mut(&number) else {
-            let (slot, inode) = (Slot::default(), Arc::new(inode.clone()));
             let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
-            let mut entry = InodeEntry {
-                slot,
-                inode,
-                lookups: 1,
-                inserted,
-                has_pages: false,
-                is_exposed: false,
-                is_hidden: false,
-                state: None,
-            };
+            let mut entry = InodeEntry::new(Arc::new(inode.clone()), inserted);
             entry.write(&self.journal, number);
             shard.insert(number, entry);
             self.count.fetch_add(1, Ordering::Relaxed);

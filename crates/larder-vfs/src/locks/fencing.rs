@@ -68,11 +68,8 @@ impl Vfs {
 
     /// Returns the process that has opened the handle of `lock`, or else its own.
     pub(super) fn opener_of(&self, lock: &Lock) -> u32 {
-        let thread = self
-            .draft_handles
-            .get(lock.handle)
-            .map(|it| it.opener.0)
-            .or_else(|_| self.files.get(lock.handle).map(|it| it.thread));
+        let of_draft = self.draft_handles.get(lock.handle).map(|it| it.opener.0);
+        let thread = of_draft.or_else(|_| self.files.get(lock.handle).map(|it| it.thread));
         thread
             .ok()
             .filter(|it| ![0, lock.process].contains(it))

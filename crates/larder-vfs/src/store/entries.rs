@@ -98,11 +98,8 @@ impl Namespace {
         if !self.shows_posix(directory) || self.is_object_store(directory) {
             return Ok(Vec::new());
         }
-        let links = self
-            .filesystem
-            .writer()
-            .by_name(&current_grant(), directory.clone(), EntryOperation::ListLinks)
-            .await;
+        let (writer, grant) = (self.filesystem.writer(), current_grant());
+        let links = writer.by_name(&grant, directory.clone(), EntryOperation::ListLinks).await;
         let named =
             unless_transient(links)?.into_iter().map(|SymlinkEntry { key, status, .. }| {
                 let name = key.as_str()[directory.key.as_str().len()..].to_owned();

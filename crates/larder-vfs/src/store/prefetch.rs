@@ -39,12 +39,8 @@ pub(crate) struct MetadataPrefetcher {
 
 impl MetadataPrefetcher {
     pub(crate) fn new(filesystem: Arc<Filesystem>, directories: Arc<Directories>) -> Arc<Self> {
-        Arc::new(Self {
-            filesystem,
-            directories,
-            scan_detector: ScanDetector::default(),
-            walk_detector: Mutex::default(),
-        })
+        let (scan_detector, walk_detector) = Default::default();
+        Arc::new(Self { filesystem, directories, scan_detector, walk_detector })
     }
 
     /// Fetches a file's permissions and modification time, which listings do not include.
@@ -86,11 +82,8 @@ impl MetadataPrefetcher {
         if is_first {
             walk.record_start(parent);
         }
-        let next = page
-            .next
-            .clone()
-            .filter(|_| !is_first)
-            .map(|it| (parent.clone(), ListStart::Token(it)));
+        let token = page.next.clone().filter(|_| !is_first);
+        let next = token.map(|it| (parent.clone(), ListStart::Token(it)));
         let ahead = walk.record_page(paths).into_iter().map(|it| (it, ListStart::Beginning));
         for (path, start) in next.into_iter().chain(ahead) {
             let filesystem = Arc::clone(&self.filesystem);
