@@ -42,6 +42,12 @@ impl Draft {
         edits.overwritten = if is_edit || edits.is_lock_file { 0 } else { bytes.made };
     }
 
+    /// Makes the next upload an edit, unless the file was truncated since its last one.
+    pub fn end_overwrite(&self) {
+        let mut state = self.lock();
+        state.is_overwrite &= state.edits.emptied > state.bytes.saved;
+    }
+
     /// Returns whether the draft has been closed or synced, and its upload has failed.
     pub fn is_overdue(&self) -> bool {
         self.is_pending() && self.lock().is_late

@@ -143,12 +143,12 @@ def test_each_line_is_stored_once_while_its_log_is_renamed(cluster, stored, rota
     assert len(os.listdir(one)) == 1
 
 
-def test_an_append_fails_if_its_node_has_missed_the_rename(cluster, stored):
+@pytest.mark.parametrize("mode", ["ab", "wb"])
+def test_a_save_fails_if_its_node_has_missed_the_rename(cluster, stored, mode):
     one, two = (it.fuse / "lake" for it in cluster.nodes)
-    (one / "f").write_bytes(b"0")
-    program = "import sys; f = open(sys.argv[1], 'ab', 0); f.write(b'1'); input('\\n'); f.close()"
+    program = "import os, sys; f = open(*sys.argv[1:], 0); f.write(b'0'); os.fsync(f); f.write(b'1'); input('\\n'); f.close()"
     pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-    with subprocess.Popen([sys.executable, "-c", program, two / "f"], text=True, **pipes) as writer:
+    with subprocess.Popen([sys.executable, "-c", program, two / "f", mode], text=True, **pipes) as writer:
         writer.stdout.readline()
         cluster.nodes[1].crash(), (one / "f").rename(one / "f.1"), cluster.nodes[1].start()
         assert os.strerror(errno.ESTALE) in writer.communicate("\n")[1]

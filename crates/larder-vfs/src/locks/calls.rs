@@ -165,7 +165,10 @@ impl Vfs {
             let lock = self.namespace.filesystem.lock_move(MoveKind::File, &from, &path).await;
             // The lock's last holder may have renamed the file.
             if draft.path() == path {
-                self.try_follow(draft.number).await;
+                // A file that is gone may have been moved, with the bytes that were saved.
+                if self.try_follow(draft.number).await == Some(false) {
+                    draft.end_overwrite();
+                }
                 return lock.ok();
             }
         }
