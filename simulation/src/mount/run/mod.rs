@@ -243,6 +243,7 @@ impl Run {
                 // If the store has removed it nevertheless, that looks like another writer's work.
                 if let Some(file) = before.file_at(name).map(|it| &mut self.model.files[it]) {
                     file.is_superseded = true;
+                    file.had_stored_bytes = !file.data.is_empty();
                     let is_gone = self.cluster.store.get(name).is_none();
                     file.former_name = (is_gone && !file.is_unsaved).then_some(name);
                 }
@@ -343,6 +344,7 @@ impl Run {
             return Ok(());
         }
         let data = content.map(Content::bytes);
+        let had_bytes = self.cluster.store.get(name).is_some_and(|it| !it.0.is_empty());
         if is_at_store {
             self.cluster.store.set(name, data.clone());
             let freshness = match self.cluster.store.settings.freshness {
@@ -364,6 +366,7 @@ impl Run {
         let (has_digests, lost) =
             (self.cluster.store.settings.has_digests, &mut self.model.files[file]);
         (lost.former_name, lost.may_return) = (Some(name), has_digests && lost.data.is_empty());
+        lost.had_stored_bytes = had_bytes;
         if lost.is_unsaved { self.close_superseded(file, name) } else { Ok(()) }
     }
 
@@ -392,8 +395,8 @@ impl Run {
         }
     }
 
-    /// Closes a changed file whose name another writer has changed. An edit must create a removed
-    /// file again, and must not replace another.
+    /// Closes a changed file whose name another writer has changed. An edit must not replace
+    /// another file. It creates a removed one again, unless that would restore bytes in a cluster.
     fn close_superseded(&mut self, file: usize, name: Name) -> Checked {
         let is_writer = |fd: &usize| {
             self.model.descriptors[*fd].is_some_and(|it| it.file == file && it.is_writable)
@@ -402,10 +405,13 @@ impl Run {
         let (is_free, closed) =
             (!self.model.names.contains_key(name), self.perform(Call::Close(fd)));
         self.model.descriptors[fd] = None;
-        let File { data, began_empty, .. } = self.model.files[file].clone();
+        let File { data, began_empty, had_stored_bytes, .. } = self.model.files[file].clone();
+        let creates = is_free && !(had_stored_bytes && self.cluster.nodes[0].is_shared());
         match closed {
-            Ok(_) if is_free || began_empty => self.model.replace(name, Some(data), None),
-            Err(error) if !is_free && error.kind() == ErrorKind::Stale => {}
+            Ok(_) if creates || (began_empty && !is_free) => {
+                self.model.replace(name, Some(data), None)
+            }
+            Err(error) if !creates && error.kind() == ErrorKind::Stale => {}
             closed => return Err(format!("the close of the former {name} gives {closed:?}")),
         }
         self.give_up(file)
