@@ -25,9 +25,10 @@ impl Vfs {
         if name.name.len() > NAME_LENGTH_MAX {
             return Err(too_long());
         }
-        let _paths = match self.lock_entry(Intent::Read, name).now_or_never() {
-            Some(guard) => guard,
-            None => Box::pin(self.outwait_rename(name)).await?,
+        // A writer repeats the walk to a leased name, and the old path would be gone by then.
+        let (_paths, ttl_max) = match self.lock_entry(Intent::Read, name).now_or_never() {
+            Some(guard) => (guard, Duration::MAX),
+            None => (Box::pin(self.outwait_rename(name)).await?, Duration::ZERO),
         };
         let began = self.elapsed();
         let resolve = pin!(async {
@@ -45,18 +46,23 @@ impl Vfs {
             Ok(resolved)
         });
         let ResolvedEntry { inode, ttl } = self.serve(request, resolve).await?;
-        let entry = Entry { stat: self.remember(request, &inode), ttl };
+        let entry = Entry { stat: self.remember(request, &inode), ttl: ttl.min(ttl_max) };
         Ok(self.lease_name(request, &inode, entry, began))
     }
 
     /// Waits for the rename of `name`. Removing a large directory would outlast a lookup's timeout.
     async fn outwait_rename(&self, name: &EntryName) -> Result<Option<LockGuard>> {
         loop {
+            let path = self.entry_lock_path(name);
+            let vacated = path.as_ref().and_then(|it| self.rename_locks.vacated(it));
+            // A directory keeps its old name until the rename ends, and the calls in it move then.
+            if vacated == path {
+                return Ok(self.lock_paths(Intent::Read, &[name.parent]).await);
+            }
             let lock = self.lock_entry(Intent::Read, name);
             if let Some(guard) = self.clock().timeout(REMOVAL_WAIT_MAX, lock).await {
                 return Ok(guard);
-            } else if self.entry_lock_path(name).is_some_and(|it| self.rename_locks.is_vacated(&it))
-            {
+            } else if vacated.is_some() {
                 return Err(Error::not_found("another node has renamed it"));
             }
         }

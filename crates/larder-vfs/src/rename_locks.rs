@@ -100,10 +100,10 @@ impl RenameLocks {
         guard
     }
 
-    /// Returns whether a rename is removing `path`, whose files have their new names.
-    pub(crate) fn is_vacated(&self, path: &Path) -> bool {
+    /// Returns the old name at or above `path` that a rename is removing, if any.
+    pub(crate) fn vacated(&self, path: &Path) -> Option<Path> {
         let state = self.state.lock();
-        state.renames.iter().flat_map(|it| &it.vacated).any(|it| is_at_or_below(path, it))
+        state.renames.iter().flat_map(|it| &it.vacated).find(|it| is_at_or_below(path, it)).cloned()
     }
 
     /// Returns whether the kernel may cache the name of a directory until `end`, and records that.
@@ -148,7 +148,7 @@ impl Lock {
 }
 
 impl LockGuard {
-    /// Records that `path` no longer exists, although the store may still have it.
+    /// Records that the files of `path` have their new names.
     pub(crate) fn vacate(&self, path: Path) {
         let mut state = self.0.state.lock();
         state.renames.iter_mut().find(|it| it.id == self.1).map(|it| it.vacated.insert(path));

@@ -92,7 +92,8 @@ def test_changes_below_a_directory_wait_for_its_rename_on_every_node(lake, relay
         gate = Gate(relay, removal_of(f"{old}/{name}"))
         rename = lambda old=old, new=new: os.rename(one.fuse / "lake" / old, one.fuse / "lake" / new)
         assert gate.let_pass(pool, rename, lambda old=old, name=name: saves[name](old)) == ([None, None], 0)
-        assert (lake.stored(f"{old}/"), lake.stored(f"{new}/")) == ({name: b"saved"}, dict.fromkeys(names, b"first"))
+        saved, moved = {name: b"saved"}, dict.fromkeys(names, b"first")
+        assert (lake.stored(f"{old}/"), lake.stored(f"{new}/")) == ((saved, moved) if "s3" in name else ({}, moved | saved))
 
 
 @pytest.mark.parametrize("route", ["mount", "job"])

@@ -140,7 +140,10 @@ impl Vfs {
         let copies =
             Vec::from_iter(copied.values().map(|it| (&it.source.version, &it.copy.version)));
         let _switch = self.announce((from, &rename.to), Some(&copies)).await;
-        staging.finish_rename(grant, journal, rename).await
+        let finished = staging.finish_rename(grant, journal, rename).await;
+        // Programs may have entered the old directory during its removal.
+        self.announce((from, &rename.to), Some(&[])).await;
+        finished
     }
 
     /// Moves the drafts and inodes below the old directory to their copies. No call may be running
