@@ -7,6 +7,7 @@ use futures::FutureExt;
 use larder_core::{Error, Result};
 
 use crate::{
+    cached_names::SystemCall,
     inodes::{Entry, Inode, Link, MOUNT_TTL, Stat, UsePosixMetadata, abandoned},
     link_discovery::is_a_link,
     refusal::{too_long, unmounted},
@@ -28,7 +29,7 @@ impl Vfs {
         // A writer repeats the walk to a leased name, and the old path would be gone by then.
         let (_paths, ttl_max) = match self.lock_entry(Intent::Read, name).now_or_never() {
             Some(guard) => (guard, Duration::MAX),
-            None => (Box::pin(self.outwait_rename(name)).await?, Duration::ZERO),
+            None => (Box::pin(self.outwait_rename(request, name)).await?, Duration::ZERO),
         };
         let began = self.elapsed();
         let resolve = pin!(async {
@@ -51,12 +52,13 @@ impl Vfs {
     }
 
     /// Waits for the rename of `name`. Removing a large directory would outlast a lookup's timeout.
-    async fn outwait_rename(&self, name: &EntryName) -> Result<Option<LockGuard>> {
+    async fn outwait_rename(&self, by: Request, name: &EntryName) -> Result<Option<LockGuard>> {
+        let call = SystemCall::of(by.task(), self.clock()).await;
         loop {
             let path = self.entry_lock_path(name);
             let vacated = path.as_ref().and_then(|it| self.rename_locks.vacated(it));
-            // A directory keeps its old name until the rename ends, and the calls in it move then.
-            if vacated == path {
+            // An open may still enter the old directory, and moves when the rename ends.
+            if vacated == path && matches!(call, Some(SystemCall::Open(_))) {
                 return Ok(self.lock_paths(Intent::Read, &[name.parent]).await);
             }
             let lock = self.lock_entry(Intent::Read, name);

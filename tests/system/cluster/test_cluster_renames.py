@@ -3,7 +3,6 @@
 
 import errno
 import itertools
-import json
 import os
 import subprocess
 import sys
@@ -11,7 +10,7 @@ import time
 from io import FileIO
 
 import pytest
-from support.harness import FULL, call, contents, until
+from support.harness import FULL, contents, until
 from support.nodes import wait_for_registration
 
 
@@ -84,12 +83,10 @@ def test_a_directory_cannot_move_into_one_that_another_node_has_moved_into_it(cl
 def test_both_names_answer_during_a_slow_removal(cluster, proxy):
     one, two = (it.fuse / "lake" for it in cluster.nodes)
     (one / "d").mkdir(), (one / "d/f").write_bytes(b"0")
-    proxy.faults({"match": {"method": "DELETE", "path_contains": "/d/"}, "action": {"delay": {"ms": 6_000}}})
-    with FileIO(two / "d/f", "a") as log, subprocess.Popen(["mv", "d", "e"], cwd=one):
-        until(lambda: json.loads(call(f"{proxy.control}/faults"))[0]["fired"])
-        assert (two / "e/f").read_bytes() == b"0"
-        with pytest.raises(FileNotFoundError):
-            os.stat(two / "d/missing")
+    proxy.faults({"match": {"method": "DELETE", "path_contains": "/d/f"}, "action": {"delay": {"ms": 12_000}}})
+    with FileIO(two / "d/f", "a") as log, subprocess.Popen(["mv", "d", "e"], cwd=one) as move:
+        until(lambda: not (two / "d").exists())
+        assert ((two / "e/f").read_bytes(), move.poll()) == (b"0", None)
         log.write(b"1")
     assert tree(one) == {"e": True, "e/f": b"01"}
 

@@ -324,10 +324,10 @@ def test_the_late_unlock_of_a_killed_holder_leaves_the_next_lock_alone(lake, rel
         holder.communicate(b"\n")
 
 
-def test_an_append_creates_a_file_again_that_was_moved_away(lake, nodes):
+def test_an_append_follows_a_directory_without_a_marker(lake, nodes):
     one, two = (node.fuse / "lake" for node in nodes)
     lake.put("run/log", b"0")
     with open(two / "run/log", "ab", buffering=0) as log:
         log.write(b"1")
         os.rename(one / "run", one / "done")
-    assert lake.stored() == {"done/log": b"0", "run/log": b"01"}
+    assert lake.stored() == {"done/log": b"01"}
