@@ -189,3 +189,12 @@ def test_publishing_files_by_rename_lists_nothing_for_each(make_cluster):
         os.rename(f"{number}.tmp", str(number), src_dir_fd=opened, dst_dir_fd=opened)
     os.close(opened)
     assert 0 < node.metric("larder_store_requests_total", operation="list") < 40
+
+
+def test_a_program_that_rewrites_files_opens_most_of_them_once(make_cluster):
+    node = make_cluster(2, mounted=True, writable=["lake"]).nodes[0]
+    for content in b"old", b"new":
+        time.sleep(1.5)  # No name is cached in the second after its change.
+        for number in range(40):
+            (node.fuse / f"lake/{number}").write_bytes(content)
+    assert node.metric("larder_face_requests_total", code="ESTALE") < 20

@@ -31,6 +31,8 @@ pub(crate) struct NameLeases {
     /// Lookups that began before these times get no lease: for each slot, and for all names.
     quiet_until: HashMap<u64, Duration>,
     all_quiet_until: Duration,
+    /// The same for the threads that are opening files to write them, by the slot of their id.
+    writers: HashMap<u64, Duration>,
     hasher: RandomState,
     /// The revoked inodes that the kernel did not know. A reply with their lease may be on its way.
     pub(super) unconfirmed: Vec<u64>,
@@ -77,6 +79,15 @@ impl NameLeases {
         self.by_name.insert(name, inode);
         self.by_inode.insert(inode, Lease { state, applied, expiry, informed: Vec::new() });
         true
+    }
+
+    /// Records that a lease has made `thread` repeat its open for writing. It may open more files.
+    pub(super) fn record_writer(&mut self, thread: u32, now: Duration) {
+        self.writers.insert(u64::from(thread) % CHANGE_SLOTS, now + QUIET_TIME);
+    }
+
+    pub(super) fn is_writer(&self, thread: u32, now: Duration) -> bool {
+        self.writers.get(&(u64::from(thread) % CHANGE_SLOTS)).is_some_and(|until| now < *until)
     }
 
     /// Assumes that the kernel has cached a name of `inode` until `end`.

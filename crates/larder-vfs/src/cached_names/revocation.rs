@@ -43,6 +43,7 @@ impl Vfs {
             && matches!(inode, Inode::File(_, status) if !status.is_link())
             && self.may_lease(&path)
             && self.files.io_modes.is_undecided(number)
+            && !(self.is_shared && self.name_leases.lock().is_writer(request.thread, now))
             && self.may_trace(request);
         if is_eligible && self.name_leases.lock().grant(number, &path, began, now..now + entry.ttl)
         {
@@ -99,9 +100,11 @@ impl Vfs {
     pub(crate) fn check_opener(&self, request: Request, number: u64, writes: bool) -> Result<()> {
         let state = self.name_leases.lock().used_by(number, request.thread, self.elapsed());
         match state {
-            Some(LeaseState::Valid(_))
-                if (writes && self.is_shared) || !self.may_trace(request) =>
-            {
+            Some(LeaseState::Valid(_)) if writes && self.is_shared => {
+                self.name_leases.lock().record_writer(request.thread, self.elapsed());
+                Err(self.turn_away(request, number))
+            }
+            Some(LeaseState::Valid(_)) if !self.may_trace(request) => {
                 Err(self.turn_away(request, number))
             }
             _ => Ok(()),
@@ -113,6 +116,21 @@ impl Vfs {
         let mut leases = self.name_leases.lock();
         if self.inodes.get(number).is_none() {
             leases.remove(number);
+        }
+    }
+
+    /// Revokes the lease of `path`, or all leases if that is a root.
+    pub(crate) fn revoke_lease(&self, path: &Path) {
+        let (mut leases, now) = (self.name_leases.lock(), self.elapsed());
+        let revoked =
+            if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };
+        let before = leases.unconfirmed.len();
+        leases.unconfirmed.extend(revoked.iter().filter(|it| !self.kernel.expire_attributes(**it)));
+        let is_confirmed = leases.unconfirmed.len() == before;
+        drop(leases);
+        self.prune(&revoked);
+        if !is_confirmed {
+            self.settled().map(|it| self.runtime.spawn(it));
         }
     }
 
@@ -208,17 +226,7 @@ impl ChangeListener for Vfs {
         if let Some(directory) = self.directories.on_changed(path) {
             self.kernel.expire_attributes(self.inodes.number(&Inode::Directory(directory)));
         }
-        let (mut leases, now) = (self.name_leases.lock(), self.elapsed());
-        let revoked =
-            if path.key.is_root() { leases.revoke_all(now) } else { leases.revoke(path, now) };
-        let before = leases.unconfirmed.len();
-        leases.unconfirmed.extend(revoked.iter().filter(|it| !self.kernel.expire_attributes(**it)));
-        let is_confirmed = leases.unconfirmed.len() == before;
-        drop(leases);
-        self.prune(&revoked);
-        if !is_confirmed {
-            self.settled().map(|it| self.runtime.spawn(it));
-        }
+        self.revoke_lease(path);
     }
 
     /// A delayed marker would bring the old name back.

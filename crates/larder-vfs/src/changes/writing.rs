@@ -10,7 +10,7 @@
 
 use std::{ops::Range, pin::pin, sync::Arc, time::SystemTime};
 
-use larder_client::{ChangeListener, FileHandle, Grant};
+use larder_client::{FileHandle, Grant};
 use larder_core::{Error, ErrorKind, FileStatus, Path, Result, page::SMALL_FILE_MAX, unblock};
 use larder_staging::{DataSource, Draft, OpenMode, Recovery, SaveTrigger, checked_end};
 use rustix::fs::{FallocateFlags, OFlags};
@@ -155,7 +155,7 @@ impl Vfs {
         self.inodes.set_exposed(inode.number, on_disk.is_some());
         self.hold_while_mapped(&draft);
         // A draft can lose its name without a change at the store.
-        self.on_changed(&path);
+        self.revoke_lease(&path);
         files.share(self, &draft);
         Ok(DraftHold::own(self, draft, OpenMode::Read))
     }
