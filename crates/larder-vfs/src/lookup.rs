@@ -118,7 +118,9 @@ impl Vfs {
                 return Err(unmounted());
             }
             Inode::Directory(path) if link == Link::Named => {
-                Box::pin(self.prefetcher.refresh_time(path)).await
+                Box::pin(self.prefetcher.refresh_time(path)).await;
+                let stat = self.stat_of(request, number, &inode);
+                return Box::pin(self.show_removal(request, stat)).await;
             }
             // The name was looked up before its mount was known to have links. If the store fails,
             // the caller may have the file open, and gets what is known.

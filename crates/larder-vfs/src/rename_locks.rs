@@ -7,7 +7,11 @@
 //!
 //! Locking: one mutex guards both lists, and is held while a call looks up its paths.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use larder_core::Path;
 use larder_staging::DirectoryRename;
@@ -41,6 +45,8 @@ struct LockState {
     renames: Vec<Lock>,
     /// Until when the kernel may use the names of the directories in each slot.
     names: HashMap<u64, Duration>,
+    /// The threads that were made to repeat a lookup, with the expiry of that name.
+    informed: HashSet<(u32, Duration)>,
 }
 
 #[derive(Debug)]
@@ -120,6 +126,14 @@ impl RenameLocks {
     /// Returns when the kernel has stopped using the name of the directory `number`.
     pub(crate) fn name_expiry(&self, number: u64) -> Duration {
         self.state.lock().names.get(&(number % NAME_SLOTS)).copied().unwrap_or_default()
+    }
+
+    /// Returns `true` once for each thread while the name of the directory `number` may be cached.
+    pub(crate) fn needs_lookup(&self, number: u64, thread: u32, now: Duration) -> bool {
+        let expiry = self.name_expiry(number);
+        let informed = &mut self.state.lock().informed;
+        informed.retain(|it| now < it.1);
+        now < expiry && informed.insert((thread, expiry))
     }
 
     async fn wait_for<T>(&self, attempt: impl Fn(&mut LockState) -> Option<T>) -> T {

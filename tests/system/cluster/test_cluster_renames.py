@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node renames what programs on another have open."""
+"""One node renames or removes what programs on another have open."""
 
 import errno
 import itertools
@@ -66,6 +66,42 @@ def test_a_working_directory_follows_its_rename(lakes):
         (two / "run/next").write_bytes(b"next")
     moved = {"done": True, "done/new": b"unsaved", "done/sub": True, "done/sub/log": b"01", "done/sub/late": b"x"}
     assert tree(one) == tree(two) == moved | {"run": True, "run/next": b"next"}
+
+
+@pytest.mark.parametrize("removal", ["rm -r d", "mv d e; rm -r e"])
+def test_a_removed_directory_takes_no_new_entry(lakes, removal):
+    one, two = lakes
+    (one / "d/sub").mkdir(parents=True), (one / "f").write_bytes(b"0")
+    held = os.open(two / "d/sub", os.O_RDONLY)
+    subprocess.run(["sh", "-ec", removal], cwd=one, check=True)
+    for create in (
+        lambda: os.open("new", os.O_CREAT | os.O_WRONLY, dir_fd=held),
+        lambda: os.mkdir("new", dir_fd=held),
+        lambda: os.symlink("f", "new", dir_fd=held),
+        lambda: os.link(two / "f", "new", dst_dir_fd=held),
+        lambda: os.rename(two / "f", "new", dst_dir_fd=held),
+    ):
+        with pytest.raises(FileNotFoundError):
+            create()
+    assert (os.fstat(held).st_nlink, tree(one)) == (0, {"f": b"0"})
+    os.close(held)
+
+
+def test_a_removed_directory_is_gone_at_once_and_can_be_made_again(lakes):
+    one, two = lakes
+    for _ in range(5):
+        assert not (two / "d").exists()
+        os.makedirs(two / "d/sub"), (two / "d/sub").stat()
+        subprocess.run(["rm", "-r", one / "d"], check=True)
+
+
+def test_a_directory_without_a_marker_stays_usable_when_a_client_empties_it(cluster, stored):
+    one, two = cluster.nodes
+    one.s3.put_object(Bucket="lake", Key="spool/f")
+    held = os.open(two.fuse / "lake/spool", os.O_RDONLY)
+    one.s3.delete_object(Bucket="lake", Key="spool/f")
+    os.close(os.open("g", os.O_CREAT | os.O_WRONLY, dir_fd=held)), os.close(held)
+    assert stored("spool") == {"spool/g": b""}
 
 
 def test_a_directory_cannot_move_into_one_that_another_node_has_moved_into_it(cluster):

@@ -189,7 +189,7 @@ impl Vfs {
     }
 
     /// On an immutable mount, the kernel keeps an old name for too long.
-    fn follows_renames(&self, path: &Path) -> bool {
+    pub(crate) fn follows_renames(&self, path: &Path) -> bool {
         self.is_shared && self.drafts.is_some() && self.namespace.may_change(path)
     }
 

@@ -84,6 +84,7 @@ impl SystemCall {
             libc::SYS_unlinkat if argument(0)? as i32 != libc::AT_FDCWD => Self::RemoveEntry,
             libc::SYS_utimensat => by_path_if(argument(1)? != 0),
             libc::SYS_openat2
+            | libc::SYS_chdir
             | libc::SYS_faccessat
             | libc::SYS_fchmodat
             | libc::SYS_getxattr

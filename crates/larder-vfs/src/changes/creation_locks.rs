@@ -11,7 +11,7 @@ use larder_staging::{Draft, SaveTrigger};
 use super::names::EntryLocation;
 use crate::{
     directories::first_two,
-    inodes::{Inode, parent_directory},
+    inodes::{Inode, split_path},
     request::current_grant,
     vfs::Vfs,
 };
@@ -49,8 +49,7 @@ impl Vfs {
     pub(super) async fn is_hidden(&self, file: &Path) -> Result<bool> {
         let (namespace, mut path) = (&self.namespace, file.clone());
         let is_checked = self.is_shared && namespace.is_object_store(file);
-        while let Some(parent) = parent_directory(&path).filter(|_| is_checked) {
-            let name = path.key.as_str()[parent.key.as_str().len()..].trim_end_matches('/');
+        while let Some((parent, name)) = split_path(&path).filter(|_| is_checked) {
             match Box::pin(namespace.resolve_nofollow(&parent, name)).await.map(|it| it.inode) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Ok(Inode::Directory(found)) if path == *file => {

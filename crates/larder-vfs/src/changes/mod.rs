@@ -4,7 +4,8 @@
 //! `names` resolves and creates names on writable mounts. `writing` opens, writes and closes
 //! drafts, and `closing` decides whether a close uploads. `setattr` changes length, permissions and
 //! times. `remove`, `rename` and `move_directory` remove and rename files and directories, and
-//! `publish` uploads a draft as part of its rename. `peer_renames` follows those of other nodes.
+//! `publish` uploads a draft as part of its rename.
+//! `peer_renames` and `peer_removals` apply the changes of other nodes to what is open here.
 //! `links` creates symbolic and hard links, and `copied_links` emulates hard links with copies.
 //! `placeholders` reserves the names of temporary files that machines could share.
 //! `creation_locks` keeps two nodes from giving one name to a file and a directory.
@@ -23,6 +24,7 @@ mod links;
 mod mappings;
 mod move_directory;
 mod names;
+mod peer_removals;
 mod peer_renames;
 mod placeholders;
 mod publish;

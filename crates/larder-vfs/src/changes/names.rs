@@ -367,7 +367,13 @@ impl Vfs {
         (action, name): (EntryAction, &EntryName),
         change: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
-        let work = pin!(async { with_grant(self.authorize(action, name).await?, change).await });
+        let work = pin!(async {
+            let grant = self.authorize(action, name).await?;
+            if !matches!(action, EntryAction::Remove | EntryAction::RemoveDirectory) {
+                self.check_directory(name.parent).await?;
+            }
+            with_grant(grant, change).await
+        });
         self.serve_change(request, None, work).await
     }
 

@@ -41,6 +41,7 @@ impl Vfs {
         self.bulk.record_removal(request);
         let rename = pin!(async {
             let grant = self.authorize_rename(old, new).await?;
+            self.check_directory(new.parent).await?;
             with_grant(grant, Box::pin(self.rename_once(old, new, only_if, request.task()))).await
         });
         let renamed = self.serve_change(request, None, rename).await;

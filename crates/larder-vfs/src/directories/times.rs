@@ -87,6 +87,8 @@ struct CachedTime {
     is_unmarked: bool,
     /// Whether a marker was found.
     is_marked: bool,
+    /// Whether the marker has changed or vanished, and was not found since.
+    may_be_removed: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
     /// How many entries may be removed before the directory is listed again.
@@ -153,6 +155,10 @@ impl Directories {
         matches!(self.cached(directory), CachedTime { is_marked: true, is_checked: true, .. })
     }
 
+    pub(crate) fn may_be_removed(&self, directory: &Path) -> bool {
+        self.cached(directory).may_be_removed
+    }
+
     /// Counts the coming removal of `entry`, and returns whether it is the last in `directory`.
     pub(super) async fn removes_last(&self, directory: &Path, entry: &Path) -> bool {
         let set_spare =
@@ -199,9 +205,13 @@ impl Directories {
             self.emptied.remove(path);
         }
         // The kernel may have attributes that this cache has dropped, as after a rename.
-        if let Some(it) = self.cache.lock().times.get_mut(&directory) {
-            (it.expires, it.is_checked, it.changes) = (Duration::ZERO, false, it.changes + 1);
-        }
+        self.update(&directory, |it| CachedTime {
+            expires: Duration::ZERO,
+            is_checked: false,
+            may_be_removed: true,
+            changes: it.changes + 1,
+            ..it
+        });
         Some(directory)
     }
 
@@ -251,10 +261,16 @@ impl Directories {
         if cached.is_unmarked && next.is_unmarked {
             next.time = next.time.max(cached.time);
         }
+        next.may_be_removed |= next.is_unmarked && (cached.is_marked || cached.may_be_removed);
         self.update(directory, |now| match now.changes == cached.changes {
             true => CachedTime { expires: expiry(ttl), is_checked: true, ..next },
             false if now.is_checked => now,
-            false => CachedTime { expires: Duration::ZERO, is_checked: false, ..next },
+            false => CachedTime {
+                expires: Duration::ZERO,
+                is_checked: false,
+                may_be_removed: true,
+                ..next
+            },
         });
     }
 
@@ -370,7 +386,8 @@ impl Directories {
             times.clear();
         }
         let cached = times.entry(directory.clone()).or_default();
-        *cached = CachedTime { changes: cached.changes, ..with(*cached) };
+        let next = with(*cached);
+        *cached = CachedTime { changes: next.changes.max(cached.changes), ..next };
         *cached
     }
 

@@ -179,6 +179,13 @@ pub(crate) fn parent_directory(path: &Path) -> Option<Path> {
         .map(|it| Path::new(path.mount.clone(), it))
 }
 
+/// Returns the parent directory of `path`, and its name there.
+pub(crate) fn split_path(path: &Path) -> Option<(Path, &str)> {
+    let parent = parent_directory(path)?;
+    let name = path.key.as_str()[parent.key.as_str().len()..].trim_end_matches('/');
+    Some((parent, name))
+}
+
 pub(crate) fn child_path(directory: &Path, name: &str) -> Result<Path> {
     let key = Key::new(&format!("{}{name}", directory.key)).map_err(|_| too_long())?;
     Ok(Path::new(directory.mount.clone(), key))

@@ -11,6 +11,8 @@ pub(crate) use attribute::{
     WRITABLE_DIRECTORY_TTL, entry_ttl,
 };
 pub use attribute::{Entry, Stat};
-pub(crate) use inode::{Inode, RestoredDrafts, abandoned, child_path, parent_directory};
+pub(crate) use inode::{
+    Inode, RestoredDrafts, abandoned, child_path, parent_directory, split_path,
+};
 pub use inode::{InodeKind, ROOT};
 pub(crate) use table::{InodeReference, InodeTable, Link};

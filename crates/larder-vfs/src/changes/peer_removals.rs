@@ -1,0 +1,63 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps programs out of a directory that another node has removed. They still reach it through a
+//! descriptor or a cached name, and a new key would create it again.
+//!
+//! A directory counts as removed only if it has lost its marker and has no entries. One that never
+//! had a marker stays usable when an S3 client empties it.
+
+use std::time::Duration;
+
+use larder_client::Grant;
+use larder_core::{Error, ErrorKind, Result};
+
+use crate::{
+    cached_names::SystemCall,
+    inodes::{Inode, Stat, split_path},
+    request::{Request, with_grant},
+    vfs::Vfs,
+};
+
+/// How long a call waits for the store. A directory stays usable during an outage.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+impl Vfs {
+    /// Fails with `NotFound` if another node has removed the directory `number`.
+    pub(crate) async fn check_directory(&self, number: u64) -> Result<()> {
+        let directory = || self.directory(number).ok().flatten();
+        let Some(path) = directory()
+            .filter(|it| self.follows_renames(it) && self.directories.may_be_removed(it))
+        else {
+            return Ok(());
+        };
+        let Some((parent, name)) = split_path(&path) else { return Ok(()) };
+        let is_gone = Box::pin(with_grant(Grant::internal(), async {
+            let is_missing = match self.namespace.resolve_nofollow(&parent, name).await {
+                Ok(found) => !matches!(found.inode, Inode::Directory(_)),
+                Err(error) => error.kind() == ErrorKind::NotFound,
+            };
+            is_missing && self.has_local_entries(&path).await.is_ok_and(|it| !it)
+        }));
+        match self.clock().timeout(STORE_WAIT_MAX, is_gone).await {
+            // The inode may have followed a rename meanwhile.
+            Some(true) if directory().as_ref() == Some(&path) => {
+                Err(Error::not_found(format!("another client has removed {path}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Shows no links for a removed directory. While its name is cached, fails with `Stale` once
+    /// for each thread that uses a path, so that the kernel repeats the lookup.
+    pub(crate) async fn show_removal(&self, request: Request, stat: Stat) -> Result<Stat> {
+        if self.check_directory(stat.inode).await.is_ok() {
+            return Ok(stat);
+        }
+        let call = SystemCall::of(request.task(), self.clock()).await;
+        if matches!(call, None | Some(SystemCall::ByPath))
+            && self.rename_locks.needs_lookup(stat.inode, request.thread, self.elapsed())
+        {
+            return Err(Error::stale("the directory that the kernel has cached was removed"));
+        }
+        Ok(Stat { links: 0, ttl: Duration::ZERO, ..stat })
+    }
+}
