@@ -179,6 +179,16 @@ def test_a_save_fails_if_a_file_and_a_directory_would_have_one_name(lakes, store
     assert [(it / key).read_bytes() for it in lakes] == [b"\n"] * 2
 
 
+def test_a_save_fails_if_a_file_replaces_its_directory_during_the_upload(lakes, stored, proxy):
+    (lakes[0] / "d").mkdir()
+    proxy.faults({"match": {"method": "PUT", "path_contains": "/d/new"}, "action": {"delay": {"ms": 6000}}})
+    script = "read go; sleep 0.5; rmdir d; echo > d"
+    other = subprocess.Popen(["sh", "-ec", script], cwd=lakes[1], stdin=PIPE, bufsize=0)
+    with other, pytest.raises(OSError, match=os.strerror(errno.ESTALE)), open(lakes[0] / "d/new", "wb", 0) as file:
+        file.write(b"late"), other.stdin.write(b"\n")
+    assert stored("d")["d"] == b"\n"
+
+
 def test_publishing_files_by_rename_lists_nothing_for_each(make_cluster):
     node = make_cluster(2, mounted=True, writable=["lake"]).nodes[0]
     (directory := node.fuse / "lake/d").mkdir()

@@ -2,22 +2,32 @@
 //! Locks a new name at its owner until the store has it. A bucket accepts both `a` and `a/`, and
 //! the directory would hide the file. A creator checks the name again once it has the lock.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    iter::successors,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
-use larder_client::move_lock::{MoveGuard, MoveKind};
+use larder_client::{
+    Caller,
+    message::StatRequest,
+    move_lock::{MoveGuard, MoveKind},
+};
 use larder_core::{Error, ErrorKind, Path, Result};
 use larder_staging::{Draft, SaveTrigger};
 
 use super::names::EntryLocation;
 use crate::{
-    directories::first_two,
-    inodes::{Inode, split_path},
+    directories::{CLOCK_SKEW_MAX, first_two},
+    inodes::{Inode, child_path, parent_directory, split_path},
     request::current_grant,
     vfs::Vfs,
 };
 
 /// How long a save waits for its check. During an outage, the upload reports the error.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
+const HIDES_FILE: &str = "a file has replaced the directory of an upload, which now hides it; \
+                          rename the directory";
 
 impl Vfs {
     /// Locks the name of a new directory. Fails if another node is creating a file there.
@@ -87,6 +97,29 @@ impl Vfs {
             Some(Ok(true)) => Err(draft.give_way("a file and a directory would have one name")),
             _ => Ok(()),
         }
+    }
+
+    /// Fails if another node has replaced a directory above `file` with a file, during the upload
+    /// that `began` at that time. The directory then hides that file.
+    pub(super) async fn check_hides_nothing(&self, file: &Path, began: SystemTime) -> Result<()> {
+        let (filesystem, directories) = (&self.namespace.filesystem, &self.directories);
+        let above = successors(parent_directory(file), parent_directory);
+        for directory in above.filter(|it| directories.may_be_removed(it)).collect::<Vec<_>>() {
+            let Some((parent, name)) = split_path(&directory) else { break };
+            self.prefetcher.refresh_time(&directory).await;
+            if !directories.take_removal(&directory) {
+                continue;
+            }
+            let other = child_path(&parent, name)?;
+            let lock = filesystem.lock_move(MoveKind::Creation, &directory, &other).await;
+            let found = filesystem.stat(&Caller::larder(), StatRequest::new(other.clone())).await;
+            let since = began - CLOCK_SKEW_MAX;
+            if lock.is_err() || found.is_ok_and(|it| it.status.modified.to_system_time() > since) {
+                tracing::warn!(%file, hidden = %other, "{HIDES_FILE}");
+                return Err(Error::stale(format!("{file}: {HIDES_FILE}")).permanent());
+            }
+        }
+        Ok(())
     }
 
     /// Locks the name of an unsaved new file or append again, after a restart or a rename.

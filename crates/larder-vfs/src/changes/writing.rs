@@ -282,7 +282,7 @@ impl Vfs {
         draft: &Arc<Draft>,
         trigger: SaveTrigger,
     ) -> Result<()> {
-        let path = draft.path();
+        let (path, began) = (draft.path(), self.now());
         let _guard = match draft.is_active() {
             true => Some(self.files.preserve_for_readers(path.clone()).await),
             false => None,
@@ -305,7 +305,8 @@ impl Vfs {
         if draft.stat().modified != modified {
             self.kernel.expire_attributes(draft.number);
         }
-        if saved.is_ok() && draft.stored() != before {
+        let is_new_version = saved.is_ok() && draft.stored() != before;
+        if is_new_version {
             self.inodes.update_state(draft.number, |state| state.saved = Some(self.now()));
             self.write_probe.known.allow(&path);
             self.drafts.as_ref().inspect(|drafts| drafts.reinstate(draft));
@@ -337,6 +338,9 @@ impl Vfs {
         match saved {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 self.handle_name_conflict(draft, (trigger, was_exclusive), error)
+            }
+            Ok(()) if self.is_shared && is_new_version && self.namespace.is_object_store(&path) => {
+                Box::pin(self.check_hides_nothing(&path, began)).await
             }
             saved => saved,
         }

@@ -44,7 +44,7 @@ const CONCURRENCY: usize = 16;
 /// Older metadata of a marker is revalidated before it is rewritten.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(3);
 /// How far the clock of another node may be ahead.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 /// The content type that object store tools use for directory markers.
 const DIRECTORY: &str = "application/x-directory";
 

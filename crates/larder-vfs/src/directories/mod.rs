@@ -9,5 +9,5 @@ mod local_times;
 mod markers;
 mod times;
 
-pub(crate) use markers::first_two;
+pub(crate) use markers::{CLOCK_SKEW_MAX, first_two};
 pub(crate) use times::{Directories, SUBDIRECTORIES_MAX, TimeSource};

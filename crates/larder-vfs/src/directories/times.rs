@@ -159,6 +159,12 @@ impl Directories {
         self.cached(directory).may_be_removed
     }
 
+    /// Records that an upload has made `directory` exist, and returns whether it may not have.
+    pub(crate) fn take_removal(&self, directory: &Path) -> bool {
+        let times = &mut self.cache.lock().times;
+        times.get_mut(directory).is_some_and(|it| std::mem::take(&mut it.may_be_removed))
+    }
+
     /// Counts the coming removal of `entry`, and returns whether it is the last in `directory`.
     pub(super) async fn removes_last(&self, directory: &Path, entry: &Path) -> bool {
         let set_spare =
