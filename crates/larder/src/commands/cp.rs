@@ -9,7 +9,7 @@ use std::{
 
 use futures::stream;
 use larder_control::{
-    ControlClient, CopyBody, CopyResponse, PathBody, StatResponse,
+    ControlClient, CopyBody, CopyResponse, PathBody,
     job::{CopySpec as CopyAll, JobKind},
 };
 use larder_core::{ByteSize, Key, Path};
@@ -18,6 +18,7 @@ use super::{
     batch::{run_batch, target},
     follow::JobSubmission,
     locations::{JobLocations, LocationKind},
+    server,
     single_file::resolve_target,
     transfer::TransferBar,
 };
@@ -93,7 +94,7 @@ pub(super) async fn copy(
                 let copy: CopyResponse = bar.follow(|report| report.moved_bytes, copy).await?;
                 if !copy.dropped_attributes.is_empty() {
                     let dropped = copy.dropped_attributes.join(", ");
-                    output::message(&format!("larder: warning: not kept in {to}: {dropped}"));
+                    output::warning(format!("not kept in {to}: {dropped}"));
                 }
                 Ok(length)
             };
@@ -153,8 +154,7 @@ pub(super) async fn remove(
             // hide a typo.
             let length = length(state, &path).await?;
             let body = PathBody { path: path.clone() };
-            let _: () =
-                ControlClient::connect(state).await?.post_long_running("/v1/remove", &body).await?;
+            server::post_long_running::<()>(state, "/v1/remove", &body).await?;
             Ok(length)
         };
         let removed = removed.await;
@@ -192,9 +192,7 @@ async fn print_dry_run(
 }
 
 async fn length(state: &Directory, path: &str) -> Result<u64, CliError> {
-    let control = ControlClient::connect(state).await?;
-    let found: StatResponse = control.get("/v1/stat", &[("path", path)]).await?;
-    Ok(found.status.length)
+    Ok(server::stat(state, path).await?.status.length)
 }
 
 /// Returns the path of the file or, if `recursive`, the key prefix of the directory.

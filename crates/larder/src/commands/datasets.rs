@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use larder_client::dataset::{DatasetReport, PinReport, RuleReport};
-use larder_control::{ControlClient, PathBody};
+use larder_control::PathBody;
 use larder_core::ByteSize;
 use larder_worker::RulePath;
 
@@ -16,10 +16,8 @@ use crate::{
 };
 
 pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> Result<DatasetReport, CliError> {
-    let (control, body) =
-        (ControlClient::connect(state).await?, PathBody { path: path.to_owned() });
     let route = if warm { "/v1/dataset/confirm" } else { "/v1/dataset" };
-    Ok(control.post_long_running(route, &body).await?)
+    Ok(server::post_long_running(state, route, &PathBody { path: path.to_owned() }).await?)
 }
 
 pub(super) fn describe(path: &str, it: &DatasetReport) -> String {

@@ -107,11 +107,10 @@ impl JobSubmission<'_> {
     ) -> Result<JobReport, ControlError> {
         let (work, seen) = (self.work.clone(), self.seen.clone());
         let body = JobBody { work, seen, names_files: self.needs_file_results(), options, files };
-        let control = ControlClient::connect(self.state).await?;
         // The server reads a table's metadata, or measures a directory, before it replies.
         match body.options.table.is_some() || body.options.pin_seconds.is_some() {
-            true => control.post_long_running("/v1/jobs", &body).await,
-            false => control.post("/v1/jobs", &body).await,
+            true => server::post_long_running(self.state, "/v1/jobs", &body).await,
+            false => server::post(self.state, "/v1/jobs", &body).await,
         }
     }
 

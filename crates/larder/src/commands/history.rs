@@ -131,7 +131,7 @@ async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
 pub(super) async fn best_effort(state: &Path, since: &str) -> Result<Overview, CliError> {
     let overview = overview(state, since).await?;
     if !overview.is_complete {
-        output::message(&format!("larder: warning: {INCOMPLETE}"));
+        output::warning(INCOMPLETE);
     }
     Ok(overview)
 }

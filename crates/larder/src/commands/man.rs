@@ -17,15 +17,11 @@ pub(super) fn run(directory: Option<&Path>) -> Result<(), CliError> {
     let failed = |error: io::Error| {
         CliError::new(Exit::Failed, format!("failed to write man pages: {error}"))
     };
-    match directory {
-        Some(directory) => {
-            fs::create_dir_all(directory).map_err(failed)?;
-            clap_mangen::generate_to(arguments::manual(), directory).map_err(failed)
-        }
-        None => {
-            let mut page = Vec::new();
-            clap_mangen::Man::new(arguments::manual()).render(&mut page).map_err(failed)?;
-            output::data(&page)
-        }
+    if let Some(directory) = directory {
+        fs::create_dir_all(directory).map_err(failed)?;
+        return clap_mangen::generate_to(arguments::manual(), directory).map_err(failed);
     }
+    let mut page = Vec::new();
+    clap_mangen::Man::new(arguments::manual()).render(&mut page).map_err(failed)?;
+    output::data(&page)
 }

@@ -51,7 +51,7 @@ mod waiting_requests;
 use std::path::Path;
 
 use crate::{
-    arguments::{ArgSources, Arguments, Command, Copy, Explain, Free, GlobalArgs, Remove, Up},
+    arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove, Up},
     effective::{EffectiveConfig, state_directory},
     exit::{CliError, Exit},
     output::Format,
@@ -113,10 +113,10 @@ fn dispatch(
         Command::Status { since: Some(it), .. } => {
             block_on(history::status(&state()?, &it, format))
         }
-        Command::Status { verbose: true, .. } => {
-            block_on(status::run(&state()?, Detail::Full, format))
+        Command::Status { verbose, .. } => {
+            let detail = if verbose { Detail::Full } else { Detail::Summary };
+            block_on(status::run(&state()?, detail, format))
         }
-        Command::Status { .. } => block_on(status::run(&state()?, Detail::Summary, format)),
         Command::Advise => block_on(advise::run(&state()?, format)),
         Command::Ls(options) => block_on(ls::run(&state()?, &options, format)),
         Command::Stat(it) => {
@@ -146,7 +146,10 @@ fn dispatch(
         Command::Purge(args) => block_on(purge::run(&state()?, &args.path, format)),
         Command::Pins(it) => block_on(datasets::pins(&state()?, it.release, format)),
         Command::Rules { change } => block_on(datasets::rules(&state()?, change, format)),
-        Command::Explain(args) => explain(&state()?, &args, format),
+        Command::Explain(it) if it.key.is_some() => {
+            block_on(explain::permissions(&state()?, &it, format))
+        }
+        Command::Explain(it) => block_on(explain::run(&state()?, &it, format)),
     }
 }
 
@@ -158,13 +161,11 @@ fn start(effective: EffectiveConfig, options: &Up, format: Format) -> Result<(),
 }
 
 fn evict(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
-    let free = async || free::run(state, options, format).await;
     if options.recursive {
-        return block_on(free());
+        return block_on(free::run(state, options, format));
     }
-    block_on(run_on_file(state, ("free", "free --recursive"), &options.path, async |_| {
-        free().await
-    }))
+    let free = async |_| free::run(state, options, format).await;
+    block_on(run_on_file(state, ("free", "free --recursive"), &options.path, free))
 }
 
 fn remove(state: &Path, options: &Remove, format: Format) -> Result<(), CliError> {
@@ -173,13 +174,6 @@ fn remove(state: &Path, options: &Remove, format: Format) -> Result<(), CliError
     }
     let remove = async |_| cp::remove(state, options, format).await;
     block_on(run_on_file(state, ("rm", "rm --recursive"), &options.path, remove))
-}
-
-fn explain(state: &Path, args: &Explain, format: Format) -> Result<(), CliError> {
-    if args.key.is_some() {
-        return block_on(explain::permissions(state, args, format));
-    }
-    block_on(explain::run(state, args, format))
 }
 
 fn copy(

@@ -3,9 +3,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use larder_control::{
-    ControlClient, MountChangeBody, MountChangeResult, MountListing, MountOperation,
-};
+use larder_control::{MountChangeBody, MountChangeResult, MountListing, MountOperation};
 use larder_core::{Error, Result};
 use larder_mounts::parse_mount_setting;
 use larder_replication::describe_unconfirmed;
@@ -46,7 +44,7 @@ pub(super) async fn run(
             MountChangeBody { name, verb: MountOperation::Remove, settings: BTreeMap::new(), force }
         }
     };
-    let result = ControlClient::connect(state).await?.post_long_running(ROUTE, &change).await?;
+    let result = server::post_long_running(state, ROUTE, &change).await?;
     print_result(&change, &result, format)
 }
 

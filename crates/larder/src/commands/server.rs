@@ -22,6 +22,14 @@ pub(super) async fn post<T: DeserializeOwned>(
     ControlClient::connect(state).await?.post(route, body).await
 }
 
+pub(super) async fn post_long_running<T: DeserializeOwned>(
+    state: &Path,
+    route: &str,
+    body: &impl Serialize,
+) -> Result<T, ControlError> {
+    ControlClient::connect(state).await?.post_long_running(route, body).await
+}
+
 pub(super) async fn status(state: &Path) -> Result<StatusDocument, ControlError> {
     get(state, "/v1/status", &[]).await
 }

@@ -47,31 +47,20 @@ pub(crate) fn cache(path: &Path, size: Option<ByteSize>) -> Check {
     };
     let DiskInfo { free, total, kind, discards } = disk;
     let summary = format!("{shown} on {kind}, {free} of {total} free");
+    let warn = |why: &str| Check::new(Verdict::Warn, subject, format!("{summary}; {why}"));
     if REMOTE.contains(&kind.as_str()) {
-        let message =
-            format!("{summary}; a cache on a network file system is slow, use a local disk");
-        return Check::new(Verdict::Warn, subject, message);
+        return warn("a cache on a network file system is slow, use a local disk");
     }
     if kind.starts_with("fuse") {
-        let message = format!(
-            "{summary}; the cache cannot safely memory-map files on FUSE, use another file system"
-        );
-        return Check::new(Verdict::Warn, subject, message);
+        return warn("the cache cannot safely memory-map files on FUSE, use another file system");
     }
     if free.0 < FREE_MIN {
-        let message = format!(
-            "{summary}; too little space to cache pages, free some up or reduce the cache size"
-        );
-        return Check::new(Verdict::Warn, subject, message);
+        return warn("too little space to cache pages, free some up or reduce the cache size");
     }
     match size {
-        Some(size) if size > total => {
-            let message = format!(
-                "{summary}; the configured size of {size} exceeds the disk and is capped at \
-                 {total}; reduce it"
-            );
-            Check::new(Verdict::Warn, subject, message)
-        }
+        Some(size) if size > total => warn(&format!(
+            "the configured size of {size} exceeds the disk and is capped at {total}; reduce it"
+        )),
         _ if discards => {
             let better = "mounted with discard, which slows down eviction; prefer fstrim.timer";
             Check::new(Verdict::Ok, subject, format!("{summary}, {better}"))

@@ -22,20 +22,16 @@ pub(crate) fn reachability(
     found: Vec<(MountName, ProbeResult)>,
     unavailable: Verdict,
 ) -> Vec<Check> {
-    let subject = "mount";
-    let to_check = |(name, finding)| match finding {
-        ProbeResult::Reachable => {
-            Check::new(Verdict::Ok, subject, format!("{name}: the store is reachable"))
-        }
-        ProbeResult::Unavailable(error) => {
-            let message = format!(
-                "{name}: {error}; check that the store is running and the endpoint is correct"
-            );
-            Check::new(unavailable, subject, message)
-        }
-        ProbeResult::Rejected(error) => {
-            Check::new(Verdict::Fail, subject, format!("{name}: {error}"))
-        }
+    let to_check = |(name, finding)| {
+        let (verdict, finding) = match finding {
+            ProbeResult::Reachable => (Verdict::Ok, "the store is reachable".to_owned()),
+            ProbeResult::Unavailable(error) => {
+                let remedy = "check that the store is running and the endpoint is correct";
+                (unavailable, format!("{error}; {remedy}"))
+            }
+            ProbeResult::Rejected(error) => (Verdict::Fail, error.to_string()),
+        };
+        Check::new(verdict, "mount", format!("{name}: {finding}"))
     };
     let limitations = stores.iter().filter_map(|it| store_limitations(&it.record));
     found.into_iter().map(to_check).chain(limitations).collect()

@@ -73,20 +73,14 @@ impl StartupProbes {
 fn handle_result(mount: &MountName, result: ProbeResult, worker: &Worker) -> Result<(), CliError> {
     match result {
         ProbeResult::Reachable => Ok(()),
-        ProbeResult::Unavailable(error) if error.is_by_store_policy() => {
-            tracing::warn!(
-                %mount, why = %error,
+        ProbeResult::Unavailable(error) => {
+            let message = if error.is_by_store_policy() {
                 "the credentials may not list the mount's root; only paths that the store's \
                  policy allows will work"
-            );
-            worker.record_store_error(mount, &error);
-            Ok(())
-        }
-        ProbeResult::Unavailable(error) => {
-            tracing::warn!(
-                %mount, why = %error,
+            } else {
                 "the store is unavailable; cached data remains readable"
-            );
+            };
+            tracing::warn!(%mount, why = %error, "{message}");
             worker.record_store_error(mount, &error);
             Ok(())
         }

@@ -6,7 +6,7 @@ use larder_mounts::{Mount, MountSelector};
 use larder_worker::{Rule, check_rules};
 
 use super::mounts::may_exist;
-use crate::config::Config;
+use crate::config::{Cache, Config};
 
 /// Converts the configured rules into the worker's representation.
 pub(super) fn from_config(config: &Config) -> Vec<Rule> {
@@ -51,10 +51,8 @@ pub(super) fn check(config: &Config) -> Result<()> {
 
 /// Returns the total cache capacity, if every cache directory has a configured size.
 fn capacity(config: &Config) -> Option<ByteSize> {
-    let sizes: Option<Vec<u64>> =
-        config.cache.iter().map(|cache| cache.size.map(|size| size.0)).collect();
-    let sizes = sizes.filter(|sizes| !sizes.is_empty())?;
-    Some(ByteSize(sizes.iter().fold(0, |sum, size| sum.saturating_add(*size))))
+    let add = |sum: u64, cache: &Cache| Some(sum.saturating_add(cache.size?.0));
+    config.cache.iter().try_fold(0, add).filter(|_| !config.cache.is_empty()).map(ByteSize)
 }
 
 fn check_pins(rules: &[Rule], capacity: Option<ByteSize>) -> Result<()> {
