@@ -144,10 +144,8 @@ fn parse(text: &str) -> Result<Vec<ProfileCredentials>> {
             if !line.ends_with(']') {
                 return Err(malformed(number, "expected a profile header of the form [name]"));
             }
-            finish(
-                &mut pairs,
-                draft.replace(PartialProfile { line: number, ..PartialProfile::default() }),
-            )?;
+            let next = PartialProfile { line: number, ..PartialProfile::default() };
+            finish(&mut pairs, draft.replace(next))?;
             continue;
         }
         let (name, value) = line.split_once('=').ok_or_else(|| {
@@ -182,12 +180,12 @@ fn parse(text: &str) -> Result<Vec<ProfileCredentials>> {
 }
 
 fn finish(pairs: &mut Vec<ProfileCredentials>, draft: Option<PartialProfile>) -> Result<()> {
-    let Some(PartialProfile { line, access_key, secret, warning: doubt }) = draft else {
+    let Some(PartialProfile { line, access_key, secret, warning }) = draft else {
         return Ok(());
     };
     match (access_key, secret) {
         (Some(access_key), Some(secret)) => {
-            pairs.push(ProfileCredentials { access_key, secret, warning: doubt })
+            pairs.push(ProfileCredentials { access_key, secret, warning })
         }
         (None, None) => {}
         _ => {

@@ -52,15 +52,9 @@ impl StateDirectory {
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let failed = |error: io::Error| unusable(directory, error);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-        let path = directory.join("lock");
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)
-            .map_err(failed)?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let mut lock = options.open(directory.join("lock")).map_err(failed)?;
         if !acquire(&lock, directory) {
             let mut owner = String::new();
             let _ = lock.take(32).read_to_string(&mut owner);

@@ -34,16 +34,14 @@ impl NodeService {
                     .encode_to_vec())
             }
             "/pluginregistration.Registration/NotifyRegistrationStatus" => {
-                match decode(request)? {
-                    RegistrationStatus { plugin_registered: true, .. } => {
-                        tracing::info!(target: LOG, driver = name, "registered with the kubelet");
-                    }
-                    RegistrationStatus { error, .. } => {
-                        tracing::warn!(
-                            target: LOG, error,
-                            "the kubelet did not register the driver; it retries"
-                        );
-                    }
+                let RegistrationStatus { plugin_registered, error } = decode(request)?;
+                if plugin_registered {
+                    tracing::info!(target: LOG, driver = name, "registered with the kubelet");
+                } else {
+                    tracing::warn!(
+                        target: LOG, error,
+                        "the kubelet did not register the driver; it retries"
+                    );
                 }
                 Ok(Vec::new())
             }

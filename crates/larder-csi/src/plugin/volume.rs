@@ -127,10 +127,9 @@ fn parse_path(path: &str) -> Result<Vec<String>, Status> {
 }
 
 fn parse_options(capability: &VolumeCapability, readonly: bool) -> Result<BindOptions, Status> {
-    let mount = capability
-        .mount
-        .as_ref()
-        .ok_or_else(|| invalid("Larder has no block volumes; set the volumeMode to Filesystem"))?;
+    let Some(mount) = &capability.mount else {
+        return Err(invalid("Larder has no block volumes; set the volumeMode to Filesystem"));
+    };
     let is_read_only =
         readonly || capability.access_mode.as_ref().is_some_and(|it| it.is_read_only());
     let mut options = BindOptions { is_read_only, is_noexec: false };

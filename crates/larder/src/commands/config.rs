@@ -33,10 +33,10 @@ pub(super) fn run(
                 .and_then(|effective| config_check::check(&effective.config).map(|()| effective));
             let missing = checked.as_ref().map(config_check::missing_keys).unwrap_or_default();
             let Some(file) = &global.config else { return print_result(checked, missing, format) };
-            let config_check::ConfigDiagnostics { errors: mistakes, warnings } =
+            let config_check::ConfigDiagnostics { errors, warnings } =
                 config_check::diagnose(file, overrides, sources);
             let all = |first| {
-                if mistakes.is_empty() { first } else { Error::invalid(mistakes.join("\n")) }
+                if errors.is_empty() { first } else { Error::invalid(errors.join("\n")) }
             };
             print_result(checked.map_err(all), [warnings, missing].concat(), format)
         }

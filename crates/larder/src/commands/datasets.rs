@@ -22,26 +22,21 @@ pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> Result<Datase
 
 pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
     let about = if it.is_size_estimated { "about " } else { "" };
+    let error = display::percent(Some(it.error));
     let sample = match it.error > 0.0 {
-        true => format!(
-            ", ± {} by a sample of {} files",
-            display::percent(Some(it.error)),
-            it.checked_files
-        ),
+        true => format!(", ± {error} by a sample of {} files", it.checked_files),
         false => String::new(),
     };
     let cached = display::percent(Some((it.cached * 1e3).floor() / 1e3));
     let pins = it.pins.iter().map(describe_pin).reduce(|all, it| format!("{all}; {it}"));
+    let pins = pins.as_deref().unwrap_or("no; `larder load --pin` would do that");
     let cost = it.load_cost.map(|it| format!(", at a cost of {}", display::cost(Some(it))));
     let requests = display::count(it.load_requests, "request") + &cost.unwrap_or_default();
     let mut lines = vec![
         format!("path       {path}"),
         format!("size       {about}{}, {}", display::count(it.files, "file"), ByteSize(it.bytes)),
         format!("cached     {cached} in the cluster{sample}"),
-        format!(
-            "pinned     {}",
-            pins.as_deref().unwrap_or("no; `larder load --pin` would do that")
-        ),
+        format!("pinned     {pins}"),
         format!("rule       {}", it.rule.as_ref().map_or("none".to_owned(), display::rule)),
         format!("to load    {} in {requests}", ByteSize(it.load_bytes)),
     ];
@@ -101,8 +96,6 @@ pub(super) async fn rules(
 fn describe_pin(PinReport { path, is_table, bytes, until }: &PinReport) -> String {
     let (path, kind) = (display::sanitize(path), if *is_table { " (a table)" } else { "" });
     let size = if *bytes > 0 { format!(", {},", ByteSize(*bytes)) } else { String::new() };
-    format!(
-        "{path}{kind}{size} until {}",
-        until.map_or("it is released".into(), display::timestamp)
-    )
+    let until = until.map_or("it is released".into(), display::timestamp);
+    format!("{path}{kind}{size} until {until}")
 }

@@ -67,6 +67,7 @@ pub(super) async fn run(
     let age = explanation.age.map_or_else(|| "unknown".to_owned(), display::duration);
     let resident = ByteSize(explanation.resident_bytes);
     let (cached, total) = (explanation.resident_pages, explanation.total_pages);
+    let rule = explanation.rule.as_ref().map_or("none".to_owned(), display::rule);
     let lines = [
         format!("path       {}", explanation.path),
         format!("store      {}", explanation.uri),
@@ -77,10 +78,7 @@ pub(super) async fn run(
         format!("freshness  {}", explanation.freshness),
         format!("cached     {resident} on this node, {cached} of {total} pages"),
         format!("fetches    {} in flight", explanation.fetches),
-        format!(
-            "rule       {}",
-            explanation.rule.as_ref().map_or("none".to_owned(), display::rule)
-        ),
+        format!("rule       {rule}"),
     ];
     output::line(&lines.join("\n"))?;
     explanation.holders.iter().try_for_each(|holder| {

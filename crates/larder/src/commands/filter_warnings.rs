@@ -4,6 +4,8 @@
 
 use larder_control::job::{Hit, JobKind, JobReport};
 
+use super::display::count;
+
 /// Maximum number of patterns to list; an exclude file may contain thousands.
 const NAMED_MAX: usize = 5;
 
@@ -18,22 +20,20 @@ pub(super) fn for_job(report: &JobReport, is_internal: bool) -> Vec<String> {
 pub(super) fn about_losses(report: &JobReport) -> Vec<String> {
     let mut warnings = Vec::new();
     let dropped = report.counters.dropped_attributes.iter();
-    let dropped: Vec<_> = dropped
-        .map(|(name, files)| format!("{name} ({})", super::display::count(*files, "file")))
-        .collect();
+    let dropped: Vec<_> =
+        dropped.map(|(name, files)| format!("{name} ({})", count(*files, "file"))).collect();
     if !dropped.is_empty() {
         warnings.push(format!("not kept at the destination: {}", dropped.join(", ")));
     }
     if report.counters.vanished_files > 0 {
-        let files = super::display::count(report.counters.vanished_files, "file");
+        let files = count(report.counters.vanished_files, "file");
         warnings.push(format!("skipped {files} that vanished from the source during the job"));
     }
     warnings
 }
 
-fn about_filters(
-    JobReport { job, counters: tally, is_listed, files_found, .. }: &JobReport,
-) -> Vec<String> {
+fn about_filters(report: &JobReport) -> Vec<String> {
+    let JobReport { job, counters: tally, is_listed, files_found, .. } = report;
     let is_complete = *is_listed && tally.files_done() + tally.deferred_files >= *files_found;
     if !is_complete || job.options.revision.is_none() {
         return Vec::new();
@@ -73,7 +73,7 @@ fn about_filters(
             "{} {verb} an --exclude only under other tools' pattern rules: {outcome}; to \
              exclude a whole directory, give its path relative to the job's directory, such as \
              'uploads/'",
-            super::display::count(tally.spared_files, "file")
+            count(tally.spared_files, "file")
         ));
     }
     warnings

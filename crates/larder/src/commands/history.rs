@@ -24,12 +24,8 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
             output::line("All is well.")?;
         }
         for it in &overview.findings {
-            output::line(&format!(
-                "{}{}; run `{}`.",
-                it.what,
-                display::since(it.since),
-                it.command
-            ))?;
+            let since = display::since(it.since);
+            output::line(&format!("{}{since}; run `{}`.", it.what, it.command))?;
         }
         let mut steps = table([
             "FROM",
@@ -41,10 +37,8 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
             "COST AVOIDED",
         ]);
         let busy = overview.steps.iter().filter(|it| it.figures != TrafficStats::default());
-        for (from, it) in busy
-            .map(|it| (display::local_time(it.at), it.figures))
-            .chain([("all".to_owned(), overview.total)])
-        {
+        let busy = busy.map(|it| (display::local_time(it.at), it.figures));
+        for (from, it) in busy.chain([("all".to_owned(), overview.total)]) {
             steps.add_row([
                 from,
                 it.reads.to_string(),

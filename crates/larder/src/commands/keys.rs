@@ -69,18 +69,17 @@ pub(super) async fn run(
             changes
         }
     };
-    let KeyChangeResult { keys, unconfirmed: unconfirmed_nodes, superseded: overtaken } =
+    let KeyChangeResult { keys, unconfirmed, superseded } =
         server::post(state, ROUTE, &changes).await?;
     let printed = keys.iter().try_for_each(|key| print_key(key, format));
     let is_removed =
-        |it: &&KeyChange| it.verb == KeyOperation::Remove && !overtaken.contains(&it.name);
+        |it: &&KeyChange| it.verb == KeyOperation::Remove && !superseded.contains(&it.name);
     for removed in changes.iter().filter(is_removed) {
         output::message(&format!("removed {}", removed.name));
     }
     let is_added = |name| changes.iter().any(|it| it.verb == KeyOperation::Add && it.name == name);
-    for KeyReport { name, .. } in
-        keys.iter().filter(|it| it.policy.is_none() && is_added(&*it.name))
-    {
+    let without_policy = keys.iter().filter(|it| it.policy.is_none() && is_added(&*it.name));
+    for KeyReport { name, .. } in without_policy {
         output::warning(format!(
             "{name} has no policy, so it can only access mounts with authorize \
              = \"store\"; attach one with `larder keys set {name} --policy FILE`"
@@ -92,18 +91,18 @@ pub(super) async fn run(
     if changes.iter().any(|it| it.is_share) {
         server::status(state).await?.workers.iter().for_each(warn_of_shares);
     }
-    if !overtaken.is_empty() {
-        let names = overtaken.join(", ");
+    if !superseded.is_empty() {
+        let names = superseded.join(", ");
         let message = format!(
             "another node changed {names} at the same time and its change won; check `larder \
              keys show`, then repeat your change"
         );
         return Err(CliError::new(Exit::Failed, message));
     }
-    if unconfirmed_nodes.is_empty() {
+    if unconfirmed.is_empty() {
         return printed;
     }
-    let nodes = describe_unconfirmed(&unconfirmed_nodes);
+    let nodes = describe_unconfirmed(&unconfirmed);
     Err(CliError::new(Exit::Failed, format!("{PARTLY_APPLIED}; {nodes}")))
 }
 
@@ -227,10 +226,8 @@ fn show(known: &[KeyReport], name: &str, format: Format) -> Result<(), CliError>
     let key = key
         .ok_or_else(|| Error::not_found(format!("key {name} not found; see `larder keys list`")))?;
     print_key(key, format)?;
-    key.policy
-        .iter()
-        .filter(|_| format == Format::Text)
-        .try_for_each(|it| output::line(&format!("{it:#}")))
+    let mut policy = key.policy.iter().filter(|_| format == Format::Text);
+    policy.try_for_each(|it| output::line(&format!("{it:#}")))
 }
 
 fn print_key(key: &KeyReport, format: Format) -> Result<(), CliError> {
@@ -243,10 +240,8 @@ fn print_key(key: &KeyReport, format: Format) -> Result<(), CliError> {
             "[{name}]\naws_access_key_id = {id}\naws_secret_access_key = {secret}"
         ));
     }
-    output::line(
-        format!("{name:20} {id}  changed {}  {}", display::timestamp(key.changed), limits(key))
-            .trim_end(),
-    )
+    let (changed, limits) = (display::timestamp(key.changed), limits(key));
+    output::line(format!("{name:20} {id}  changed {changed}  {limits}").trim_end())
 }
 
 fn limits(KeyReport { limits, .. }: &KeyReport) -> String {
@@ -273,15 +268,8 @@ fn list(keys: &[KeyReport], overview: &Overview, format: Format) -> Result<(), C
         return Ok(());
     }
     output::message("Showing the last day on all nodes.");
-    let mut rows = display::table([
-        "NAME",
-        "ACCESS KEY",
-        "LIMITS",
-        "CACHED",
-        "HITS",
-        "COST",
-        "READS WAITED FOR",
-    ]);
+    let headers = ["NAME", "ACCESS KEY", "LIMITS", "CACHED", "HITS", "COST", "READS WAITED FOR"];
+    let mut rows = display::table(headers);
     for key in keys {
         let cells = [key.name.clone(), key.access_key_id.to_string(), limits(key)];
         rows.add_row(cells.into_iter().chain(history::team_cells(overview, &key.name)));

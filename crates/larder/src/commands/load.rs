@@ -12,9 +12,7 @@ pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> Resu
     let (table, pin_seconds) = (options.table(), options.pin_seconds());
     let Load { path, detach, mut choose } = options.job;
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);
-    let missing = format!("no files found at or under {path}");
+    let (choose, missing) = (&choose, &format!("no files found at or under {path}"));
     let (work, seen) = (JobKind::Load { path }, None);
-    JobSubmission { state, work, seen, choose: &choose, missing: &missing, detach, format }
-        .run()
-        .await
+    JobSubmission { state, work, seen, choose, missing, detach, format }.run().await
 }

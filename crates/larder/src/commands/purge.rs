@@ -28,10 +28,8 @@ pub(super) async fn run(state: &Path, path: &str, format: Format) -> Result<(), 
         let unresponsive = receipt.nodes.iter().filter(|node| node.purged.is_none());
         let unresponsive: Vec<String> = unresponsive.map(name).collect();
         let message = "some nodes did not respond and will purge when they are back";
-        return Err(CliError::new(
-            Exit::Failed,
-            format!("{message}; {}", describe_unconfirmed(&unresponsive)),
-        ));
+        let nodes = describe_unconfirmed(&unresponsive);
+        return Err(CliError::new(Exit::Failed, format!("{message}; {nodes}")));
     }
     if done.iter().any(|it| !it.unsaved.is_empty()) {
         return Err(CliError::new(

@@ -27,9 +27,8 @@ impl SkippedBaseline {
     /// Returns one message for each entry under the path that was skipped since the baseline.
     pub(super) async fn since(&self, state: &Directory) -> Result<Vec<String>, CliError> {
         let mut skipped = Vec::new();
-        for OmittedReport { why, occurrences: met, latest, .. } in
-            reports(state, &self.path).await?
-        {
+        let reports = reports(state, &self.path).await?;
+        for OmittedReport { why, occurrences: met, latest, .. } in reports {
             let met = met.saturating_sub(self.counts.get(&why).copied().unwrap_or(0));
             let shown = latest.len() as u64;
             let latest = latest.iter().take(usize::try_from(met).unwrap_or(usize::MAX));

@@ -103,10 +103,8 @@ fn split_target<'a>(target: &'a str, name: &'a str, path: &'a str) -> Result<[&'
 /// Warns of a store without versions before the name is used up. A user at a terminal can stop.
 async fn advise_keep(state: &Path, snapshot: &MountName) {
     let request = SnapshotRequest::Versioning(snapshot.clone());
-    let checked = tokio::time::timeout(
-        Duration::from_secs(3),
-        send_request(state, &request, Format::Text, |_| Ok(())),
-    );
+    let check = send_request(state, &request, Format::Text, |_| Ok(()));
+    let checked = tokio::time::timeout(Duration::from_secs(3), check);
     if let Ok(Err(CliError { exit: Exit::Failed, message, .. })) = checked.await {
         output::warning(format!(
             "{message}; without --keep, the snapshot loses each file that changes"
@@ -153,15 +151,9 @@ async fn send_request(
 fn describe(info: &SnapshotInfo, is_short: bool) -> String {
     let SnapshotInfo { name, id, path, files, native_path: own, .. } = info;
     let (unprotected, changed) = (&info.unprotected_files, &info.changed_files);
-    let mut lines = vec![
-        format!(
-            "{name:20} {}  {}, {} of /{path}",
-            timestamp(info.created),
-            count(*files, "file"),
-            ByteSize(info.bytes)
-        ),
-        format!("id {id}"),
-    ];
+    let (created, bytes) = (timestamp(info.created), ByteSize(info.bytes));
+    let summary = format!("{name:20} {created}  {}, {bytes} of /{path}", count(*files, "file"));
+    let mut lines = vec![summary, format!("id {id}")];
     lines.extend(info.at.map(|at| format!("its files are those of {}", timestamp(at))));
     lines.extend((!own.is_empty()).then(|| format!("the store keeps its files in {own}")));
     lines.extend((*unprotected > 0).then(|| {

@@ -45,9 +45,8 @@ pub(super) fn describe(request: &WaitingRequest) -> String {
     };
     let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
     let (age, path) = (time(request.elapsed_ms), request.path.as_deref().unwrap_or_default());
-    display::sanitize(
-        format!("{age} on {waiting_on}{detail}: {face} {operation} {path}").trim_end(),
-    )
+    let line = format!("{age} on {waiting_on}{detail}: {face} {operation} {path}");
+    display::sanitize(line.trim_end())
 }
 
 fn rest(waiting: &WaitingRequests, shown: usize) -> String {

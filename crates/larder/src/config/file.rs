@@ -109,10 +109,8 @@ impl ConfigReader<'_> {
         for (span, value) in spans.iter().zip(values) {
             let (DeValue::Table(spans), Value::Table(values)) = (span.get_ref(), value) else {
                 let brackets = table_header(section);
-                self.report(
-                    span.span().start,
-                    &format!("expected a {brackets} header before these keys"),
-                );
+                let message = format!("expected a {brackets} header before these keys");
+                self.report(span.span().start, &message);
                 continue;
             };
             let mut entry = ConfigTable::with_defaults(section);

@@ -75,10 +75,8 @@ impl ConfigTable {
     pub(crate) fn line_of(&self, message: &str) -> usize {
         let lines = self.0.iter().filter_map(|(name, (value, source))| {
             let ConfigSource::File { line } = source else { return None };
-            let mentioned = [Some(*name), value.as_str()]
-                .into_iter()
-                .flatten()
-                .filter(|it| message.contains(it));
+            let words = [Some(*name), value.as_str()].into_iter().flatten();
+            let mentioned = words.filter(|it| message.contains(it));
             Some((Reverse(mentioned.map(str::len).sum::<usize>()), *line))
         });
         lines.min().map_or(0, |(_, line)| line)

@@ -56,10 +56,8 @@ fn limit_with_root(root: &Path) -> MemoryLimit {
     };
     let groups = read("proc/self/cgroup");
     let limits = groups.lines().flat_map(|line| limits_of(root, line));
-    limits
-        .chain([machine])
-        .min_by_key(|limit| limit.limit)
-        .expect("the machine's limit is always present")
+    let lowest = limits.chain([machine]).min_by_key(|limit| limit.limit);
+    lowest.expect("the machine's limit is always present")
 }
 
 /// Returns the limits of a cgroup and all its ancestors, since any of them may be the lowest.

@@ -34,9 +34,8 @@ impl Namespace {
     pub(super) fn has_mount(&self, name: &str) -> bool {
         let Ok(name) = MountName::from_user_input(name) else { return false };
         let origin = SnapshotName::origin_in(name.as_str());
-        self.stores
-            .iter()
-            .any(|(mount, _)| mount == name.as_str() || origin == Some(mount.as_str()))
+        let mut mounts = self.stores.iter().map(|(mount, _)| mount.as_str());
+        mounts.any(|mount| mount == name.as_str() || origin == Some(mount))
     }
 
     /// Converts the URI `typed` to a Larder path. The URI may refer to a bucket of Larder's S3

@@ -28,27 +28,23 @@ pub(super) fn implicit_keys(config: &Config) -> Result<DefaultKeys> {
 }
 
 pub(super) fn issuers(config: &Config, clock: &Clock) -> Result<Arc<[Issuer]>> {
-    config
-        .issuer
-        .iter()
-        .cloned()
-        .map(|it| {
-            if it.jwks_file.is_none() {
-                DocumentClient::parse_url(it.jwks_url.as_ref().unwrap_or(&it.url))
-                    .map_err(|error| error.context("issuer"))?;
-            }
-            let client = DocumentClient::new(it.ca_file, clock.clone())?;
-            let web = Arc::new(HttpDocuments { client, token_file: it.token_file });
-            let settings = IssuerSettings {
-                url: it.url,
-                audience: it.audience,
-                jwks_file: it.jwks_file,
-                jwks_url: it.jwks_url,
-                subjects: it.subjects,
-            };
-            Ok(Issuer::new(settings, web, clock.clone()))
-        })
-        .collect()
+    let issuers = config.issuer.iter().cloned().map(|it| {
+        if it.jwks_file.is_none() {
+            DocumentClient::parse_url(it.jwks_url.as_ref().unwrap_or(&it.url))
+                .map_err(|error| error.context("issuer"))?;
+        }
+        let client = DocumentClient::new(it.ca_file, clock.clone())?;
+        let web = Arc::new(HttpDocuments { client, token_file: it.token_file });
+        let settings = IssuerSettings {
+            url: it.url,
+            audience: it.audience,
+            jwks_file: it.jwks_file,
+            jwks_url: it.jwks_url,
+            subjects: it.subjects,
+        };
+        Ok(Issuer::new(settings, web, clock.clone()))
+    });
+    issuers.collect()
 }
 
 #[derive(Debug)]

@@ -87,12 +87,8 @@ impl LockHost for NodeLockHost {
     }
 
     async fn read(&self, domain: &Domain) -> Result<Option<(Bytes, Version)>> {
-        match self
-            .store(domain)?
-            .foreground()
-            .read(&self.register, RangeSpec::All, &Condition::None)
-            .await
-        {
+        let store = self.store(domain)?;
+        match store.foreground().read(&self.register, RangeSpec::All, &Condition::None).await {
             Ok(ReadOutcome::Content(found)) => {
                 let chunks: Vec<Bytes> = found.body.try_collect().await?;
                 Ok(Some((chunks.concat().into(), found.status.version)))

@@ -362,9 +362,8 @@ fn access_log(config: &Config, filesystem: &Filesystem) -> Result<(), CliError> 
         _ => AccessLogTarget::File(file.clone()),
     };
     let log = AccessLog::open(target, filesystem.clock(), filesystem.metrics());
-    filesystem
-        .authorizer()
-        .set_access_log(log.map_err(|error| CliError::from_location_error(&error))?);
+    let log = log.map_err(|error| CliError::from_location_error(&error))?;
+    filesystem.authorizer().set_access_log(log);
     Ok(())
 }
 

@@ -30,10 +30,8 @@ pub(super) fn from_config(config: &Config) -> Result<ScheduleConfig> {
     let checks = config.check.iter().map(|it| {
         let (path, _) =
             resolve_directory(&it.path, config).map_err(|error| error.context("check"))?;
-        Ok(Schedule {
-            spec: JobSpec::new(JobKind::Check { path }),
-            every: it.every.0.max(EVERY_MIN),
-        })
+        let spec = JobSpec::new(JobKind::Check { path });
+        Ok(Schedule { spec, every: it.every.0.max(EVERY_MIN) })
     });
     let loads = config.load.iter().map(|load| {
         table_load(load, config).map_err(|error| error.context(format!("load of {}", load.table)))

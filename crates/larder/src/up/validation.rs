@@ -104,10 +104,8 @@ pub(crate) fn check(config: &Config) -> Result<()> {
     }
     let mut paths = BTreeSet::new();
     if let Some(duplicate) = config.cache.iter().find(|cache| !paths.insert(&cache.path)) {
-        return Err(Error::invalid(format!(
-            "cache directory {} is listed twice",
-            duplicate.path.display()
-        )));
+        let path = duplicate.path.display();
+        return Err(Error::invalid(format!("cache directory {path} is listed twice")));
     }
     if config.cache.len() > DIRECTORIES_MAX {
         return Err(Error::invalid(format!(
@@ -159,14 +157,12 @@ fn check_listeners(config: &Config) -> Result<()> {
 
 fn check_access_log(file: &Path) -> Result<()> {
     let writable = |path: &Path| accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS);
+    let names_directory = file.as_os_str().as_bytes().ends_with(b"/");
     let usable = match fs::metadata(file) {
         _ if file == Path::new("/dev/stdout") => Ok(()),
         Ok(found) if found.is_dir() => Err(ErrorKind::IsADirectory.into()),
         Ok(_) => writable(file).map_err(io::Error::from),
-        Err(error)
-            if error.kind() == ErrorKind::NotFound
-                && !file.as_os_str().as_bytes().ends_with(b"/") =>
-        {
+        Err(error) if error.kind() == ErrorKind::NotFound && !names_directory => {
             writable(&file.parent().unwrap_or(file).join(".")).map_err(io::Error::from)
         }
         Err(error) => Err(error),

@@ -29,17 +29,15 @@ pub(super) fn page_store(
     budget: u64,
     descriptors: u64,
 ) -> PageStoreOptions {
-    let directories = caches
-        .iter()
-        .map(|cache| DirectoryOptions { path: cache.path.clone(), capacity: cache.size })
-        .collect();
+    let options =
+        |it: &ResolvedCache| DirectoryOptions { path: it.path.clone(), capacity: it.size };
     let defaults = PageStoreOptions::default();
     let queue = ByteSize(budget / FILL_QUEUE_DIVISOR).min(defaults.fill_queue_bytes_max);
     let queue = ByteSize(budget / BURST_QUEUE_DIVISOR).clamp(queue, BURST_QUEUE_MAX);
     let descriptors_max = (descriptors / DESCRIPTORS_DIVISOR).clamp(64, 8192);
     PageStoreOptions {
         index_bytes_max: ByteSize(budget),
-        directories,
+        directories: caches.iter().map(options).collect(),
         descriptors_max: usize::try_from(descriptors_max).unwrap_or(64),
         fill_queue_bytes_max: queue,
         scrub: ScrubOptions { bytes_per_second: config.scrub.rate, ..ScrubOptions::default() },

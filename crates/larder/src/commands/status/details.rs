@@ -36,10 +36,9 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
     }
     if status.broken_files > 0 {
         output::line(&format!("corrupt files that were read: {}", status.broken_files))?;
-        status
-            .broken
-            .iter()
-            .try_for_each(|it| output::line(&format!("  {}", display::sanitize(it))))?;
+        for path in &status.broken {
+            output::line(&format!("  {}", display::sanitize(path)))?;
+        }
     }
     let waiting = status.waiting.as_ref().and_then(|it| pending_uploads::render(it, now));
     let mut uploads = waiting.into_iter().chain(failed_uploads::messages(kept));

@@ -69,10 +69,8 @@ pub(super) fn render(
 fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String; 2]> {
     let state = status.reason.as_deref().unwrap_or("ready");
     let up = display::duration(Duration::from_secs(worker.map_or(0, |it| it.uptime_s)));
-    let mut facts = vec![(
-        "larder",
-        format!("{state}, up {up}, version {}, pid {}", status.version, status.pid),
-    )];
+    let server = format!("{state}, up {up}, version {}, pid {}", status.version, status.pid);
+    let mut facts = vec![("larder", server)];
     let endpoints = status.faces.iter().filter(|it| it.face != "control");
     facts.extend(endpoints.map(|it| (it.face.as_str(), display::sanitize(&it.address))));
     facts.extend(worker.map(|it| {
@@ -80,9 +78,8 @@ fn facts(status: &StatusDocument, worker: Option<&WorkerReport>) -> Vec<[String;
         let (memory, budget) = (ByteSize(it.memory_used_bytes), ByteSize(it.memory_budget_bytes));
         ("cache", format!("{used} of {capacity} used; memory {memory} of {budget}"))
     }));
-    if let Some(waiting) =
-        status.waiting.as_ref().filter(|it| it.files.count + it.uploads.count > 0)
-    {
+    let pending = status.waiting.as_ref().filter(|it| it.files.count + it.uploads.count > 0);
+    if let Some(waiting) = pending {
         let kinds = [(waiting.files.count, "file"), (waiting.uploads.count, "multipart upload")];
         let kinds: Vec<_> =
             kinds.iter().filter(|it| it.0 > 0).map(|it| count(it.0, it.1)).collect();
