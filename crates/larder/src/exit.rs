@@ -97,6 +97,16 @@ impl CliError {
         Self { exit, message: message.into() }
     }
 
+    /// Returns an error about invalid arguments or configuration.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    /// Returns an error that no more specific exit status covers.
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, message)
+    }
+
     /// Converts an error about a configured directory or store. `NotFound`, `Denied` and
     /// `AlreadyExists` (in use) have their own exit codes. Any other error that makes the location
     /// unusable is a usage error.

@@ -11,7 +11,7 @@ use std::{
 use larder_control::JobBody;
 use larder_core::ByteSize;
 
-use crate::exit::{CliError, Exit};
+use crate::exit::CliError;
 
 /// Maximum size of a list: half the request limit, because names grow when encoded as JSON.
 const BYTES_MAX: u64 = JobBody::BYTES_MAX as u64 / 2;
@@ -30,7 +30,7 @@ fn read_with(
     list: &Path,
     parse: impl Fn(&[u8]) -> Result<Vec<String>, String>,
 ) -> Result<Vec<String>, CliError> {
-    let wrong = |why: String| CliError::new(Exit::Usage, format!("{}: {why}", list.display()));
+    let wrong = |why: String| CliError::usage(format!("{}: {why}", list.display()));
     let mut bytes = Vec::new();
     let read = match list.to_str() {
         Some("-") => io::stdin().take(BYTES_MAX + 1).read_to_end(&mut bytes),

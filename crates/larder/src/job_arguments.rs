@@ -13,7 +13,7 @@ use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion, Tab
 use larder_core::ByteSize;
 use larder_settings::HumanDuration;
 
-use crate::exit::{CliError, Exit};
+use crate::exit::CliError;
 
 /// Maximum number of include patterns, and of exclude patterns, shown in the job list.
 const PATTERNS_SHOWN: usize = 10;
@@ -202,7 +202,7 @@ impl JobArgs {
         }
         let flags = format_flags(&self.options());
         let named = if flags.is_empty() { " --report or --files-from" } else { &flags };
-        Err(CliError::new(Exit::Usage, format!("job options such as{named} {why}")))
+        Err(CliError::usage(format!("job options such as{named} {why}")))
     }
 
     /// Creates the report file, if one was requested.
@@ -287,5 +287,5 @@ impl ReportWriter {
 }
 
 fn write_error(path: &std::path::Path, error: &std::io::Error) -> CliError {
-    CliError::new(Exit::Failed, format!("failed to write report {}: {error}", path.display()))
+    CliError::failed(format!("failed to write report {}: {error}", path.display()))
 }

@@ -63,7 +63,7 @@ pub(crate) fn data(bytes: &[u8]) -> Result<(), CliError> {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return CliError::silent(Exit::Ok);
         }
-        CliError::new(Exit::Failed, format!("failed to write to stdout: {error}"))
+        CliError::failed(format!("failed to write to stdout: {error}"))
     })
 }
 
@@ -74,9 +74,8 @@ pub(crate) fn line(text: &str) -> Result<(), CliError> {
 
 /// Writes a value as one line of JSON to stdout.
 pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
-    let text = serde_json::to_string(value).map_err(|error| {
-        CliError::new(Exit::Failed, format!("failed to serialize JSON: {error}"))
-    })?;
+    let text = serde_json::to_string(value)
+        .map_err(|error| CliError::failed(format!("failed to serialize JSON: {error}")))?;
     line(&text)
 }
 

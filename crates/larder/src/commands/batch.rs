@@ -92,7 +92,7 @@ where
     }
     match failed {
         0 => printer.finish(),
-        _ => Err(CliError::new(Exit::Failed, count(failed, "file") + " failed; see above")),
+        _ => Err(CliError::failed(count(failed, "file") + " failed; see above")),
     }
 }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     arguments::{Copy, Remove},
-    exit::{CliError, Exit},
+    exit::CliError,
     job_arguments::JobArgs,
     output::{self, Format},
     paths::is_explicitly_local,
@@ -76,7 +76,7 @@ pub(super) async fn copy(
     if to == prefix {
         let message =
             format!("destination {to} is the same as the source; choose another destination");
-        return Err(CliError::new(Exit::Usage, message));
+        return Err(CliError::usage(message));
     }
     let one = stream::iter([Ok(prefix)]);
     run_batch(format, &no_files_message(from), one, |from, bar| {
@@ -171,7 +171,7 @@ fn confirm(mount: &str) -> Result<(), CliError> {
     output::message(&format!("Remove all files in {mount} from its store? Type yes to continue."));
     match stdin().lines().next() {
         Some(Ok(answer)) if answer.trim() == "yes" => Ok(()),
-        _ => Err(CliError::new(Exit::Failed, "nothing was removed")),
+        _ => Err(CliError::failed("nothing was removed")),
     }
 }
 

@@ -13,7 +13,7 @@ use larder_control::ExplainResponse;
 
 use crate::{
     arguments::Explain,
-    exit::{CliError, Exit},
+    exit::CliError,
     output::{self, Format},
 };
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
         if is_directory || *warm { Some(datasets::fetch(state, path, *warm).await?) } else { None };
     let is_cold = dataset.as_ref().is_some_and(|it| it.cached < 1.0 || it.loading.is_some());
     let verdict = if *warm && is_cold {
-        Err(CliError::new(Exit::Failed, format!("{path} is not warm")))
+        Err(CliError::failed(format!("{path} is not warm")))
     } else {
         Ok(())
     };

@@ -304,7 +304,7 @@ pub(super) fn report_outcome(
         (0, [fault]) if matches!(last.job.work, JobKind::Load { .. }) => {
             return Err(CliError::new(fault.kind.into(), named(fault)));
         }
-        (0, [fault]) => return Err(CliError::new(Exit::Failed, named(fault))),
+        (0, [fault]) => return Err(CliError::failed(named(fault))),
         _ => {}
     }
     counters.errors.iter().for_each(|it| output::message(&format!("larder: {}", named(it))));
@@ -317,7 +317,7 @@ pub(super) fn report_outcome(
         return Err(CliError::new(exit, why));
     }
     match (counters.failed_files, last.state) {
-        (0, JobState::Stopped) => Err(CliError::new(Exit::Failed, "the job was stopped")),
+        (0, JobState::Stopped) => Err(CliError::failed("the job was stopped")),
         (0, _) if counters.not_kept_bytes > 0 && matches!(last.job.work, JobKind::Load { .. }) => {
             let bytes = HumanBytes(counters.not_kept_bytes);
             output::warning(format!(
@@ -329,7 +329,7 @@ pub(super) fn report_outcome(
         (count, _) if matches!(last.job.work, JobKind::Snapshot { .. }) => {
             let message =
                 format!("the snapshot has {}; see above", display::count(count, "finding"));
-            Err(CliError::new(Exit::Failed, message))
+            Err(CliError::failed(message))
         }
         (count, _) => {
             let retry = format!("`larder jobs {} --retry-failed", last.job.id);
@@ -338,7 +338,7 @@ pub(super) fn report_outcome(
                 false => format!("run {retry}` to retry"),
             };
             let files = display::count(count, "file");
-            Err(CliError::new(Exit::Failed, format!("{files} failed; see above; {rest}")))
+            Err(CliError::failed(format!("{files} failed; see above; {rest}")))
         }
     }
 }

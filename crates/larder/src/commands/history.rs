@@ -12,7 +12,7 @@ use super::{
     server,
 };
 use crate::{
-    exit::{CliError, Exit},
+    exit::CliError,
     output::{self, Format},
 };
 
@@ -113,7 +113,7 @@ async fn show(
     if overview.is_complete {
         return Ok(());
     }
-    Err(CliError::new(Exit::Failed, INCOMPLETE))
+    Err(CliError::failed(INCOMPLETE))
 }
 
 async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::display::{count, sanitize};
 use crate::{
     config::{Config, ConfigLayers},
-    exit::{CliError, Exit},
+    exit::CliError,
     import_arguments::ImportAlluxioArgs,
     output::{self, Format},
     up,
@@ -45,7 +45,7 @@ pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliErr
     if !args.force && !existing.is_empty() {
         let names = existing.join(", ");
         let message = format!("refusing to replace {names}; use another --output, or --force");
-        return Err(CliError::new(Exit::Usage, message));
+        return Err(CliError::usage(message));
     }
     files.iter().try_for_each(|file| write(&args.output, file))?;
     format.print(&JsonReport { files: &paths, report: &report }, &text(&report, &paths))?;
@@ -54,8 +54,7 @@ pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliErr
         0 => Ok(()),
         skipped => {
             let skipped = count(skipped as u64, "mount");
-            let message = format!("{skipped} could not be imported; the rest was written");
-            Err(CliError::new(Exit::Failed, message))
+            Err(CliError::failed(format!("{skipped} could not be imported; the rest was written")))
         }
     }
 }
@@ -72,9 +71,9 @@ fn write(directory: &Path, file: &OutputFile) -> Result<(), CliError> {
     let temporary = directory.join(format!(".{}.{}", file.name, process::id()));
     let atomic = AtomicFile::new(&path, Durability::SyncFile).with_temporary(temporary);
     let atomic = if file.is_secret { atomic.private() } else { atomic };
-    fs::create_dir_all(directory).and_then(|()| atomic.write(&file.content)).map_err(|error| {
-        CliError::new(Exit::Usage, format!("failed to write {}: {error}", path.display()))
-    })
+    fs::create_dir_all(directory)
+        .and_then(|()| atomic.write(&file.content))
+        .map_err(|error| CliError::usage(format!("failed to write {}: {error}", path.display())))
 }
 
 fn text(report: &Report, paths: &[String]) -> String {

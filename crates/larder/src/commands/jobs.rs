@@ -60,10 +60,9 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
             Ok(())
         }
         (None, _) => Err(CliError::new(Exit::NotFound, format!("job {id} not found"))),
-        _ => Err(CliError::new(
-            Exit::Usage,
-            format!("job ID prefix {id} is ambiguous: it matches several jobs"),
-        )),
+        _ => Err(CliError::usage(format!(
+            "job ID prefix {id} is ambiguous: it matches several jobs"
+        ))),
     }
 }
 

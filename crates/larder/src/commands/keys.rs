@@ -21,7 +21,7 @@ use serde_json::json;
 use super::{display, history, server};
 use crate::{
     credentials::read_single_profile,
-    exit::{CliError, Exit},
+    exit::CliError,
     key_arguments::{KeyArgs, KeysCommand},
     output::{self, Format},
 };
@@ -97,13 +97,13 @@ pub(super) async fn run(
             "another node changed {names} at the same time and its change won; check `larder \
              keys show`, then repeat your change"
         );
-        return Err(CliError::new(Exit::Failed, message));
+        return Err(CliError::failed(message));
     }
     if unconfirmed.is_empty() {
         return printed;
     }
     let nodes = describe_unconfirmed(&unconfirmed);
-    Err(CliError::new(Exit::Failed, format!("{PARTLY_APPLIED}; {nodes}")))
+    Err(CliError::failed(format!("{PARTLY_APPLIED}; {nodes}")))
 }
 
 fn warn_of_policy(KeyChange { name, policy, .. }: &KeyChange, mounts: &[&str]) {

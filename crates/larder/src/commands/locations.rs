@@ -55,7 +55,7 @@ impl JobLocations {
         let (to, other) = resolve_location(&to, kind)?;
         if seen.is_some() && other.is_some() {
             let message = "source and destination are both local; one of them must be in a mount";
-            return Err(CliError::new(Exit::Usage, message));
+            return Err(CliError::usage(message));
         }
         Ok(Self { from, to, seen: seen.or(other) })
     }
@@ -117,7 +117,7 @@ fn resolve_location(
         let path = text.parse::<Path>()?.to_string();
         return Ok((format!("{}{end}", path.trim_end_matches('/')), None));
     };
-    let (failed, wrong) = (|error| unusable(text, &error), |why| CliError::new(Exit::Usage, why));
+    let (failed, wrong) = (|error| unusable(text, &error), |why| CliError::usage(why));
     if !path.exists() && !is_explicitly_local(text) {
         return Err(wrong(format!(
             "{text} does not exist locally; use /MOUNT/… for a mount, or ./… for a new local \

@@ -3,20 +3,14 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{
-    arguments,
-    exit::{CliError, Exit},
-    help, output,
-};
+use crate::{arguments, exit::CliError, help, output};
 
 pub(super) fn markdown() -> Result<(), CliError> {
     output::data(help::reference(arguments::manual()).as_bytes())
 }
 
 pub(super) fn run(directory: Option<&Path>) -> Result<(), CliError> {
-    let failed = |error: io::Error| {
-        CliError::new(Exit::Failed, format!("failed to write man pages: {error}"))
-    };
+    let failed = |error: io::Error| CliError::failed(format!("failed to write man pages: {error}"));
     if let Some(directory) = directory {
         fs::create_dir_all(directory).map_err(failed)?;
         return clap_mangen::generate_to(arguments::manual(), directory).map_err(failed);

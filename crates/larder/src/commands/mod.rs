@@ -53,7 +53,7 @@ use std::path::Path;
 use crate::{
     arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove, Up},
     effective::{EffectiveConfig, state_directory},
-    exit::{CliError, Exit},
+    exit::CliError,
     output::Format,
     paths, up,
 };
@@ -200,8 +200,7 @@ fn copy(
 /// Runs a client command to completion on the current thread.
 fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| {
-        CliError::new(Exit::Failed, format!("failed to start the async runtime: {error}"))
-    })?;
+    let runtime = runtime
+        .map_err(|error| CliError::failed(format!("failed to start the async runtime: {error}")))?;
     runtime.block_on(work)
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{display, server};
 use crate::{
-    exit::{CliError, Exit},
+    exit::CliError,
     mount_arguments::{MountCommand, MountSettings},
     output::{self, Format},
 };
@@ -36,7 +36,7 @@ pub(super) async fn run(
             unset.into_iter().try_for_each(|it| insert(&mut change.settings, it, Value::Null))?;
             if change.settings.is_empty() {
                 let message = "nothing to change; give a URI, --writable, --set or --unset";
-                return Err(CliError::new(Exit::Usage, message));
+                return Err(CliError::usage(message));
             }
             change
         }
@@ -97,7 +97,7 @@ fn print_result(
     if problems.is_empty() {
         return printed;
     }
-    Err(CliError::new(Exit::Failed, format!("the change was saved, but {}", problems.join("; "))))
+    Err(CliError::failed(format!("the change was saved, but {}", problems.join("; "))))
 }
 
 fn print_list(mounts: &[MountListing], format: Format) -> Result<(), CliError> {

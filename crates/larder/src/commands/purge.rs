@@ -10,7 +10,7 @@ use larder_replication::describe_unconfirmed;
 
 use super::display::{count, timestamp};
 use crate::{
-    exit::{CliError, Exit},
+    exit::CliError,
     output::{self, Format},
 };
 
@@ -29,11 +29,10 @@ pub(super) async fn run(state: &Path, path: &str, format: Format) -> Result<(), 
         let unresponsive: Vec<String> = unresponsive.map(name).collect();
         let message = "some nodes did not respond and will purge when they are back";
         let nodes = describe_unconfirmed(&unresponsive);
-        return Err(CliError::new(Exit::Failed, format!("{message}; {nodes}")));
+        return Err(CliError::failed(format!("{message}; {nodes}")));
     }
     if done.iter().any(|it| !it.unsaved.is_empty()) {
-        return Err(CliError::new(
-            Exit::Failed,
+        return Err(CliError::failed(
             "files that are still being written were not purged; close or remove them and purge \
              again",
         ));
@@ -41,7 +40,7 @@ pub(super) async fn run(state: &Path, path: &str, format: Format) -> Result<(), 
     if !receipt.is_complete() {
         let message = "data or file names may remain; fix the problems listed in the receipt and \
                      purge again";
-        return Err(CliError::new(Exit::Failed, message));
+        return Err(CliError::failed(message));
     }
     printed
 }

@@ -69,7 +69,7 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Res
     let to = &if is_tree { to.clone() } else { resolve_target(state, to).await };
     if sources.len() > 1 && !to.ends_with('/') {
         let message = format!("to upload several files into {to}, add a trailing slash: {to}/");
-        return Err(CliError::new(Exit::Usage, message));
+        return Err(CliError::usage(message));
     }
     let (mut found, mut targets) = (Vec::new(), HashSet::new());
     for source in sources {
@@ -78,14 +78,14 @@ pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Res
         if !targets.insert(to.clone()) {
             let message =
                 format!("two of the files would be uploaded to {to}; upload them separately");
-            return Err(CliError::new(Exit::Usage, message));
+            return Err(CliError::usage(message));
         }
         let metadata = std::fs::metadata(source).map_err(|error| unreadable(source, &error))?;
         if metadata.is_dir() && !recursive {
             let shown = source.display();
             let message =
                 format!("{shown} is a directory; upload it with `larder put --recursive`");
-            return Err(CliError::new(Exit::Usage, message));
+            return Err(CliError::usage(message));
         }
         found.push((Upload { from: source.clone(), to, parent: None }, metadata.is_dir()));
     }
@@ -174,7 +174,7 @@ async fn open(upload: &Upload) -> Result<Take<tokio::fs::File>, CliError> {
         let shown = upload.from.display();
         let message =
             format!("{shown} is not a regular file; save its content to a file and upload that");
-        CliError::new(Exit::Usage, message)
+        CliError::usage(message)
     };
     let metadata = tokio::fs::metadata(&upload.from).await.map_err(failed)?;
     if !metadata.is_file() {
@@ -192,7 +192,7 @@ async fn open(upload: &Upload) -> Result<Take<tokio::fs::File>, CliError> {
 
 fn invalid_name(path: &Directory) -> CliError {
     let message = format!("the name of {} is not valid UTF-8, which keys must be", path.display());
-    CliError::new(Exit::Usage, message)
+    CliError::usage(message)
 }
 
 fn unreadable(path: &Directory, error: &std::io::Error) -> CliError {
@@ -236,7 +236,7 @@ impl UploadWalker {
     fn enter(&mut self, directory: &Upload, metadata: &Metadata) -> Result<(), CliError> {
         let Upload { from, to, parent } = directory;
         let (device, inode) = (metadata.dev(), metadata.ino());
-        let refused = |why| CliError::new(Exit::Failed, format!("{} {why}", from.display()));
+        let refused = |why| CliError::failed(format!("{} {why}", from.display()));
         let mut outer = successors(parent.as_deref(), |inner| inner.parent.as_deref());
         if outer.any(|outer| (outer.device, outer.inode) == (device, inode)) {
             return Err(refused("is a symbolic link to one of its own parent directories"));

@@ -10,7 +10,7 @@ use super::{
     server,
 };
 use crate::{
-    exit::{CliError, Exit},
+    exit::CliError,
     output::{self, Format},
 };
 
@@ -21,14 +21,14 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
     }
     if let Some(error) = &report.error {
         let message = format!("{error}\nthe configuration was not reloaded; nothing has changed");
-        return Err(CliError::new(Exit::Usage, message));
+        return Err(CliError::usage(message));
     }
     if format == Format::Text {
         print(&report)?;
     }
     match report.refused.len() as u64 {
         0 => Ok(()),
-        refused => Err(CliError::new(Exit::Failed, count(refused, "change") + " failed")),
+        refused => Err(CliError::failed(count(refused, "change") + " failed")),
     }
 }
 

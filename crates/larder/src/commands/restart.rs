@@ -41,7 +41,7 @@ pub(super) async fn run(
         Err(ControlError::Error(error)) if error.kind() == ErrorKind::NotFound => {
             let message = "the running server is of a release that cannot hand over; stop it with \
                            SIGTERM and start the new one";
-            return Err(CliError::new(Exit::Failed, message));
+            return Err(CliError::failed(message));
         }
         other => other?,
     };

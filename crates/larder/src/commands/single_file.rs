@@ -21,13 +21,13 @@ pub(super) async fn run_on_file(
 ) -> Result<(), CliError> {
     if path.trim_matches('/').is_empty() {
         let message = format!("{path} is the root, not a file; list the mounts with `larder ls /`");
-        return Err(CliError::new(Exit::Usage, message));
+        return Err(CliError::usage(message));
     }
     let parsed: Path = path.parse()?;
     let not_a_file = |what: &str| {
         let advice = format!("try `larder {instead} {}`", with_trailing_slash(&parsed));
         let message = format!("{parsed} is {what}, but `larder {name}` expects a file; {advice}");
-        Err(CliError::new(Exit::Usage, message))
+        Err(CliError::usage(message))
     };
     let control = ControlClient::connect(state).await?;
     if parsed.key.is_root() {

@@ -75,7 +75,7 @@ pub(super) async fn run(
             let (snapshot, inner) = typed.split_once('/').unwrap_or((typed, ""));
             if !inner.is_empty() && !path.is_empty() {
                 let message = "two paths were given; use either MOUNT@NAME PATH or MOUNT@NAME/PATH";
-                return Err(CliError::new(Exit::Usage, message));
+                return Err(CliError::usage(message));
             }
             let path = if inner.is_empty() { &path } else { inner };
             return restore(state, (parse_mount_name(snapshot)?, path), delete, yes, format).await;

@@ -9,10 +9,7 @@ use tracing_subscriber::{
     EnvFilter, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use crate::{
-    config::LogFormat,
-    exit::{CliError, Exit},
-};
+use crate::{config::LogFormat, exit::CliError};
 use writer::LogWriter;
 
 /// Handle for all stderr output of the server. Dropping it waits briefly for queued lines to be
@@ -52,7 +49,7 @@ impl Drop for LogGuard {
 pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogGuard, CliError> {
     let (filter, level) = reload::Layer::new(filter(level));
     let lines = LogWriter::spawn(io::stderr()).map_err(|error| {
-        CliError::new(Exit::Failed, format!("failed to start the logging thread: {error}"))
+        CliError::failed(format!("failed to start the logging thread: {error}"))
     })?;
     let (written, log) = (lines.clone(), LogGuard(lines.clone(), LogLevelHandle(level)));
     // The subscriber reports its own errors with `eprintln!`, which panics if stderr is closed.

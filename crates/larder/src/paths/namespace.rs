@@ -56,23 +56,19 @@ impl Namespace {
                     "{shown} is ambiguous: {bucket} is both a mount and a bucket of a store; \
                      write {path} for the mount"
                 );
-                return Err(CliError::new(Exit::Usage, message));
+                return Err(CliError::usage(message));
             }
             paths.insert(path);
         }
         match Vec::from_iter(paths).as_slice() {
             [path] => Ok(path.clone()),
-            [] => Err(CliError::new(
-                Exit::Usage,
-                format!(
-                    "{shown} is not in any mount; use /MOUNT/KEY, or a URI that `larder status -v` \
+            [] => Err(CliError::usage(format!(
+                "{shown} is not in any mount; use /MOUNT/KEY, or a URI that `larder status -v` \
                      lists"
-                ),
-            )),
-            paths => Err(CliError::new(
-                Exit::Usage,
-                format!("{shown} is ambiguous; write {}", paths.join(" or ")),
-            )),
+            ))),
+            paths => {
+                Err(CliError::usage(format!("{shown} is ambiguous; write {}", paths.join(" or "))))
+            }
         }
     }
 }

@@ -13,11 +13,7 @@ use std::{
 use larder_control::StatusDocument;
 
 use super::namespace::Namespace;
-use crate::{
-    exit::{CliError, Exit},
-    machine::larder_mount_point,
-    output,
-};
+use crate::{exit::CliError, machine::larder_mount_point, output};
 
 const FILE: &str = "file://";
 
@@ -122,7 +118,7 @@ impl<'a> Resolver<'a> {
         if first_name(&path) == mount {
             *text = path;
         } else if !text.starts_with('/') {
-            return Err(CliError::new(Exit::Usage, format!("{path} is not in the mount {mount}")));
+            return Err(CliError::usage(format!("{path} is not in the mount {mount}")));
         }
         Ok(())
     }
@@ -143,7 +139,7 @@ impl<'a> Resolver<'a> {
         let other = format!("./{text} for the path in the working directory");
         if self.is_destructive {
             let message = format!("{text} is ambiguous; write {from_root}, or {other}");
-            return Err(CliError::new(Exit::Usage, message));
+            return Err(CliError::usage(message));
         }
         output::warning(format!("{text} refers to {from_root}; write {other}"));
         Ok(())
@@ -178,10 +174,9 @@ impl<'a> Resolver<'a> {
         match self.under_mount_point(text)? {
             Some(path) => Ok(path),
             None if text.starts_with(FILE) => self.namespace()?.path_of_uri(text),
-            None => Err(CliError::new(
-                Exit::Usage,
-                format!("{text} is not under Larder's mount point; write the path as /MOUNT/KEY"),
-            )),
+            None => Err(CliError::usage(format!(
+                "{text} is not under Larder's mount point; write the path as /MOUNT/KEY"
+            ))),
         }
     }
 
@@ -201,7 +196,7 @@ impl<'a> Resolver<'a> {
             if Path::new(name).symlink_metadata().is_ok() {
                 // For a script the name has always meant the mount; a person may mean either.
                 if self.is_destructive && io::stdin().is_terminal() {
-                    return Err(CliError::new(Exit::Usage, ambiguous));
+                    return Err(CliError::usage(ambiguous));
                 }
                 warn(text, name, &relative);
             }
@@ -212,7 +207,7 @@ impl<'a> Resolver<'a> {
             relative
         };
         match &self.bare_mount {
-            Some(message) if self.has_relative_name => Err(CliError::new(Exit::Usage, message)),
+            Some(message) if self.has_relative_name => Err(CliError::usage(message)),
             _ => Ok(path),
         }
     }
@@ -226,7 +221,7 @@ impl<'a> Resolver<'a> {
         if self.namespace()?.mount_point.as_ref() != Some(&point) {
             return Ok(None);
         }
-        let invalid = |why| CliError::new(Exit::Usage, format!("{text} {why}"));
+        let invalid = |why| CliError::usage(format!("{text} {why}"));
         let below = local.strip_prefix(&point).unwrap_or(&local);
         // The name before `..` may be a symbolic link, so removing both could change the meaning.
         if below.components().any(|part| part == Component::ParentDir) {

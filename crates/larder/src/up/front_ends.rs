@@ -37,7 +37,7 @@ use crate::{
     config::Config,
     credentials,
     effective::EffectiveConfig,
-    exit::{CliError, Exit},
+    exit::CliError,
     state::{STAGING, StateDirectory, UPLOADS},
 };
 
@@ -167,7 +167,7 @@ impl FrontEnds {
                     Ok(name) => format!("the {name} front end exited unexpectedly"),
                     Err(error) => format!("a front end failed: {error}"),
                 };
-                Err(CliError::new(Exit::Failed, format!("{cause}; see the log for details")))
+                Err(CliError::failed(format!("{cause}; see the log for details")))
             }
         }
     }

@@ -68,7 +68,7 @@ use crate::{
     arguments::Up,
     config::Config,
     effective::EffectiveConfig,
-    exit::{CliError, Exit},
+    exit::CliError,
     logging::{self, LogGuard},
     machine::{
         DeferredSignals, default_budget, disable_huge_pages, memory_limit, raise_descriptor_limit,
@@ -109,10 +109,10 @@ pub(crate) fn run(
         // Resolving a path with a trailing slash accesses the directory, which may be a kept mount.
         Some(point) => *point = point.components().collect(),
         None if options.mark_mountpoint => {
-            return Err(CliError::new(Exit::Usage, "--mark-mountpoint requires --fuse DIR"));
+            return Err(CliError::usage("--mark-mountpoint requires --fuse DIR"));
         }
         None if options.keep_mount => {
-            return Err(CliError::new(Exit::Usage, "--keep-mount requires --fuse DIR"));
+            return Err(CliError::usage("--keep-mount requires --fuse DIR"));
         }
         None => {}
     }
@@ -156,9 +156,7 @@ fn run_with(
         .thread_keep_alive(BLOCKING_THREAD_IDLE_MAX)
         .max_blocking_threads(BLOCKING_THREADS_MAX + mounts * WAITING_READS_MAX)
         .build()
-        .map_err(|error| {
-            CliError::new(Exit::Failed, format!("failed to start the async runtime: {error}"))
-        })?;
+        .map_err(|error| CliError::failed(format!("failed to start the async runtime: {error}")))?;
     let outcome = runtime.block_on(async {
         let mut signals = ShutdownSignals::listen()?;
         let hangups = ReloadSignal::listen()?;
@@ -410,10 +408,10 @@ async fn stop(
     tokio::select! {
         stopped = tokio::time::timeout(STOP_WAIT_MAX, stopped) => stopped.map_err(|_| {
             let bound = STOP_WAIT_MAX.as_secs();
-            CliError::new(Exit::Failed, format!("shutdown timed out after {bound} s"))
+            CliError::failed(format!("shutdown timed out after {bound} s"))
         }),
         () = signals.next() => {
-            Err(CliError::new(Exit::Failed, "received a second signal; exiting immediately"))
+            Err(CliError::failed("received a second signal; exiting immediately"))
         }
     }
 }

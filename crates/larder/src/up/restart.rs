@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     effective::EffectiveConfig,
-    exit::{CliError, Exit},
+    exit::CliError,
     machine::{DeferredSignals, OpenDescriptors},
 };
 
@@ -69,7 +69,7 @@ impl Invocation {
         let error = Command::new(&self.binary).args(&self.arguments).exec();
         // The file has changed since it was checked. The running binary is better than none.
         let _ = Command::new("/proc/self/exe").arg0(&self.binary).args(&self.arguments).exec();
-        CliError::new(Exit::Failed, format!("failed to run {}: {error}", self.binary.display()))
+        CliError::failed(format!("failed to run {}: {error}", self.binary.display()))
     }
 
     /// Runs the successor's checks in a child process.

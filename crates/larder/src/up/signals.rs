@@ -4,7 +4,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::{CliError, Exit};
+use crate::exit::CliError;
 
 /// Listens for SIGTERM, SIGINT and SIGUSR2.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl ReloadSignal {
 }
 
 fn install_error(error: std::io::Error) -> CliError {
-    CliError::new(Exit::Failed, format!("failed to install a signal handler: {error}"))
+    CliError::failed(format!("failed to install a signal handler: {error}"))
 }
 
 impl ShutdownSignals {
