@@ -83,6 +83,9 @@ impl From<ErrorKind> for Exit {
     }
 }
 
+/// The result of a command, or of one of its steps.
+pub(crate) type CliResult<T = ()> = Result<T, CliError>;
+
 /// A command's error: an exit status and a message.
 #[derive(Debug)]
 pub(crate) struct CliError {

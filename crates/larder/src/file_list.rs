@@ -11,25 +11,25 @@ use std::{
 use larder_control::JobBody;
 use larder_core::ByteSize;
 
-use crate::exit::CliError;
+use crate::exit::{CliError, CliResult};
 
 /// Maximum size of a list: half the request limit, because names grow when encoded as JSON.
 const BYTES_MAX: u64 = JobBody::BYTES_MAX as u64 / 2;
 
 /// Reads the keys from a `--files-from` list.
-pub(crate) fn read(list: &Path) -> Result<Vec<String>, CliError> {
+pub(crate) fn read(list: &Path) -> CliResult<Vec<String>> {
     read_with(list, |bytes| keys(bytes).map_err(str::to_owned))
 }
 
 /// Reads the patterns from an `--exclude-from` list.
-pub(crate) fn read_patterns(list: &Path) -> Result<Vec<String>, CliError> {
+pub(crate) fn read_patterns(list: &Path) -> CliResult<Vec<String>> {
     read_with(list, patterns)
 }
 
 fn read_with(
     list: &Path,
     parse: impl Fn(&[u8]) -> Result<Vec<String>, String>,
-) -> Result<Vec<String>, CliError> {
+) -> CliResult<Vec<String>> {
     let wrong = |why: String| CliError::usage(format!("{}: {why}", list.display()));
     let mut bytes = Vec::new();
     let read = match list.to_str() {

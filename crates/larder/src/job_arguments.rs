@@ -13,7 +13,7 @@ use larder_control::job::{FileResult, JobOptions, ResultCode, SkipCriterion, Tab
 use larder_core::ByteSize;
 use larder_settings::HumanDuration;
 
-use crate::exit::CliError;
+use crate::exit::{CliError, CliResult};
 
 /// Maximum number of include patterns, and of exclude patterns, shown in the job list.
 const PATTERNS_SHOWN: usize = 10;
@@ -144,7 +144,7 @@ impl JobArgs {
     }
 
     /// Returns the keys of the job's files, if they are given explicitly rather than listed.
-    pub(crate) fn files(&self) -> Result<Option<Vec<String>>, CliError> {
+    pub(crate) fn files(&self) -> CliResult<Option<Vec<String>>> {
         match &self.files_from {
             Some(list) => crate::file_list::read(list).map(Some),
             None => Ok(self.is_one_file.then(|| vec![String::new()])),
@@ -152,7 +152,7 @@ impl JobArgs {
     }
 
     /// Returns the job options, including the patterns read from `--exclude-from` files.
-    pub(crate) fn read_options(&self) -> Result<JobOptions, CliError> {
+    pub(crate) fn read_options(&self) -> CliResult<JobOptions> {
         let mut options = self.options();
         for file in &self.exclude_from {
             options.exclude.extend(crate::file_list::read_patterns(file)?);
@@ -195,7 +195,7 @@ impl JobArgs {
     }
 
     /// Fails if any job option is set. For callers that would otherwise ignore the options.
-    pub(crate) fn reject_if_set(&self, why: &str) -> Result<(), CliError> {
+    pub(crate) fn reject_if_set(&self, why: &str) -> CliResult {
         let names_files = self.files_from.is_some() || !self.exclude_from.is_empty();
         if self.options() == JobOptions::default() && self.report.is_none() && !names_files {
             return Ok(());
@@ -206,7 +206,7 @@ impl JobArgs {
     }
 
     /// Creates the report file, if one was requested.
-    pub(crate) fn create_report(&self) -> Result<Option<ReportWriter>, CliError> {
+    pub(crate) fn create_report(&self) -> CliResult<Option<ReportWriter>> {
         let Some(path) = self.report.clone() else { return Ok(None) };
         let file = File::create(&path).map_err(|error| write_error(&path, &error))?;
         Ok(Some(ReportWriter { path, file: BufWriter::new(file) }))
@@ -267,10 +267,7 @@ pub(crate) struct ReportWriter {
 }
 
 impl ReportWriter {
-    pub(crate) fn add(
-        &mut self,
-        FileResult { mark, path, why, .. }: &FileResult,
-    ) -> Result<(), CliError> {
+    pub(crate) fn add(&mut self, FileResult { mark, path, why, .. }: &FileResult) -> CliResult {
         let line = match why {
             Some(why) if *mark == ResultCode::Failed => format!("{mark} {path}\t{why}"),
             _ => format!("{mark} {path}"),
@@ -281,7 +278,7 @@ impl ReportWriter {
     }
 
     /// Flushes the report and returns any write error.
-    pub(crate) fn finish(mut self) -> Result<(), CliError> {
+    pub(crate) fn finish(mut self) -> CliResult {
         self.file.flush().map_err(|error| write_error(&self.path, &error))
     }
 }

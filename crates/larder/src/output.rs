@@ -11,7 +11,7 @@ use std::{
 use clap::builder::styling::AnsiColor;
 use serde::Serialize;
 
-use crate::exit::{CliError, Exit};
+use crate::exit::{CliError, CliResult, Exit};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// Writes one line to stdout: `value` as JSON, or else `text`.
-    pub(crate) fn print(self, value: &impl Serialize, text: &str) -> Result<(), CliError> {
+    pub(crate) fn print(self, value: &impl Serialize, text: &str) -> CliResult {
         if self == Self::Json { json(value) } else { line(text) }
     }
 }
@@ -57,7 +57,7 @@ impl Terminal {
 }
 
 /// Writes bytes to stdout.
-pub(crate) fn data(bytes: &[u8]) -> Result<(), CliError> {
+pub(crate) fn data(bytes: &[u8]) -> CliResult {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| {
         if error.kind() == io::ErrorKind::BrokenPipe {
@@ -68,12 +68,12 @@ pub(crate) fn data(bytes: &[u8]) -> Result<(), CliError> {
 }
 
 /// Writes text and a newline to stdout.
-pub(crate) fn line(text: &str) -> Result<(), CliError> {
+pub(crate) fn line(text: &str) -> CliResult {
     data(format!("{text}\n").as_bytes())
 }
 
 /// Writes a value as one line of JSON to stdout.
-pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
+pub(crate) fn json(value: &impl Serialize) -> CliResult {
     let text = serde_json::to_string(value)
         .map_err(|error| CliError::failed(format!("failed to serialize JSON: {error}")))?;
     line(&text)
@@ -100,7 +100,7 @@ impl BestEffortOutput {
     }
 
     /// Returns the deferred write error, if any. Call this once the work is done.
-    pub(crate) fn finish(self) -> Result<(), CliError> {
+    pub(crate) fn finish(self) -> CliResult {
         self.0.map_or(Ok(()), Err)
     }
 }

@@ -12,7 +12,7 @@ use super::{
     display::{self, table},
     server,
 };
-use crate::{exit::CliError, output::Format};
+use crate::{exit::CliResult, output::Format};
 
 /// One worker's advice, as printed by `--json`.
 #[derive(Serialize)]
@@ -22,7 +22,7 @@ struct WorkerAdvice<'a> {
     advice: &'a CapacityAdvice,
 }
 
-pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, format: Format) -> CliResult {
     for report in &server::status(state).await?.workers {
         let (worker, advice) = (report.id.as_str(), &report.advice);
         format.print(&WorkerAdvice { worker, advice }, &text(worker, advice))?;

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::display::{self, count};
 
 use crate::{
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output::{self, BestEffortOutput, Format},
 };
 
@@ -29,11 +29,11 @@ struct BatchOutput<'a> {
 pub(super) async fn run_batch<T, F>(
     format: Format,
     missing: &str,
-    items: impl Stream<Item = Result<T, CliError>>,
+    items: impl Stream<Item = CliResult<T>>,
     step: impl Fn(T, ProgressBar) -> F,
-) -> Result<(), CliError>
+) -> CliResult
 where
-    F: Future<Output = (String, Result<u64, CliError>)>,
+    F: Future<Output = (String, CliResult<u64>)>,
 {
     let (bar, clock) = (display::progress_bar(format), Clock::system());
     let started = clock.elapsed();

@@ -8,13 +8,9 @@ use larder_control::{ControlClient, StatusDocument};
 use larder_core::{ByteSize, Error};
 
 use super::status;
-use crate::{cache_arguments::CacheCommand, exit::CliError, output::Format};
+use crate::{cache_arguments::CacheCommand, exit::CliResult, output::Format};
 
-pub(super) async fn run(
-    state: &Path,
-    command: &CacheCommand,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, command: &CacheCommand, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await?;
     let disks: Vec<DiskReport> = match request(command)? {
         Some(request) => control.post("/v1/cache", &request).await?,

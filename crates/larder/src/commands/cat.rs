@@ -3,9 +3,9 @@
 
 use larder_control::ControlClient;
 
-use crate::{arguments::Cat, exit::CliError, output};
+use crate::{arguments::Cat, exit::CliResult, output};
 
-pub(super) async fn run(control: ControlClient, options: &Cat) -> Result<(), CliError> {
+pub(super) async fn run(control: ControlClient, options: &Cat) -> CliResult {
     let offset = options.offset.to_string();
     let length = options.length.map(|length| length.to_string());
     let mut query = vec![("path", options.path.as_str()), ("offset", offset.as_str())];

@@ -3,9 +3,9 @@
 
 use clap_complete::Shell;
 
-use crate::{arguments, exit::CliError, output};
+use crate::{arguments, exit::CliResult, output};
 
-pub(super) fn run(shell: Shell) -> Result<(), CliError> {
+pub(super) fn run(shell: Shell) -> CliResult {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut arguments::manual(), "larder", &mut script);
     output::data(&script)

@@ -11,7 +11,7 @@ use crate::{
     arguments::{ArgSources, ConfigCommand, GlobalArgs},
     config,
     effective::{EffectiveConfig, service_config_file, state_directory, user_config_file},
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format},
 };
 
@@ -20,7 +20,7 @@ pub(super) fn run(
     format: Format,
     mut global: GlobalArgs,
     sources: &ArgSources,
-) -> Result<(), CliError> {
+) -> CliResult {
     match command {
         ConfigCommand::Docs if format == Format::Json => {
             config::setting_docs().try_for_each(|setting| output::json(&setting))
@@ -73,7 +73,7 @@ fn print_result(
     outcome: Result<EffectiveConfig>,
     warnings: Vec<String>,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     warnings.iter().for_each(output::warning);
     let checked = match &outcome {
         Ok(effective) => ConfigCheckReport {

@@ -11,7 +11,7 @@ use super::{block_on, server};
 use crate::{
     config::{ConfigSource, EffectiveSetting},
     effective::EffectiveConfig,
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format},
     up::add_saved_mounts,
 };
@@ -20,11 +20,7 @@ use crate::{
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// Prints the settings. `state` is where a server would be running.
-pub(super) fn run(
-    mut own: EffectiveConfig,
-    state: &std::path::Path,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) fn run(mut own: EffectiveConfig, state: &std::path::Path, format: Format) -> CliResult {
     let Some(running) = running_config(&own, state) else {
         add_saved_mounts(&mut own)?;
         return own.layers.effective_settings().iter().try_for_each(|it| print(it, format));
@@ -52,7 +48,7 @@ fn running_config(own: &EffectiveConfig, state: &std::path::Path) -> Option<Runn
     (own.file.is_none() || own.absolute_file() == running.file).then_some(running)
 }
 
-fn print(setting: &EffectiveSetting, format: Format) -> Result<(), CliError> {
+fn print(setting: &EffectiveSetting, format: Format) -> CliResult {
     let EffectiveSetting { key, value, source } = setting;
     let text = value.as_ref().map(|value| format!("{key} = {value}  # {source}"));
     format.print(setting, &text.unwrap_or_else(|| format!("# {key} is not set")))

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     arguments::{Copy, Remove},
-    exit::CliError,
+    exit::{CliError, CliResult},
     job_arguments::JobArgs,
     output::{self, Format},
     paths::is_explicitly_local,
@@ -41,10 +41,7 @@ pub(super) enum SourceAction {
 
 /// Resolves the destination: as with `put`, a single file is copied into the target if that is a
 /// directory.
-pub(super) async fn resolve_destination(
-    state: &Directory,
-    options: &Copy,
-) -> Result<Copy, CliError> {
+pub(super) async fn resolve_destination(state: &Directory, options: &Copy) -> CliResult<Copy> {
     let mut options = options.clone();
     if !options.recursive && !is_explicitly_local(&options.to) {
         options.to = resolve_target(state, &options.to).await;
@@ -57,7 +54,7 @@ pub(super) async fn copy(
     options: &Copy,
     source: SourceAction,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let Copy { from, to, recursive, detach, choose } = options;
     let name = from.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let (prefix, to) =
@@ -116,7 +113,7 @@ pub(super) async fn copy_by_job(
     options: &Copy,
     source: SourceAction,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let Copy { from, to, recursive, detach, choose } = options;
     let kind = if *recursive { LocationKind::Directory } else { LocationKind::File };
     let name =
@@ -129,11 +126,7 @@ pub(super) async fn copy_by_job(
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 
-pub(super) async fn remove(
-    state: &Directory,
-    options: &Remove,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn remove(state: &Directory, options: &Remove, format: Format) -> CliResult {
     let Remove { path, recursive, detach, choose, yes } = options;
     let all = path_or_prefix(path, *recursive)?;
     if *recursive {
@@ -164,7 +157,7 @@ pub(super) async fn remove(
 }
 
 /// Asks for confirmation on an interactive terminal. Scripts are not prompted.
-fn confirm(mount: &str) -> Result<(), CliError> {
+fn confirm(mount: &str) -> CliResult {
     if !(stdin().is_terminal() && output::stderr_is_terminal()) {
         return Ok(());
     }
@@ -182,7 +175,7 @@ async fn print_dry_run(
     path: &str,
     choose: &JobArgs,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let mut rest = choose.clone();
     rest.dry_run = false;
     rest.reject_if_set(REQUIRES_RECURSIVE)?;
@@ -191,12 +184,12 @@ async fn print_dry_run(
     format.print(&json, &format!("would {verb} {path}, {}", ByteSize(length)))
 }
 
-async fn length(state: &Directory, path: &str) -> Result<u64, CliError> {
+async fn length(state: &Directory, path: &str) -> CliResult<u64> {
     Ok(server::stat(state, path).await?.status.length)
 }
 
 /// Returns the path of the file or, if `recursive`, the key prefix of the directory.
-fn path_or_prefix(path: &str, recursive: bool) -> Result<String, CliError> {
+fn path_or_prefix(path: &str, recursive: bool) -> CliResult<String> {
     let path: Path = path.parse()?;
     let key = path.key.as_str();
     if !recursive || key.is_empty() || key.ends_with('/') {

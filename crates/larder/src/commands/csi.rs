@@ -8,7 +8,7 @@ use larder_csi::NodePlugin;
 
 use crate::{
     config::LogFormat,
-    exit::CliError,
+    exit::CliResult,
     logging,
     machine::{catch_termination, raise_descriptor_limit},
 };
@@ -35,7 +35,7 @@ pub(crate) struct CsiArgs {
     health_listen: Option<SocketAddr>,
 }
 
-pub(super) fn run(state: PathBuf, arguments: CsiArgs) -> Result<(), CliError> {
+pub(super) fn run(state: PathBuf, arguments: CsiArgs) -> CliResult {
     let stop = catch_termination();
     let _log = logging::start("info", LogFormat::Text)?;
     raise_descriptor_limit();

@@ -11,11 +11,11 @@ use larder_worker::RulePath;
 use super::{display, history, server};
 use crate::{
     cache_arguments::RulesCommand,
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format},
 };
 
-pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> Result<DatasetReport, CliError> {
+pub(super) async fn fetch(state: &Path, path: &str, warm: bool) -> CliResult<DatasetReport> {
     let route = if warm { "/v1/dataset/confirm" } else { "/v1/dataset" };
     Ok(server::post_long_running(state, route, &PathBody { path: path.to_owned() }).await?)
 }
@@ -44,11 +44,7 @@ pub(super) fn describe(path: &str, it: &DatasetReport) -> String {
     lines.join("\n")
 }
 
-pub(super) async fn pins(
-    state: &Path,
-    release: Option<String>,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn pins(state: &Path, release: Option<String>, format: Format) -> CliResult {
     if let Some(path) = release {
         let pins: Vec<PinReport> =
             server::post(state, "/v1/pins/release", &PathBody { path }).await?;
@@ -61,11 +57,7 @@ pub(super) async fn pins(
     pins.iter().try_for_each(|it| format.print(it, &describe_pin(it)))
 }
 
-pub(super) async fn rules(
-    state: &Path,
-    change: Option<RulesCommand>,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn rules(state: &Path, change: Option<RulesCommand>, format: Format) -> CliResult {
     let normalize = |path: &str| path.parse::<RulePath>().map(|it| it.to_string());
     match change {
         Some(RulesCommand::Set(it)) => {

@@ -13,7 +13,7 @@ use larder_control::ExplainResponse;
 
 use crate::{
     arguments::Explain,
-    exit::CliError,
+    exit::{CliError, CliResult},
     output::{self, Format},
 };
 
@@ -32,7 +32,7 @@ pub(super) async fn run(
     state: &Path,
     Explain { path, warm, .. }: &Explain,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let response: ExplainResponse = server::get(state, "/v1/explain", &[("path", path)]).await?;
     let explanation = &response.explanation;
     // Use a timeout, so that `explain` also works while the store is unreachable.
@@ -88,11 +88,7 @@ pub(super) async fn run(
 }
 
 /// `larder explain --as KEY`: shows which actions a named key may perform on the path.
-pub(super) async fn permissions(
-    state: &Path,
-    options: &Explain,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn permissions(state: &Path, options: &Explain, format: Format) -> CliResult {
     let query = [
         ("path", Some(&options.path)),
         ("key", options.key.as_ref()),

@@ -18,7 +18,7 @@ use tokio::signal::ctrl_c;
 
 use super::{display, filter_warnings, locations::resolve_options, server};
 use crate::{
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     job_arguments::{JobArgs, ReportWriter},
     output::{self, BestEffortOutput, Format},
 };
@@ -51,14 +51,14 @@ struct FileOutput<'a> {
 
 impl JobSubmission<'_> {
     /// Starts the job and follows it, unless `detach` is set.
-    pub(super) async fn run(self) -> Result<(), CliError> {
+    pub(super) async fn run(self) -> CliResult {
         let (options, files) = (resolve_options(self.choose)?, self.choose.files()?);
         let report = self.choose.create_report()?;
         self.watch_and_report(self.submit(options, files).await?, report).await
     }
 
     /// Starts and follows a job that retries the failed files of job `id`.
-    pub(super) async fn retry(self, id: &str) -> Result<(), CliError> {
+    pub(super) async fn retry(self, id: &str) -> CliResult {
         let report = self.choose.create_report()?;
         let body = RetryBody { id: id.to_owned(), names_files: self.needs_file_results() };
         let started = server::post(self.state, "/v1/jobs/retry", &body).await?;
@@ -69,7 +69,7 @@ impl JobSubmission<'_> {
         &self,
         started: JobReport,
         mut report: Option<ReportWriter>,
-    ) -> Result<(), CliError> {
+    ) -> CliResult {
         let outcome = self.watch(started, report.as_mut()).await;
         report.map_or(Ok(()), ReportWriter::finish).and(outcome)
     }
@@ -118,7 +118,7 @@ impl JobSubmission<'_> {
         &self,
         started: JobReport,
         mut report: Option<&mut ReportWriter>,
-    ) -> Result<(), CliError> {
+    ) -> CliResult {
         let is_load = self.is_load();
         let &Self { state, missing, detach, format, .. } = self;
         announce_snapshot(&started.job.options, format);
@@ -158,7 +158,7 @@ impl JobSubmission<'_> {
         id: &str,
         printer: &mut BestEffortOutput,
         mut report: Option<&mut ReportWriter>,
-    ) -> Result<(), CliError> {
+    ) -> CliResult {
         let files = ControlClient::connect(self.state).await?;
         let mut files =
             files.get_stream("/v1/jobs/files", &[("id", id)]).await?.lines::<FileResult>();
@@ -203,11 +203,7 @@ impl JobSubmission<'_> {
 }
 
 /// Starts a job that takes no options, and prints it without waiting for it.
-pub(super) async fn start_detached(
-    state: &Path,
-    work: JobKind,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn start_detached(state: &Path, work: JobKind, format: Format) -> CliResult {
     let options = JobOptions::default();
     let body = JobBody { work, seen: None, names_files: false, options, files: None };
     let started: JobReport = server::post(state, "/v1/jobs", &body).await?;
@@ -242,7 +238,7 @@ pub(super) async fn watch(
     id: &str,
     format: Format,
     mut on_report: impl FnMut(&JobReport),
-) -> Result<JobReport, CliError> {
+) -> CliResult<JobReport> {
     let reply = ControlClient::connect(state).await?;
     let mut reports =
         reply.get_stream("/v1/jobs/follow", &[("id", id)]).await?.lines::<JobReport>();
@@ -256,7 +252,7 @@ pub(super) async fn watch(
         }
         Ok(last)
     };
-    let last: Result<Option<JobReport>, CliError> = interruptible(id, watching).await;
+    let last: CliResult<Option<JobReport>> = interruptible(id, watching).await;
     progress.bar.finish_and_clear();
     last?.filter(|last| last.state.has_ended()).ok_or_else(|| {
         let message = format!(
@@ -268,10 +264,7 @@ pub(super) async fn watch(
 }
 
 /// Runs `watching` until it completes or the user presses Ctrl-C, which leaves the job running.
-async fn interruptible<T>(
-    id: &str,
-    watching: impl Future<Output = Result<T, CliError>>,
-) -> Result<T, CliError> {
+async fn interruptible<T>(id: &str, watching: impl Future<Output = CliResult<T>>) -> CliResult<T> {
     tokio::select! {
         done = watching => done,
         _ = ctrl_c() => Err(CliError::new(Exit::Interrupted, format!(
@@ -282,11 +275,7 @@ async fn interruptible<T>(
 }
 
 /// Prints the outcome of a finished job, and returns an error if it did not succeed.
-pub(super) fn report_outcome(
-    last: &JobReport,
-    missing: &str,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) fn report_outcome(last: &JobReport, missing: &str, format: Format) -> CliResult {
     let counters = &last.counters;
     let files = counters.files + counters.same_files + counters.excluded_files;
     let named = |fault: &JobError| match fault.path.as_str() {

@@ -6,9 +6,9 @@ use std::path::Path;
 use larder_client::rights::key_store::ForgottenNode;
 
 use super::server;
-use crate::{exit::CliError, output::Format};
+use crate::{exit::CliResult, output::Format};
 
-pub(super) async fn run(state: &Path, nodes: &[String], format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, nodes: &[String], format: Format) -> CliResult {
     let body = serde_json::json!({ "nodes": nodes });
     let forgotten: Vec<ForgottenNode> = server::post(state, "/v1/forget", &body).await?;
     forgotten

@@ -10,11 +10,11 @@ use larder_core::ByteSize;
 use super::{display::count, follow::start_detached, server, single_file::is_directory};
 use crate::{
     arguments::Free,
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output::{self, Format},
 };
 
-pub(super) async fn run(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResult {
     let (path, recursive) = (options.path.clone(), options.recursive);
     if options.detach {
         return start_detached(state, JobKind::Free { path, recursive }, format).await;
@@ -38,7 +38,7 @@ pub(super) async fn run(state: &Path, options: &Free, format: Format) -> Result<
     ))
 }
 
-async fn print_result(state: &Path, options: &Free, freed: &FreeReply) -> Result<(), CliError> {
+async fn print_result(state: &Path, options: &Free, freed: &FreeReply) -> CliResult {
     if freed.files == 0 && !options.recursive {
         let path = options.path.trim_end_matches('/');
         let mut message = format!("larder: nothing is cached for {path}");

@@ -12,13 +12,13 @@ use super::{
     server,
 };
 use crate::{
-    exit::CliError,
+    exit::{CliError, CliResult},
     output::{self, Format},
 };
 
 const INCOMPLETE: &str = "statistics from some nodes are missing; see `larder status`";
 
-pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<(), CliError> {
+pub(super) async fn status(state: &Path, since: &str, format: Format) -> CliResult {
     show(state, since, format, |overview| {
         if overview.findings.is_empty() {
             output::line("All is well.")?;
@@ -54,7 +54,7 @@ pub(super) async fn status(state: &Path, since: &str, format: Format) -> Result<
     .await
 }
 
-pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(), CliError> {
+pub(super) async fn top(state: &Path, since: &str, format: Format) -> CliResult {
     show(state, since, format, |overview| {
         if overview.prefixes.is_empty() && overview.keys.is_empty() {
             output::message(&format!("larder: nothing was read in the last {since}"));
@@ -76,7 +76,7 @@ pub(super) async fn top(state: &Path, since: &str, format: Format) -> Result<(),
     .await
 }
 
-fn print_teams(overview: &Overview) -> Result<(), CliError> {
+fn print_teams(overview: &Overview) -> CliResult {
     let mut teams = table(["KEY", "CACHED", "HITS", "COST", "READS WAITED FOR"]);
     for key in overview.teams.keys() {
         teams.add_row([display::sanitize(key)].into_iter().chain(team_cells(overview, key)));
@@ -84,7 +84,7 @@ fn print_teams(overview: &Overview) -> Result<(), CliError> {
     if teams.is_empty() { Ok(()) } else { output::line(&teams.to_string()) }
 }
 
-fn rows(head: &str, all: &[TopRow]) -> Result<(), CliError> {
+fn rows(head: &str, all: &[TopRow]) -> CliResult {
     let mut rows = table([head, "BYTES MISSED", "READS MISSED", "BYTES", "READS", "REFUSALS"]);
     for TopRow { name, key, counts } in all {
         rows.add_row([
@@ -103,8 +103,8 @@ async fn show(
     state: &Path,
     since: &str,
     format: Format,
-    as_text: impl Fn(&Overview) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    as_text: impl Fn(&Overview) -> CliResult,
+) -> CliResult {
     let overview = overview(state, since).await?;
     match format {
         Format::Json => output::json(&overview)?,
@@ -116,13 +116,13 @@ async fn show(
     Err(CliError::failed(INCOMPLETE))
 }
 
-async fn overview(state: &Path, since: &str) -> Result<Overview, CliError> {
+async fn overview(state: &Path, since: &str) -> CliResult<Overview> {
     let seconds = since.parse::<HumanDuration>()?.0.as_secs().to_string();
     Ok(server::get(state, "/v1/overview", &[("seconds", &seconds)]).await?)
 }
 
 /// Returns the overview for a command that succeeds even if nodes are missing from it.
-pub(super) async fn best_effort(state: &Path, since: &str) -> Result<Overview, CliError> {
+pub(super) async fn best_effort(state: &Path, since: &str) -> CliResult<Overview> {
     let overview = overview(state, since).await?;
     if !overview.is_complete {
         output::warning(INCOMPLETE);

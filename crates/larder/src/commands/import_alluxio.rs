@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::display::{count, sanitize};
 use crate::{
     config::{Config, ConfigLayers},
-    exit::CliError,
+    exit::{CliError, CliResult},
     import_arguments::ImportAlluxioArgs,
     output::{self, Format},
     up,
@@ -30,7 +30,7 @@ struct JsonReport<'a> {
     report: &'a Report,
 }
 
-pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> Result<(), CliError> {
+pub(super) fn run(args: &ImportAlluxioArgs, format: Format) -> CliResult {
     let read = |path: &PathBuf| match path == Path::new("-") {
         true => Input::read("stdin".to_owned(), Ok(io::stdin())),
         false => Input::read(path.display().to_string(), File::open(path)),
@@ -65,7 +65,7 @@ fn validate(text: &str) -> Result<()> {
     up::check(&Config::from_layers(&layers)?)
 }
 
-fn write(directory: &Path, file: &OutputFile) -> Result<(), CliError> {
+fn write(directory: &Path, file: &OutputFile) -> CliResult {
     let path = directory.join(&file.name);
     // The default temporary name could be one of the user's files.
     let temporary = directory.join(format!(".{}.{}", file.name, process::id()));

@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{
     arguments::{JobCommand, Jobs},
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     job_arguments::{JobArgs, format_flags},
     output::{self, Format},
 };
 
-pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> CliResult {
     if let Some(command) = &options.order {
         return change_state(state, command, format).await;
     }
@@ -66,7 +66,7 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> Result<
     }
 }
 
-async fn change_state(state: &Path, command: &JobCommand, format: Format) -> Result<(), CliError> {
+async fn change_state(state: &Path, command: &JobCommand, format: Format) -> CliResult {
     let (id, course) = match command {
         JobCommand::Pause(job) => (&job.id, JobState::Paused),
         JobCommand::Resume(job) => (&job.id, JobState::Running),
@@ -83,7 +83,7 @@ async fn change_state(state: &Path, command: &JobCommand, format: Format) -> Res
     }
 }
 
-fn print_jobs(jobs: &[JobReport], format: Format) -> Result<(), CliError> {
+fn print_jobs(jobs: &[JobReport], format: Format) -> CliResult {
     if format == Format::Json {
         return jobs.iter().try_for_each(|job| print_job(job, format));
     }
@@ -96,7 +96,7 @@ fn print_jobs(jobs: &[JobReport], format: Format) -> Result<(), CliError> {
     output::line(&layout::columns(&rows, usize::MAX).join("\n"))
 }
 
-fn print_job(report: &JobReport, format: Format) -> Result<(), CliError> {
+fn print_job(report: &JobReport, format: Format) -> CliResult {
     // Compute the outcome here, because a server from an earlier release does not send it.
     let outcome = JobOutcome::from_report(report);
     format.print(&JobReport { outcome, ..report.clone() }, &row(report).join("  "))

@@ -6,7 +6,7 @@ use std::path::Path;
 use larder_keeper::{Keeper, Role};
 
 use crate::{
-    exit::CliError,
+    exit::CliResult,
     machine::{OpenDescriptors, catch_termination, notify_ready},
 };
 
@@ -22,7 +22,7 @@ pub(crate) struct KeepArgs {
     transient: bool,
 }
 
-pub(super) fn run(state: &Path, arguments: &KeepArgs) -> Result<(), CliError> {
+pub(super) fn run(state: &Path, arguments: &KeepArgs) -> CliResult {
     // Without this, a pipe, a lock or a file on the mount would stay open.
     OpenDescriptors::list().close_inherited();
     if arguments.transient {

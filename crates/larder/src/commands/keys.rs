@@ -21,7 +21,7 @@ use serde_json::json;
 use super::{display, history, server};
 use crate::{
     credentials::read_single_profile,
-    exit::CliError,
+    exit::{CliError, CliResult},
     key_arguments::{KeyArgs, KeysCommand},
     output::{self, Format},
 };
@@ -37,11 +37,7 @@ const READ_ACTIONS: &str = "s3:GetObject s3:GetObjectTagging";
 const WRITE_ACTIONS: &str = "s3:GetObject s3:PutObject s3:DeleteObject s3:*ObjectTagging \
                              s3:AbortMultipartUpload s3:ListMultipartUploadParts";
 
-pub(super) async fn run(
-    state: &Path,
-    command: KeysCommand,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, command: KeysCommand, format: Format) -> CliResult {
     let known = async || server::get::<Vec<KeyReport>>(state, ROUTE, &[]).await;
     let read_credentials =
         |file: Option<PathBuf>| file.as_deref().map(read_single_profile).transpose();
@@ -204,7 +200,7 @@ fn changes_from_directory(
 }
 
 /// Validates the policies and prints the changes that would be made.
-fn print_dry_run(changes: &[KeyChange], format: Format) -> Result<(), CliError> {
+fn print_dry_run(changes: &[KeyChange], format: Format) -> CliResult {
     for KeyChange { name, policy, .. } in changes {
         if let Some(text) = policy {
             Policy::parse(text, name, name).map_err(|error| error.context(name))?;
@@ -221,7 +217,7 @@ fn print_dry_run(changes: &[KeyChange], format: Format) -> Result<(), CliError> 
     })
 }
 
-fn show(known: &[KeyReport], name: &str, format: Format) -> Result<(), CliError> {
+fn show(known: &[KeyReport], name: &str, format: Format) -> CliResult {
     let key = known.iter().find(|it| it.name == name);
     let key = key
         .ok_or_else(|| Error::not_found(format!("key {name} not found; see `larder keys list`")))?;
@@ -230,7 +226,7 @@ fn show(known: &[KeyReport], name: &str, format: Format) -> Result<(), CliError>
     policy.try_for_each(|it| output::line(&format!("{it:#}")))
 }
 
-fn print_key(key: &KeyReport, format: Format) -> Result<(), CliError> {
+fn print_key(key: &KeyReport, format: Format) -> CliResult {
     let KeyReport { name, access_key_id: id, .. } = key;
     if format == Format::Json {
         return output::json(key);
@@ -254,7 +250,7 @@ fn limits(KeyReport { limits, .. }: &KeyReport) -> String {
     Vec::from_iter(all.into_iter().flatten()).join(", ")
 }
 
-fn list(keys: &[KeyReport], overview: &Overview, format: Format) -> Result<(), CliError> {
+fn list(keys: &[KeyReport], overview: &Overview, format: Format) -> CliResult {
     if format == Format::Json {
         return keys.iter().try_for_each(|key| {
             let mut line = json!(key);

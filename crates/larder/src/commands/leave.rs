@@ -8,7 +8,7 @@ use larder_core::{ByteSize, Clock};
 
 use super::server;
 use crate::{
-    exit::CliError,
+    exit::CliResult,
     output::{self, BestEffortOutput, Format},
 };
 
@@ -16,7 +16,7 @@ use crate::{
 const INTERVAL: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, format: Format) -> CliResult {
     let clock = Clock::system();
     let mut last_printed = Duration::ZERO;
     let mut printer = BestEffortOutput::default();

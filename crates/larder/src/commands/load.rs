@@ -6,9 +6,9 @@ use std::path::Path;
 use larder_control::job::JobKind;
 
 use super::follow::JobSubmission;
-use crate::{arguments::Load, exit::CliError, output::Format, table_arguments::LoadArgs};
+use crate::{arguments::Load, exit::CliResult, output::Format, table_arguments::LoadArgs};
 
-pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, options: LoadArgs, format: Format) -> CliResult {
     let (table, pin_seconds) = (options.table(), options.pin_seconds());
     let Load { path, detach, mut choose } = options.job;
     (choose.table, choose.pin_seconds, choose.share) = (table, pin_seconds, options.key);

@@ -13,7 +13,7 @@ use larder_core::Path;
 
 use super::{batch::target, server};
 use crate::{
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     job_arguments::JobArgs,
     paths::is_explicitly_local,
 };
@@ -38,7 +38,7 @@ pub(super) enum LocationKind {
 impl JobLocations {
     /// Resolves both locations. The destination need not exist yet. A file is placed inside the
     /// destination if that is a directory.
-    pub(super) fn resolve(from: &str, to: &str, kind: LocationKind) -> Result<Self, CliError> {
+    pub(super) fn resolve(from: &str, to: &str, kind: LocationKind) -> CliResult<Self> {
         let (from, seen) = resolve_source(from, kind)?;
         let is_directory = local(to).map_or(to.matches('/').count() == 1, Local::is_dir);
         let to = &if is_directory && !to.starts_with('/') && !is_explicitly_local(to) {
@@ -71,7 +71,7 @@ impl LocationKind {
 
     /// Detects whether `text` is a file or a directory. If a store has both under one name, the
     /// directory wins.
-    pub(super) async fn detect(state: &Local, text: &str) -> Result<Self, CliError> {
+    pub(super) async fn detect(state: &Local, text: &str) -> CliResult<Self> {
         if let Some(path) = local(text) {
             return Ok(if path.is_file() { Self::File } else { Self::Directory });
         }
@@ -88,7 +88,7 @@ impl LocationKind {
 
 /// Returns the job options with `--backup-dir` in canonical form. That directory need not exist
 /// yet.
-pub(super) fn resolve_options(choose: &JobArgs) -> Result<JobOptions, CliError> {
+pub(super) fn resolve_options(choose: &JobArgs) -> CliResult<JobOptions> {
     let options = choose.read_options()?;
     let backup =
         options.backup_dir.as_deref().map(|text| resolve_location(text, LocationKind::Directory));
@@ -99,7 +99,7 @@ pub(super) fn resolve_options(choose: &JobArgs) -> Result<JobOptions, CliError> 
 pub(super) fn resolve_source(
     text: &str,
     kind: LocationKind,
-) -> Result<(String, Option<DirectoryIdentity>), CliError> {
+) -> CliResult<(String, Option<DirectoryIdentity>)> {
     local(text).map(Local::metadata).transpose().map_err(|error| unusable(text, &error))?;
     resolve_location(text, kind)
 }
@@ -111,7 +111,7 @@ fn local(text: &str) -> Option<&Local> {
 fn resolve_location(
     text: &str,
     kind: LocationKind,
-) -> Result<(String, Option<DirectoryIdentity>), CliError> {
+) -> CliResult<(String, Option<DirectoryIdentity>)> {
     let end = if kind == LocationKind::Directory { "/" } else { "" };
     let Some(path) = local(text) else {
         let path = text.parse::<Path>()?.to_string();

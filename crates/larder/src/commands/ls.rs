@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::{display, server, skipped::SkippedBaseline};
 use crate::{
     arguments::Ls,
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format},
 };
 
@@ -28,7 +28,7 @@ struct LsOutput<'a> {
     version: Option<&'a str>,
 }
 
-pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Directory, options: &Ls, format: Format) -> CliResult {
     if options.path.trim_matches('/').is_empty() {
         let mounts = server::status(state).await?.mounts;
         return mounts.iter().try_for_each(|it| format.print(it, &format!("{}/", it.name)));
@@ -61,7 +61,7 @@ struct Listing<'a> {
 
 impl Listing<'_> {
     /// Prints all entries under `prefix` and returns their number.
-    async fn print_all(&self, prefix: &str) -> Result<usize, CliError> {
+    async fn print_all(&self, prefix: &str) -> CliResult<usize> {
         let path = format!("/{}/{prefix}", self.mount.mount);
         let mut token: Option<String> = None;
         let mut count = 0;
@@ -80,7 +80,7 @@ impl Listing<'_> {
     }
 
     /// Prints keys and prefixes merged in byte order.
-    fn page(&self, page: &ListPage, prefix: &str) -> Result<(), CliError> {
+    fn page(&self, page: &ListPage, prefix: &str) -> CliResult {
         let mut prefixes = page.prefixes.iter().peekable();
         for entry in &page.entries {
             while let Some(first) = prefixes.next_if(|first| first.as_str() < entry.key.as_str()) {
@@ -92,7 +92,7 @@ impl Listing<'_> {
     }
 
     /// Prints a file, or a directory if there is no `status`.
-    fn entry(&self, key: &str, status: Option<&FileStatus>, prefix: &str) -> Result<(), CliError> {
+    fn entry(&self, key: &str, status: Option<&FileStatus>, prefix: &str) -> CliResult {
         let name = match key.strip_prefix(prefix).unwrap_or(key) {
             // The marker of the listed directory.
             "" => "./",

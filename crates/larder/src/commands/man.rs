@@ -3,13 +3,17 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{arguments, exit::CliError, help, output};
+use crate::{
+    arguments,
+    exit::{CliError, CliResult},
+    help, output,
+};
 
-pub(super) fn markdown() -> Result<(), CliError> {
+pub(super) fn markdown() -> CliResult {
     output::data(help::reference(arguments::manual()).as_bytes())
 }
 
-pub(super) fn run(directory: Option<&Path>) -> Result<(), CliError> {
+pub(super) fn run(directory: Option<&Path>) -> CliResult {
     let failed = |error: io::Error| CliError::failed(format!("failed to write man pages: {error}"));
     if let Some(directory) = directory {
         fs::create_dir_all(directory).map_err(failed)?;

@@ -53,7 +53,7 @@ use std::path::Path;
 use crate::{
     arguments::{ArgSources, Arguments, Command, Copy, Free, GlobalArgs, Remove, Up},
     effective::{EffectiveConfig, state_directory},
-    exit::CliError,
+    exit::{CliError, CliResult},
     output::Format,
     paths, up,
 };
@@ -65,7 +65,7 @@ use single_file::run_on_file;
 use status::Detail;
 
 /// Resolves the path arguments and runs the command.
-pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> Result<(), CliError> {
+pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> CliResult {
     let Arguments { everywhere, mut command } = arguments;
     paths::resolve(&mut command, &|| {
         let state = state_directory(&everywhere, sources)?;
@@ -90,11 +90,7 @@ pub(crate) fn run(arguments: Arguments, sources: &ArgSources) -> Result<(), CliE
     })
 }
 
-fn dispatch(
-    command: Command,
-    everywhere: GlobalArgs,
-    sources: &ArgSources,
-) -> Result<(), CliError> {
+fn dispatch(command: Command, everywhere: GlobalArgs, sources: &ArgSources) -> CliResult {
     let format = if everywhere.json { Format::Json } else { Format::Text };
     let load_config = |overrides| EffectiveConfig::load(&everywhere, overrides, sources);
     let state = || state_directory(&everywhere, sources);
@@ -153,14 +149,14 @@ fn dispatch(
     }
 }
 
-fn start(effective: EffectiveConfig, options: &Up, format: Format) -> Result<(), CliError> {
+fn start(effective: EffectiveConfig, options: &Up, format: Format) -> CliResult {
     match &options.preflight {
         Some(predecessor) => block_on(up::preflight(&effective, predecessor)),
         None => up::run(effective, options, format),
     }
 }
 
-fn evict(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
+fn evict(state: &Path, options: &Free, format: Format) -> CliResult {
     if options.recursive {
         return block_on(free::run(state, options, format));
     }
@@ -168,7 +164,7 @@ fn evict(state: &Path, options: &Free, format: Format) -> Result<(), CliError> {
     block_on(run_on_file(state, ("free", "free --recursive"), &options.path, free))
 }
 
-fn remove(state: &Path, options: &Remove, format: Format) -> Result<(), CliError> {
+fn remove(state: &Path, options: &Remove, format: Format) -> CliResult {
     if options.recursive {
         return block_on(cp::remove(state, options, format));
     }
@@ -176,12 +172,7 @@ fn remove(state: &Path, options: &Remove, format: Format) -> Result<(), CliError
     block_on(run_on_file(state, ("rm", "rm --recursive"), &options.path, remove))
 }
 
-fn copy(
-    state: &Path,
-    options: &Copy,
-    source: SourceAction,
-    format: Format,
-) -> Result<(), CliError> {
+fn copy(state: &Path, options: &Copy, source: SourceAction, format: Format) -> CliResult {
     let options = &block_on(cp::resolve_destination(state, options))?;
     if cp::needs_job(options) {
         return block_on(cp::copy_by_job(state, options, source, format));
@@ -198,7 +189,7 @@ fn copy(
 }
 
 /// Runs a client command to completion on the current thread.
-fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+fn block_on<T>(work: impl Future<Output = CliResult<T>>) -> CliResult<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| CliError::failed(format!("failed to start the async runtime: {error}")))?;

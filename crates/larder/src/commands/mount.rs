@@ -11,18 +11,14 @@ use serde_json::{Value, json};
 
 use super::{display, server};
 use crate::{
-    exit::CliError,
+    exit::{CliError, CliResult},
     mount_arguments::{MountCommand, MountSettings},
     output::{self, Format},
 };
 
 const ROUTE: &str = "/v1/mounts";
 
-pub(super) async fn run(
-    state: &Path,
-    command: MountCommand,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, command: MountCommand, format: Format) -> CliResult {
     let change = match command {
         MountCommand::List => {
             let mounts: Vec<_> = server::get(state, ROUTE, &[]).await?;
@@ -74,11 +70,7 @@ fn insert(settings: &mut BTreeMap<String, Value>, name: String, value: Value) ->
     Ok(())
 }
 
-fn print_result(
-    change: &MountChangeBody,
-    result: &MountChangeResult,
-    format: Format,
-) -> Result<(), CliError> {
+fn print_result(change: &MountChangeBody, result: &MountChangeResult, format: Format) -> CliResult {
     result.warnings.iter().for_each(output::warning);
     let done = match change.verb {
         MountOperation::Add => "added",
@@ -100,7 +92,7 @@ fn print_result(
     Err(CliError::failed(format!("the change was saved, but {}", problems.join("; "))))
 }
 
-fn print_list(mounts: &[MountListing], format: Format) -> Result<(), CliError> {
+fn print_list(mounts: &[MountListing], format: Format) -> CliResult {
     if format == Format::Json {
         return mounts.iter().try_for_each(output::json);
     }

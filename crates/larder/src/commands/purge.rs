@@ -10,11 +10,11 @@ use larder_replication::describe_unconfirmed;
 
 use super::display::{count, timestamp};
 use crate::{
-    exit::CliError,
+    exit::{CliError, CliResult},
     output::{self, Format},
 };
 
-pub(super) async fn run(state: &Path, path: &str, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, path: &str, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await?;
     let receipt: PurgeReceipt =
         control.post_long_running("/v1/purge", &serde_json::json!({ "path": path })).await?;
@@ -50,7 +50,7 @@ fn name(NodeReceipt { node, address, .. }: &NodeReceipt) -> String {
     format!("{node} {address}").trim_start().to_owned()
 }
 
-fn print_receipt(receipt: &PurgeReceipt) -> Result<(), CliError> {
+fn print_receipt(receipt: &PurgeReceipt) -> CliResult {
     output::line(&format!("purge of {} at {}", receipt.path, timestamp(receipt.time)))?;
     for node @ NodeReceipt { purged, error, .. } in &receipt.nodes {
         let node_name = name(node);

@@ -31,7 +31,7 @@ use larder_control::{
 
 use crate::{
     arguments::Put,
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output::Format,
 };
 
@@ -61,7 +61,7 @@ struct Ancestor {
     parent: Option<Arc<Self>>,
 }
 
-pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Directory, options: &Put, format: Format) -> CliResult {
     let Put { sources, target: to, recursive, detach, choose } = options;
     // A single directory is uploaded *as* the target rather than into it, so that the command is
     // idempotent.
@@ -149,7 +149,7 @@ fn job(state: &Directory, upload: &Upload) -> Option<(JobKind, DirectoryIdentity
 const RETRIES: RetryPolicy = RetryPolicy::THROTTLED_WRITE.only_if(Error::is_transient);
 
 /// Uploads one file, and again from its start after a transient failure of the store.
-async fn write(state: &Directory, upload: &Upload, bar: ProgressBar) -> Result<u64, CliError> {
+async fn write(state: &Directory, upload: &Upload, bar: ProgressBar) -> CliResult<u64> {
     let (clock, mut backoff) = (Clock::system(), RETRIES.backoff());
     let query = [("path", upload.to.as_str())];
     let mut file = open(upload).await?;
@@ -168,7 +168,7 @@ async fn write(state: &Directory, upload: &Upload, bar: ProgressBar) -> Result<u
 }
 
 /// Opens a regular file, limited to its current length.
-async fn open(upload: &Upload) -> Result<Take<tokio::fs::File>, CliError> {
+async fn open(upload: &Upload) -> CliResult<Take<tokio::fs::File>> {
     let failed = |error: std::io::Error| unreadable(&upload.from, &error);
     let irregular = || {
         let shown = upload.from.display();
@@ -212,10 +212,10 @@ fn unreadable(path: &Directory, error: &std::io::Error) -> CliError {
 }
 
 /// Iterates over all files in and under a stack of pending uploads.
-struct UploadWalker(Vec<Result<Upload, CliError>>);
+struct UploadWalker(Vec<CliResult<Upload>>);
 
 impl Iterator for UploadWalker {
-    type Item = Result<Upload, CliError>;
+    type Item = CliResult<Upload>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -233,7 +233,7 @@ impl Iterator for UploadWalker {
 }
 
 impl UploadWalker {
-    fn enter(&mut self, directory: &Upload, metadata: &Metadata) -> Result<(), CliError> {
+    fn enter(&mut self, directory: &Upload, metadata: &Metadata) -> CliResult {
         let Upload { from, to, parent } = directory;
         let (device, inode) = (metadata.dev(), metadata.ino());
         let refused = |why| CliError::failed(format!("{} {why}", from.display()));

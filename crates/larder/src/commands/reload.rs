@@ -10,11 +10,11 @@ use super::{
     server,
 };
 use crate::{
-    exit::CliError,
+    exit::{CliError, CliResult},
     output::{self, Format},
 };
 
-pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, format: Format) -> CliResult {
     let report: ReloadReport = server::post(state, "/v1/reload", &()).await?;
     if format == Format::Json {
         output::json(&report)?;
@@ -32,7 +32,7 @@ pub(super) async fn run(state: &Path, format: Format) -> Result<(), CliError> {
     }
 }
 
-fn print(report: &ReloadReport) -> Result<(), CliError> {
+fn print(report: &ReloadReport) -> CliResult {
     let ReloadReport { file, applied, refused, needs_restart, overridden, .. } = report;
     let groups = [
         ("applied", applied, ""),

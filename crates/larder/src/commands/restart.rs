@@ -8,7 +8,7 @@ use larder_core::{Clock, ErrorKind};
 
 use super::server;
 use crate::{
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output::{self, Format},
 };
 
@@ -31,11 +31,7 @@ pub(crate) struct RestartArgs {
     remount: bool,
 }
 
-pub(super) async fn run(
-    state: &Path,
-    arguments: &RestartArgs,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, arguments: &RestartArgs, format: Format) -> CliResult {
     let body = serde_json::json!({ "remount": arguments.remount });
     let old: ServerRun = match server::post(state, ROUTE, &body).await {
         Err(ControlError::Error(error)) if error.kind() == ErrorKind::NotFound => {
@@ -70,7 +66,7 @@ pub(super) async fn run(
     output::line(&format!("restarted: larder {} is ready (pid {}){mount}", new.version, new.pid))
 }
 
-async fn wait_for_successor(state: &Path, old: &ServerRun) -> Result<ServerRun, CliError> {
+async fn wait_for_successor(state: &Path, old: &ServerRun) -> CliResult<ServerRun> {
     // The server may be in another PID namespace.
     let is_visible = is_alive(old.pid);
     let clock = Clock::system();

@@ -9,7 +9,7 @@ use larder_control::{ControlClient, ControlError};
 use larder_core::Path;
 
 use super::server;
-use crate::exit::{CliError, Exit};
+use crate::exit::{CliError, CliResult, Exit};
 
 /// Runs `command`, the subcommand `name` on the single file `path`. `instead` is the subcommand to
 /// suggest for a directory.
@@ -17,8 +17,8 @@ pub(super) async fn run_on_file(
     state: &Directory,
     (name, instead): (&str, &str),
     path: &str,
-    command: impl AsyncFnOnce(ControlClient) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    command: impl AsyncFnOnce(ControlClient) -> CliResult,
+) -> CliResult {
     if path.trim_matches('/').is_empty() {
         let message = format!("{path} is the root, not a file; list the mounts with `larder ls /`");
         return Err(CliError::usage(message));

@@ -8,7 +8,7 @@ use larder_client::message::OmittedReport;
 use larder_core::Path;
 
 use super::server;
-use crate::exit::CliError;
+use crate::exit::CliResult;
 
 /// A mount's counts of skipped entries, taken before a listing starts.
 pub(super) struct SkippedBaseline {
@@ -18,14 +18,14 @@ pub(super) struct SkippedBaseline {
 }
 
 impl SkippedBaseline {
-    pub(super) async fn capture(state: &Directory, path: &Path) -> Result<Self, CliError> {
+    pub(super) async fn capture(state: &Directory, path: &Path) -> CliResult<Self> {
         let reports = reports(state, path).await?;
         let met = reports.into_iter().map(|report| (report.why, report.occurrences)).collect();
         Ok(Self { path: path.clone(), counts: met })
     }
 
     /// Returns one message for each entry under the path that was skipped since the baseline.
-    pub(super) async fn since(&self, state: &Directory) -> Result<Vec<String>, CliError> {
+    pub(super) async fn since(&self, state: &Directory) -> CliResult<Vec<String>> {
         let mut skipped = Vec::new();
         let reports = reports(state, &self.path).await?;
         for OmittedReport { why, occurrences: met, latest, .. } in reports {
@@ -49,7 +49,7 @@ impl SkippedBaseline {
     }
 }
 
-async fn reports(state: &Directory, path: &Path) -> Result<Vec<OmittedReport>, CliError> {
+async fn reports(state: &Directory, path: &Path) -> CliResult<Vec<OmittedReport>> {
     let mounts = server::status(state).await?.workers.into_iter().flat_map(|worker| worker.mounts);
     let of_path = mounts.filter(|mount| mount.record.name == path.mount);
     Ok(of_path.flat_map(|mount| mount.omitted).collect())

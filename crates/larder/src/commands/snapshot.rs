@@ -17,7 +17,7 @@ use super::{
     single_file::is_directory,
 };
 use crate::{
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     job_arguments::JobArgs,
     output::{self, Format},
     snapshot_arguments::SnapshotCommand,
@@ -34,11 +34,7 @@ fn relative_to_mount<'a>(mount: &str, path: &'a str) -> &'a str {
     rest.trim_start_matches('/')
 }
 
-pub(super) async fn run(
-    state: &Path,
-    command: SnapshotCommand,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, command: SnapshotCommand, format: Format) -> CliResult {
     let request = match command {
         SnapshotCommand::Create { mount, name, path, keep, at, detach } => {
             let [mount, name, path] = split_target(&mount, &name, &path)?.map(str::to_owned);
@@ -121,8 +117,8 @@ async fn send_request(
     state: &Path,
     request: &SnapshotRequest,
     format: Format,
-    mut each: impl FnMut(SnapshotInfo) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+    mut each: impl FnMut(SnapshotInfo) -> CliResult,
+) -> CliResult {
     let response = ControlClient::connect(state).await?.post_stream("/v1/snapshots", request);
     let (mut lines, mut outcome) = (response.await?.lines(), Ok(()));
     while let Some(line) = lines.next().await? {
@@ -170,7 +166,7 @@ fn describe(info: &SnapshotInfo, is_short: bool) -> String {
     lines[..if is_short { 1 } else { lines.len() }].join("\n")
 }
 
-fn print_removal(removal: &RemovalPlan, format: Format) -> Result<(), CliError> {
+fn print_removal(removal: &RemovalPlan, format: Format) -> CliResult {
     let (copies, bytes) = (removal.copies, ByteSize(removal.bytes));
     let own = if removal.removes_native { ", and the store's own snapshot" } else { "" };
     let noun = if copies == 1 { "copy" } else { "copies" };
@@ -183,7 +179,7 @@ async fn restore(
     delete: bool,
     yes: bool,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let mount = SnapshotName::parse(&snapshot)?.origin().clone();
     let wanted = relative_to_mount(mount.as_str(), wanted);
     let wanted = if wanted == "." { "" } else { wanted.trim_start_matches("./") };
@@ -218,7 +214,7 @@ async fn restored_path(
     snapshot: &MountName,
     root: String,
     wanted: &str,
-) -> Result<(String, LocationKind), CliError> {
+) -> CliResult<(String, LocationKind)> {
     let directory = format!("{}/", wanted.trim_end_matches('/'));
     // The snapshot has no record of files outside its directory, so none of those may be removed.
     if wanted.is_empty() || root.starts_with(&directory) {

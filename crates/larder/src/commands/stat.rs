@@ -4,13 +4,9 @@
 use larder_control::{ControlClient, StatResponse};
 
 use super::display;
-use crate::{exit::CliError, output::Format};
+use crate::{exit::CliResult, output::Format};
 
-pub(super) async fn run(
-    control: ControlClient,
-    path: &str,
-    format: Format,
-) -> Result<(), CliError> {
+pub(super) async fn run(control: ControlClient, path: &str, format: Format) -> CliResult {
     let answer: StatResponse = control.get("/v1/stat", &[("path", path)]).await?;
     let status = &answer.status;
     let mut lines = vec![

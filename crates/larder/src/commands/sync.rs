@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     arguments::{Load, Sync, Verify},
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format},
 };
 
-pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> Result<(), CliError> {
+pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> CliResult {
     let Sync { from, to, delete, max_delete, detach, choose } = options;
     let (kind, missing) = (LocationKind::detect(state, from).await?, &no_files_message(from));
     let JobLocations { from, to, seen } = JobLocations::resolve(from, to, kind)?;
@@ -30,7 +30,7 @@ pub(super) async fn sync(state: &Path, options: &Sync, format: Format) -> Result
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 
-pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> Result<(), CliError> {
+pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> CliResult {
     let Verify { from, to, read, detach, choose } = options;
     let (kind, missing) = (LocationKind::detect(state, from).await?, &no_files_message(from));
     let (work, seen) = match to {
@@ -44,7 +44,7 @@ pub(super) async fn verify(state: &Path, options: &Verify, format: Format) -> Re
     JobSubmission { state, work, seen, choose, missing, detach: *detach, format }.run().await
 }
 
-pub(super) async fn check(state: &Path, options: &Load, format: Format) -> Result<(), CliError> {
+pub(super) async fn check(state: &Path, options: &Load, format: Format) -> CliResult {
     let Load { path, detach, choose } = options;
     let (kind, missing) = (LocationKind::detect(state, path).await?, &no_files_message(path));
     let ((path, seen), choose) = (resolve_source(path, kind)?, &kind.apply_to(choose));

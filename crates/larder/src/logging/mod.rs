@@ -9,7 +9,10 @@ use tracing_subscriber::{
     EnvFilter, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use crate::{config::LogFormat, exit::CliError};
+use crate::{
+    config::LogFormat,
+    exit::{CliError, CliResult},
+};
 use writer::LogWriter;
 
 /// Handle for all stderr output of the server. Dropping it waits briefly for queued lines to be
@@ -46,7 +49,7 @@ impl Drop for LogGuard {
 }
 
 /// Installs the stderr logger and a panic hook that logs panics. Call this once.
-pub(crate) fn start(level: &str, format: LogFormat) -> Result<LogGuard, CliError> {
+pub(crate) fn start(level: &str, format: LogFormat) -> CliResult<LogGuard> {
     let (filter, level) = reload::Layer::new(filter(level));
     let lines = LogWriter::spawn(io::stderr()).map_err(|error| {
         CliError::failed(format!("failed to start the logging thread: {error}"))

@@ -14,7 +14,7 @@ use larder_core::{MountName, SnapshotName};
 use crate::{
     arguments::{Command, Copy, Explain, Free, Load, PathArg, Verify},
     cache_arguments::RulesCommand::{Remove, Set},
-    exit::CliError,
+    exit::CliResult,
     job_arguments::JobArgs,
     snapshot_arguments::SnapshotCommand,
     table_arguments::LoadArgs,
@@ -26,8 +26,8 @@ use resolver::{Resolver, ends_with_dots, first_name};
 /// only if an argument is a URI or refers to a location on a Larder FUSE mount.
 pub(crate) fn resolve(
     command: &mut Command,
-    status: &dyn Fn() -> Result<StatusDocument, CliError>,
-) -> Result<(), CliError> {
+    status: &dyn Fn() -> CliResult<StatusDocument>,
+) -> CliResult {
     let is_destructive = matches!(
         command,
         Command::Rm(_)
@@ -96,7 +96,7 @@ pub(crate) fn resolve(
 
 /// Resolves the arguments of `cp` and `mv`. A bare `name/key` is treated as a Larder path, unless
 /// the other argument is explicitly local.
-fn copy(resolver: &mut Resolver, options: &mut Copy) -> Result<(), CliError> {
+fn copy(resolver: &mut Resolver, options: &mut Copy) -> CliResult {
     let Copy { from, to, recursive, detach, choose } = options;
     // Only a copy with a local side runs a single file as a job, which these options need.
     let is_file_job = !*recursive && (*detach || choose.reject_if_set("").is_err());
@@ -124,13 +124,13 @@ fn remove_slash(path: &mut String) {
     }
 }
 
-fn backup_directory(resolver: &mut Resolver, options: &mut JobArgs) -> Result<(), CliError> {
+fn backup_directory(resolver: &mut Resolver, options: &mut JobArgs) -> CliResult {
     options.backup_dir.iter_mut().try_for_each(|directory| resolver.location(directory))
 }
 
 /// Resolves the arguments of a snapshot command. Bare mount names, and bare paths, which are
 /// relative to the mount's root, are left unchanged regardless of the working directory.
-fn snapshot(resolver: &mut Resolver, command: &mut SnapshotCommand) -> Result<(), CliError> {
+fn snapshot(resolver: &mut Resolver, command: &mut SnapshotCommand) -> CliResult {
     match command {
         SnapshotCommand::Create { mount, path, .. } => {
             resolver.mount(mount)?;

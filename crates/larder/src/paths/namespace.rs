@@ -7,7 +7,7 @@ use larder_control::StatusDocument;
 use larder_core::{MountName, SnapshotName, StoreKind};
 use larder_ufs::location::redact_credentials;
 
-use crate::exit::{CliError, Exit};
+use crate::exit::{CliError, CliResult, Exit};
 
 /// What the running server exposes.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Namespace {
 
     /// Converts the URI `typed` to a Larder path. The URI may refer to a bucket of Larder's S3
     /// endpoint, or to a location in a mount's store. Fails unless it matches exactly one path.
-    pub(super) fn path_of_uri(&self, typed: &str) -> Result<String, CliError> {
+    pub(super) fn path_of_uri(&self, typed: &str) -> CliResult<String> {
         let uri = typed.strip_prefix("s3a://").map_or(typed.to_owned(), |it| format!("s3://{it}"));
         let in_stores =
             self.stores.iter().filter_map(|(name, store)| Some(join(name, key_in(store, &uri)?)));

@@ -13,13 +13,17 @@ use std::{
 use larder_control::StatusDocument;
 
 use super::namespace::Namespace;
-use crate::{exit::CliError, machine::larder_mount_point, output};
+use crate::{
+    exit::{CliError, CliResult},
+    machine::larder_mount_point,
+    output,
+};
 
 const FILE: &str = "file://";
 
 /// Resolves the path arguments of one command line.
 pub(super) struct Resolver<'a> {
-    status: &'a dyn Fn() -> Result<StatusDocument, CliError>,
+    status: &'a dyn Fn() -> CliResult<StatusDocument>,
     /// Fetched on first use.
     namespace: Option<Namespace>,
     /// Whether the command removes data, so that it refuses an ambiguous path.
@@ -38,14 +42,14 @@ pub(crate) fn is_explicitly_local(text: &str) -> bool {
 
 impl<'a> Resolver<'a> {
     pub(super) fn new(
-        status: &'a dyn Fn() -> Result<StatusDocument, CliError>,
+        status: &'a dyn Fn() -> CliResult<StatusDocument>,
         is_destructive: bool,
     ) -> Self {
         Self { status, namespace: None, is_destructive, has_relative_name: false, bare_mount: None }
     }
 
     /// Resolves an argument that can only be a Larder path.
-    pub(super) fn larder_path(&mut self, text: &mut String) -> Result<(), CliError> {
+    pub(super) fn larder_path(&mut self, text: &mut String) -> CliResult {
         let path = if text.starts_with('/') {
             self.absolute(text)?
         } else if is_explicitly_local(text) {
@@ -61,7 +65,7 @@ impl<'a> Resolver<'a> {
 
     /// Resolves an argument that is local unless it starts with a slash. A local path under the
     /// mount point becomes a Larder path, because jobs cannot write through the FUSE mount.
-    pub(super) fn location(&mut self, text: &mut String) -> Result<(), CliError> {
+    pub(super) fn location(&mut self, text: &mut String) -> CliResult {
         if !is_local(text) {
             return self.larder_path(text);
         }
@@ -74,11 +78,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Resolves a job's source and destination.
-    pub(super) fn location_pair(
-        &mut self,
-        from: &mut String,
-        to: &mut String,
-    ) -> Result<(), CliError> {
+    pub(super) fn location_pair(&mut self, from: &mut String, to: &mut String) -> CliResult {
         if !is_local(from) || !is_local(to) {
             self.location(from)?;
             return self.location(to);
@@ -96,14 +96,14 @@ impl<'a> Resolver<'a> {
     }
 
     /// Resolves an argument that names a mount or a snapshot. A bare name is never relative.
-    pub(super) fn mount(&mut self, text: &mut String) -> Result<(), CliError> {
+    pub(super) fn mount(&mut self, text: &mut String) -> CliResult {
         if is_local(text) && !is_explicitly_local(text) { Ok(()) } else { self.larder_path(text) }
     }
 
     /// Resolves an argument that names a path within `mount`. A URI, or an absolute or explicitly
     /// relative path under the FUSE mount point, is converted to a Larder path. Any other argument
     /// is left as it is, relative to the mount's root.
-    pub(super) fn path_in_mount(&mut self, text: &mut String, mount: &str) -> Result<(), CliError> {
+    pub(super) fn path_in_mount(&mut self, text: &mut String, mount: &str) -> CliResult {
         let is_explicit = is_explicitly_local(text);
         if !is_explicit && is_local(text) {
             return self.check_bare_key(text, mount);
@@ -125,7 +125,7 @@ impl<'a> Resolver<'a> {
 
     /// A bare key is relative to the root of `mount`. Warns, or fails if the command removes data,
     /// when it also names something else in a working directory under the mount point.
-    fn check_bare_key(&mut self, text: &str, mount: &str) -> Result<(), CliError> {
+    fn check_bare_key(&mut self, text: &str, mount: &str) -> CliResult {
         if text.is_empty() || self.under_mount_point(".")?.is_none() {
             return Ok(());
         }
@@ -147,14 +147,14 @@ impl<'a> Resolver<'a> {
 
     /// Returns the Larder path of a job's local location, with a trailing slash if it is a
     /// directory. The mount point itself stays local, and the server explains why it refuses it.
-    fn job_path(&mut self, text: &str) -> Result<Option<String>, CliError> {
+    fn job_path(&mut self, text: &str) -> CliResult<Option<String>> {
         let path = self.under_mount_point(text)?.filter(|it| it != "/");
         let is_directory = || Path::new(text.strip_prefix(FILE).unwrap_or(text)).is_dir();
         Ok(path.map(|it| if !it.ends_with('/') && is_directory() { it + "/" } else { it }))
     }
 
     /// `/name/…` always refers to the mount `name` if there is one.
-    fn absolute(&mut self, text: &str) -> Result<Option<String>, CliError> {
+    fn absolute(&mut self, text: &str) -> CliResult<Option<String>> {
         if larder_mount_point(text.as_ref()).is_none() {
             return Ok(None);
         }
@@ -170,7 +170,7 @@ impl<'a> Resolver<'a> {
         Ok(None)
     }
 
-    fn explicitly_local(&mut self, text: &str) -> Result<String, CliError> {
+    fn explicitly_local(&mut self, text: &str) -> CliResult<String> {
         match self.under_mount_point(text)? {
             Some(path) => Ok(path),
             None if text.starts_with(FILE) => self.namespace()?.path_of_uri(text),
@@ -182,7 +182,7 @@ impl<'a> Resolver<'a> {
 
     /// Resolves a bare `name/…` argument. It refers to the mount `name` if that mount exists.
     /// Otherwise it is relative to the working directory, if that is under the FUSE mount point.
-    fn bare(&mut self, text: &str) -> Result<Option<String>, CliError> {
+    fn bare(&mut self, text: &str) -> CliResult<Option<String>> {
         if text.is_empty() || self.under_mount_point(".")?.is_none_or(|here| here == "/") {
             return Ok(None);
         }
@@ -213,7 +213,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the Larder path of a local path, if it is under this server's mount point.
-    fn under_mount_point(&mut self, text: &str) -> Result<Option<String>, CliError> {
+    fn under_mount_point(&mut self, text: &str) -> CliResult<Option<String>> {
         let Some(local) = absolute(text.strip_prefix(FILE).unwrap_or(text)) else {
             return Ok(None);
         };
@@ -232,7 +232,7 @@ impl<'a> Resolver<'a> {
         Ok(Some(format!("/{below}{}", if is_directory { "/" } else { "" })))
     }
 
-    fn namespace(&mut self) -> Result<&Namespace, CliError> {
+    fn namespace(&mut self) -> CliResult<&Namespace> {
         let namespace = match self.namespace.take() {
             Some(namespace) => namespace,
             None => (self.status)()?.into(),

@@ -37,7 +37,7 @@ use crate::{
     config::Config,
     credentials,
     effective::EffectiveConfig,
-    exit::CliError,
+    exit::{CliError, CliResult},
     state::{STAGING, StateDirectory, UPLOADS},
 };
 
@@ -78,7 +78,7 @@ impl FrontEnds {
         state: &StateDirectory,
         components: ServerComponents,
         mut takeover: Takeover,
-    ) -> Result<Self, CliError> {
+    ) -> CliResult<Self> {
         let config = &effective.config;
         let ServerComponents { filesystem, jobs, key_store, mounts, observer, .. } = &components;
         let host = Box::new(WorkerSnapshotHost::new(mounts, state.worker_id()?.0));
@@ -158,7 +158,7 @@ impl FrontEnds {
     pub(super) async fn wait_for_shutdown(
         &mut self,
         signals: &mut ShutdownSignals,
-    ) -> Result<Ending, CliError> {
+    ) -> CliResult<Ending> {
         tokio::select! {
             ending = signals.next_ending() => Ok(self.ending_after(ending)),
             () = self.restart.cancelled() => Ok(Ending::Restart),
@@ -302,7 +302,7 @@ fn s3_front_end(
     (listener, tls): (TcpListener, &TlsConfigs),
     own: &[PathBuf],
     components: &ServerComponents,
-) -> Result<S3FrontEnd, CliError> {
+) -> CliResult<S3FrontEnd> {
     let ServerComponents { filesystem, uploads, endpoints, .. } = components;
     let keys =
         credentials::load_files(own.iter().chain(config.s3.credentials_files.iter().flatten()))?;
@@ -349,7 +349,7 @@ async fn mount_fuse(
     components: &ServerComponents,
     backlog: Arc<StagingBacklog>,
     takeover: Takeover,
-) -> Result<Option<KeptMount>, CliError> {
+) -> CliResult<Option<KeptMount>> {
     let mountpoint = config.fuse.mountpoint.clone();
     let ServerComponents { filesystem, mounts, .. } = components.clone();
     let handle = runtime::Handle::current();

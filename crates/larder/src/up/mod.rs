@@ -46,7 +46,7 @@ use larder_client::{
     access::{AccessLog, AccessLogTarget},
     rights::ReplicatedKeyStore,
 };
-use larder_core::{Clock, MemoryBudget, Metrics, Result};
+use larder_core::{Clock, MemoryBudget, Metrics};
 use larder_fuse::WAITING_READS_MAX;
 use larder_jobs::Jobs;
 use larder_mounts::{InitialMounts, MountRegistry, MountUsers};
@@ -68,7 +68,7 @@ use crate::{
     arguments::Up,
     config::Config,
     effective::EffectiveConfig,
-    exit::CliError,
+    exit::{CliError, CliResult},
     logging::{self, LogGuard},
     machine::{
         DeferredSignals, default_budget, disable_huge_pages, memory_limit, raise_descriptor_limit,
@@ -98,11 +98,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(15);
 const LATE_MOUNTS: usize = 128;
 
 /// Runs the server until it receives a shutdown signal.
-pub(crate) fn run(
-    mut effective: EffectiveConfig,
-    options: &Up,
-    format: Format,
-) -> Result<(), CliError> {
+pub(crate) fn run(mut effective: EffectiveConfig, options: &Up, format: Format) -> CliResult {
     let deferred = DeferredSignals::catch();
     let invocation = Arc::new(Invocation::of_this_process());
     match &mut effective.config.fuse.mountpoint {
@@ -129,7 +125,7 @@ pub(crate) fn run(
 }
 
 /// Starts the first thread, so the files on the server's own mount are closed here.
-fn start_logging(effective: &EffectiveConfig) -> Result<LogGuard, CliError> {
+fn start_logging(effective: &EffectiveConfig) -> CliResult<LogGuard> {
     let EffectiveConfig { config, state, .. } = effective;
     let closed = config.fuse.mountpoint.as_ref().map(|point| own_files::close(point, state));
     let log = logging::start(&config.log.level.0, config.log.format)?;
@@ -142,7 +138,7 @@ fn run_with(
     effective: EffectiveConfig,
     (invocation, deferred, options): (&Arc<Invocation>, DeferredSignals, &Up),
     format: Format,
-) -> Result<Ending, CliError> {
+) -> CliResult<Ending> {
     let config = &effective.config;
     disable_huge_pages();
     check(config)?;
@@ -196,7 +192,7 @@ async fn serve(
     context: ServeContext<'_>,
     takeover: Takeover,
     signals: &mut ShutdownSignals,
-) -> Result<Ending, CliError> {
+) -> CliResult<Ending> {
     let ServeContext { log, effective, state, descriptors, format, mut hangups } = context;
     let (clock, metrics) = (Clock::system(), Arc::new(Metrics::new()));
     let state = Arc::new(state);
@@ -266,7 +262,7 @@ async fn open(
     (caches, descriptors): (&[caches::ResolvedCache], u64),
     initial: InitialMounts,
     seams: StoreContext,
-) -> Result<ServerComponents, CliError> {
+) -> CliResult<ServerComponents> {
     let (id, StoreContext { clock, metrics, memory: budget, .. }) =
         (state.worker_id()?, seams.clone());
     let replicator = larder_replication::Replicator::new(clock.clone(), larder_core::Random::new());
@@ -336,7 +332,7 @@ fn open_client(
     worker: &Arc<Worker>,
     key_store: &ReplicatedKeyStore,
     seams: &StoreContext,
-) -> Result<Arc<Filesystem>, CliError> {
+) -> CliResult<Arc<Filesystem>> {
     key_store.rights().set_default_keys(auth::implicit_keys(config)?);
     let filesystem = Filesystem::new(FilesystemParts {
         mounts,
@@ -353,7 +349,7 @@ fn open_client(
 }
 
 /// Opens the access log, if one is configured.
-fn access_log(config: &Config, filesystem: &Filesystem) -> Result<(), CliError> {
+fn access_log(config: &Config, filesystem: &Filesystem) -> CliResult {
     let Some(file) = &config.access_log.file else { return Ok(()) };
     let target = match file.to_str() {
         Some("/dev/stdout") => AccessLogTarget::Stdout,
@@ -377,7 +373,7 @@ async fn wait_for_shutdown(
     probes: &mut StartupProbes,
     worker: &Worker,
     signals: &mut ShutdownSignals,
-) -> Result<Ending, CliError> {
+) -> CliResult<Ending> {
     tokio::select! {
         outcome = front_ends.wait_for_shutdown(signals) => outcome,
         failure = probes.wait_for_failure(worker) => Err(failure),
@@ -392,7 +388,7 @@ async fn stop(
     components: ServerComponents,
     cluster: Option<JoinSet<()>>,
     signals: &mut ShutdownSignals,
-) -> Result<(), CliError> {
+) -> CliResult {
     tracing::info!("stopping");
     let stopped = async {
         if components.worker.has_left()

@@ -20,7 +20,7 @@ use super::{
     validation::{Predecessor, check_change},
 };
 use crate::{
-    config::Config, effective::EffectiveConfig, exit::CliError, output, state::check_state,
+    config::Config, effective::EffectiveConfig, exit::CliResult, output, state::check_state,
 };
 
 /// What a successful check prints to stdout.
@@ -39,7 +39,7 @@ pub(super) fn mount_settings(config: &Config) -> BTreeMap<String, bool> {
 }
 
 /// Checks the configuration against `predecessor`, which is JSON.
-pub(crate) async fn run(effective: &EffectiveConfig, predecessor: &str) -> Result<(), CliError> {
+pub(crate) async fn run(effective: &EffectiveConfig, predecessor: &str) -> CliResult {
     let mut predecessor: Predecessor = serde_json::from_str(predecessor)
         .map_err(|error| Error::invalid("invalid argument of --preflight").with_source(error))?;
     let config = &effective.config;

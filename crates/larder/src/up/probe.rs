@@ -14,7 +14,7 @@ use larder_ufs::CredentialsPending;
 use larder_worker::{OpenedMount, Worker};
 use tokio::sync::mpsc;
 
-use crate::exit::CliError;
+use crate::exit::{CliError, CliResult};
 
 /// Delay between probes while the instance metadata service may still be starting.
 const CREDENTIALS_POLL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl StartupProbes {
     }
 
     /// Handles the results received so far. Fails if a store reported a permanent error.
-    pub(super) fn check_completed(&mut self, worker: &Worker) -> Result<(), CliError> {
+    pub(super) fn check_completed(&mut self, worker: &Worker) -> CliResult {
         while let Ok((mount, result)) = self.0.try_recv() {
             handle_result(&mount, result, worker)?;
         }
@@ -70,7 +70,7 @@ impl StartupProbes {
 
 /// Handles one result. A permanent error is fatal; a transient one is logged, and shown in the
 /// status until the store responds.
-fn handle_result(mount: &MountName, result: ProbeResult, worker: &Worker) -> Result<(), CliError> {
+fn handle_result(mount: &MountName, result: ProbeResult, worker: &Worker) -> CliResult {
     match result {
         ProbeResult::Reachable => Ok(()),
         ProbeResult::Unavailable(error) => {

@@ -4,7 +4,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::CliError;
+use crate::exit::{CliError, CliResult};
 
 /// Listens for SIGTERM, SIGINT and SIGUSR2.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(super) struct ReloadSignal(Signal);
 
 impl ReloadSignal {
     /// Installs the handler, so that SIGHUP no longer terminates the process.
-    pub(super) fn listen() -> Result<Self, CliError> {
+    pub(super) fn listen() -> CliResult<Self> {
         signal(SignalKind::hangup()).map(Self).map_err(install_error)
     }
 
@@ -53,7 +53,7 @@ fn install_error(error: std::io::Error) -> CliError {
 
 impl ShutdownSignals {
     /// Installs the handlers, so that these signals no longer terminate the process immediately.
-    pub(super) fn listen() -> Result<Self, CliError> {
+    pub(super) fn listen() -> CliResult<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate()).map_err(install_error)?,
             interrupt: signal(SignalKind::interrupt()).map_err(install_error)?,

@@ -8,7 +8,10 @@ use larder_pages::{DirectoryOptions, PageStoreOptions, ScrubOptions};
 use larder_worker::{Worker, WorkerParts};
 
 use super::caches::ResolvedCache;
-use crate::{config::Config, exit::CliError};
+use crate::{
+    config::Config,
+    exit::{CliError, CliResult},
+};
 
 /// The page store may keep open the descriptor limit divided by this.
 const DESCRIPTORS_DIVISOR: u64 = 4;
@@ -46,7 +49,7 @@ pub(super) fn page_store(
     }
 }
 
-pub(super) async fn open(parts: WorkerParts) -> Result<Arc<Worker>, CliError> {
+pub(super) async fn open(parts: WorkerParts) -> CliResult<Arc<Worker>> {
     let opened = unblock(move || Worker::open(parts)).await.flatten();
     opened.map_err(|error| CliError::from_location_error(&error))
 }

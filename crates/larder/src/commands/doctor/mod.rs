@@ -21,7 +21,7 @@ use crate::{
     arguments::{ArgSources, GlobalArgs},
     doctor_arguments::DoctorArgs,
     effective::{EffectiveConfig, state_directory},
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output::Format,
     state::STORES,
 };
@@ -34,7 +34,7 @@ pub(super) fn run(
     DoctorArgs { store, overrides }: &DoctorArgs,
     sources: &ArgSources,
     format: Format,
-) -> Result<(), CliError> {
+) -> CliResult {
     let own = EffectiveConfig::load(global, Some(overrides), sources).map(|it| it.or_service());
     // An invalid file must not hide the state of a server that is running.
     let state = match &own {
@@ -59,7 +59,7 @@ pub(super) fn run(
     report(&checks, format)
 }
 
-fn report(checks: &[Check], format: Format) -> Result<(), CliError> {
+fn report(checks: &[Check], format: Format) -> CliResult {
     checks.iter().try_for_each(|check| print_check(check, format))?;
     match checks.iter().any(|check| check.verdict == Verdict::Fail) {
         true => Err(CliError::silent(Exit::Failed)),
@@ -75,7 +75,7 @@ fn store_context(state: &Path) -> StoreContext {
     seams
 }
 
-fn print_check(check: &Check, format: Format) -> Result<(), CliError> {
+fn print_check(check: &Check, format: Format) -> CliResult {
     let verdict = match check.verdict {
         Verdict::Ok => "ok",
         Verdict::Warn => "warn",

@@ -11,7 +11,7 @@ use super::store_context;
 use crate::{
     diagnosis::stores::compatibility,
     effective::EffectiveConfig,
-    exit::CliError,
+    exit::CliResult,
     up::{add_saved_mounts, check, open_stores},
 };
 
@@ -19,7 +19,7 @@ pub(super) async fn checks(
     mount: &str,
     state: &Path,
     own: Result<EffectiveConfig>,
-) -> Result<Vec<Check>, CliError> {
+) -> CliResult<Vec<Check>> {
     match ControlClient::connect(state).await {
         Ok(control) => Ok(control.post("/v1/stores/test", &mount).await?),
         Err(ControlError::NotRunning(_)) => {

@@ -14,11 +14,11 @@ use crate::{
         failed_uploads::{self, FailedUpload},
         pending_uploads, waiting_requests,
     },
-    exit::CliError,
+    exit::CliResult,
     output,
 };
 
-pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<(), CliError> {
+pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> CliResult {
     let ready = status.reason.as_deref().unwrap_or("ready");
     output::line(&format!("larder {} (pid {}): {ready}", status.version, status.pid))?;
     for face in &status.faces {
@@ -45,7 +45,7 @@ pub(super) fn print(status: &StatusDocument, kept: &[FailedUpload]) -> Result<()
     uploads.try_for_each(|text| output::line(&text))
 }
 
-fn worker(report: &WorkerReport) -> Result<(), CliError> {
+fn worker(report: &WorkerReport) -> CliResult {
     let up = display::duration(Duration::from_secs(report.uptime_s));
     output::line(&format!(
         "\nthis node, {}: up {up}, {} metadata entries, memory {} of {}",

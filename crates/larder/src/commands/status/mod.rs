@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::failed_uploads::{self, FailedUpload};
 use crate::{
-    exit::CliError,
+    exit::CliResult,
     output::{self, Format, Terminal},
 };
 pub(super) use details::disks;
@@ -38,7 +38,7 @@ pub(super) enum Detail {
     Full,
 }
 
-pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> Result<(), CliError> {
+pub(super) async fn run(state: &Path, detail: Detail, format: Format) -> CliResult {
     let control = ControlClient::connect(state).await.map_err(|error| match error {
         ControlError::NotRunning(why) if larder_keeper::is_holding(state) => {
             ControlError::NotRunning(format!("{why}; {}", larder_keeper::HOLDING))
