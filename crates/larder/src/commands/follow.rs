@@ -179,11 +179,8 @@ impl JobSubmission<'_> {
                     }
                     _ => {}
                 }
-                if self.is_check()
-                    || *mark == ResultCode::Failed
-                    || why.is_some()
-                    || !self.prints_files()
-                {
+                let is_problem = *mark == ResultCode::Failed || why.is_some();
+                if self.is_check() || is_problem || !self.prints_files() {
                     continue;
                 }
                 match self.format {

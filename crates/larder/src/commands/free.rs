@@ -28,14 +28,12 @@ pub(super) async fn run(state: &Path, options: &Free, format: Format) -> CliResu
     if freed.unconfirmed.is_empty() {
         return printed;
     }
-    Err(CliError::new(
-        Exit::Unavailable,
-        format!(
-            "failed to notify these nodes, which may still have some of the data cached: {}; run \
-             the command again when they are back",
-            freed.unconfirmed.join(", ")
-        ),
-    ))
+    let message = format!(
+        "failed to notify these nodes, which may still have some of the data cached: {}; run \
+         the command again when they are back",
+        freed.unconfirmed.join(", ")
+    );
+    Err(CliError::new(Exit::Unavailable, message))
 }
 
 async fn print_result(state: &Path, options: &Free, freed: &FreeReply) -> CliResult {

@@ -41,23 +41,20 @@ pub(super) async fn run(state: &Path, options: &Jobs, format: Format) -> CliResu
     let mut found = jobs.iter().filter(|job| job.job.id.starts_with(id.as_str()));
     match (found.next(), found.next()) {
         (Some(job), None) if options.retry_failed => {
-            let (work, choose) =
-                (job.job.work.clone(), &JobArgs::with_report(options.report.clone()));
+            let (work, seen, detach) = (job.job.work.clone(), None, false);
+            let choose = &JobArgs::with_report(options.report.clone());
             let missing = "none of the failed files exist any more";
-            JobSubmission { state, work, seen: None, choose, missing, detach: false, format }
-                .retry(id)
-                .await
+            JobSubmission { state, work, seen, choose, missing, detach, format }.retry(id).await
         }
         (Some(job), None) => {
             print_job(job, format)?;
-            if format == Format::Text {
-                let faults = job.counters.errors.iter().chain(&job.why);
-                return faults
-                    .map(|fault| format!("  {} {}", fault.path, fault.why))
-                    .chain(job.waiting.iter().map(|why| format!("  waiting: {why}")))
-                    .try_for_each(|line| output::line(&line));
+            if format == Format::Json {
+                return Ok(());
             }
-            Ok(())
+            for fault in job.counters.errors.iter().chain(&job.why) {
+                output::line(&format!("  {} {}", fault.path, fault.why))?;
+            }
+            job.waiting.iter().try_for_each(|why| output::line(&format!("  waiting: {why}")))
         }
         (None, _) => Err(CliError::new(Exit::NotFound, format!("job {id} not found"))),
         _ => Err(CliError::usage(format!(

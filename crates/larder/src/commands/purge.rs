@@ -4,20 +4,21 @@
 use std::path::Path;
 
 use larder_client::rights::key_store::{NodeReceipt, PurgeReceipt, PurgeResult};
-use larder_control::ControlClient;
 use larder_core::ByteSize;
 use larder_replication::describe_unconfirmed;
 
-use super::display::{count, timestamp};
+use super::{
+    display::{count, timestamp},
+    server,
+};
 use crate::{
     exit::{CliError, CliResult},
     output::{self, Format},
 };
 
 pub(super) async fn run(state: &Path, path: &str, format: Format) -> CliResult {
-    let control = ControlClient::connect(state).await?;
     let receipt: PurgeReceipt =
-        control.post_long_running("/v1/purge", &serde_json::json!({ "path": path })).await?;
+        server::post_long_running(state, "/v1/purge", &serde_json::json!({ "path": path })).await?;
     let printed = match format {
         Format::Json => output::json(&receipt),
         Format::Text => print_receipt(&receipt),
