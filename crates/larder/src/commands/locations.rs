@@ -117,16 +117,16 @@ fn resolve_location(
         let path = text.parse::<Path>()?.to_string();
         return Ok((format!("{}{end}", path.trim_end_matches('/')), None));
     };
-    let (failed, wrong) = (|error| unusable(text, &error), |why| CliError::usage(why));
+    let failed = |error| unusable(text, &error);
     if !path.exists() && !is_explicitly_local(text) {
-        return Err(wrong(format!(
+        return Err(CliError::usage(format!(
             "{text} does not exist locally; use /MOUNT/… for a mount, or ./… for a new local \
              directory"
         )));
     }
     if path.exists() && path.is_dir() != (kind == LocationKind::Directory) {
         let what = if path.is_dir() { "a directory; add --recursive" } else { "not a directory" };
-        return Err(wrong(format!("{text} is {what}")));
+        return Err(CliError::usage(format!("{text} is {what}")));
     }
     // Canonicalize only the directory, so that a file keeps its name even if it is a symbolic link.
     let path = absolute(path).map_err(failed)?;
@@ -137,7 +137,8 @@ fn resolve_location(
     if path.components().any(|part| part == Component::ParentDir) {
         return Err(failed(io::ErrorKind::NotFound.into()));
     }
-    let path = path.to_str().ok_or_else(|| wrong(format!("path {text} is not valid UTF-8")))?;
+    let path =
+        path.to_str().ok_or_else(|| CliError::usage(format!("path {text} is not valid UTF-8")))?;
     Ok((format!("{FILE}{}{end}", path.trim_end_matches('/')), Some(seen)))
 }
 

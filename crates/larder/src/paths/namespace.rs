@@ -7,7 +7,7 @@ use larder_control::StatusDocument;
 use larder_core::{MountName, SnapshotName, StoreKind};
 use larder_ufs::location::redact_credentials;
 
-use crate::exit::{CliError, CliResult, Exit};
+use crate::exit::{CliError, CliResult};
 
 /// What the running server exposes.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Namespace {
             [path] => Ok(path.clone()),
             [] => Err(CliError::usage(format!(
                 "{shown} is not in any mount; use /MOUNT/KEY, or a URI that `larder status -v` \
-                     lists"
+                 lists"
             ))),
             paths => {
                 Err(CliError::usage(format!("{shown} is ambiguous; write {}", paths.join(" or "))))
@@ -86,6 +86,7 @@ fn join(mount: &str, key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exit::Exit;
 
     #[test]
     fn a_uri_resolves_only_if_it_has_one_meaning() {
