@@ -360,6 +360,7 @@ impl VfsParts {
             always_show_posix,
             owners,
             allows_others,
+            is_shared: self.is_shared,
             is_id_mappable,
         };
         Namespace::new(Arc::clone(&self.filesystem), settings)

@@ -4,13 +4,14 @@
 import errno
 import itertools
 import os
+import shutil
 import subprocess
 import sys
 import time
 from io import FileIO
 
 import pytest
-from support.harness import FULL, contents, until
+from support.harness import FULL, KERNEL, contents, until
 from support.nodes import wait_for_registration
 
 
@@ -91,14 +92,38 @@ def test_a_removed_directory_is_gone_at_once_and_can_be_made_again(lakes):
     one, two = lakes
     for _ in range(5):
         assert not (two / "d").exists()
-        os.makedirs(two / "d/sub"), (two / "d/sub").stat()
-        subprocess.run(["rm", "-r", one / "d"], check=True)
+        os.makedirs(two / "d/sub")
+        with os.scandir(two / "d/sub"):
+            shutil.rmtree(one / "d")
+
+
+@pytest.mark.skipif(KERNEL < (6, 18), reason="needs Linux 6.18")
+def test_a_file_takes_the_name_of_a_removed_directory_at_once(lakes):
+    one, two = lakes
+    (one / "d").mkdir(), (two / "d").stat(), (one / "d").rmdir()
+    (two / "d").write_bytes(b"0")
+    assert tree(one) == {"d": b"0"}
+
+
+def test_a_late_removal_does_not_restore_the_parent(lakes):
+    one, two = lakes
+    (one / "d/sub").mkdir(parents=True)
+    held = os.open(two / "d", os.O_RDONLY)
+    with os.scandir(two / "d/sub"), FileIO(two / "d/unsaved", "x"):
+        shutil.rmtree(one / "d")
+        for change in os.utime, os.rmdir:
+            with pytest.raises(FileNotFoundError):
+                change("sub", dir_fd=held)
+        os.unlink("unsaved", dir_fd=held), os.close(held)
+    time.sleep(2)  # A marker is saved after a second.
+    assert tree(one) == {}
 
 
 def test_a_directory_without_a_marker_stays_usable_when_a_client_empties_it(cluster, stored):
     one, two = cluster.nodes
     one.s3.put_object(Bucket="lake", Key="spool/f")
     held = os.open(two.fuse / "lake/spool", os.O_RDONLY)
+    one.s3.delete_object(Bucket="lake", Key="spool/"), os.fstat(held)
     one.s3.delete_object(Bucket="lake", Key="spool/f")
     os.close(os.open("g", os.O_CREAT | os.O_WRONLY, dir_fd=held)), os.close(held)
     assert stored("spool") == {"spool/g": b""}

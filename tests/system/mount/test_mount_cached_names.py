@@ -8,10 +8,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from support.harness import until
+from support.harness import KERNEL, until
 from support.table_site import Site
 
-KERNEL = tuple(int(it) for it in os.uname().release.split("-")[0].split(".")[:2])
 pytestmark = pytest.mark.skipif(KERNEL < (6, 18) or os.geteuid() != 0, reason="needs Linux 6.18 and root")
 
 

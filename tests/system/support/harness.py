@@ -32,6 +32,7 @@ RUN_PID = os.getppid() if IS_WORKER else os.getpid()
 WAIT_S = 30
 # What takes a minute by its nature runs with `./check --full`.
 FULL = pytest.mark.skipif("LARDER_TEST_FULL" not in os.environ, reason="./check --full runs it")
+KERNEL = tuple(int(it) for it in os.uname().release.split("-")[0].split(".")[:2])
 ON_RADOSGW = pytest.mark.parametrize("origin", ["radosgw"], indirect=True)
 # Below those that the kernel gives to clients. Two runs at once begin at different ones.
 OWN_PORTS = range(10_000 + WORKER * 2_800, 12_800 + WORKER * 2_800)

@@ -224,7 +224,12 @@ impl ChangeListener for Vfs {
     fn on_changed(&self, path: &Path) {
         self.expire_inodes(path);
         if let Some(directory) = self.directories.on_changed(path) {
-            self.kernel.expire_attributes(self.inodes.number(&Inode::Directory(directory)));
+            let inode = Inode::Directory(directory);
+            self.kernel.expire_attributes(self.inodes.number(&inode));
+            // It may be gone. Pruning a renamed directory would change its number.
+            if self.is_shared && self.inodes.is_current(inode.number(), &inode) {
+                self.kernel.prune(&[inode.number()]);
+            }
         }
         self.revoke_lease(path);
     }

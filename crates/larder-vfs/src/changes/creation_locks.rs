@@ -106,8 +106,8 @@ impl Vfs {
         let above = successors(parent_directory(file), parent_directory);
         for directory in above.filter(|it| directories.may_be_removed(it)).collect::<Vec<_>>() {
             let Some((parent, name)) = split_path(&directory) else { break };
-            self.prefetcher.refresh_time(&directory).await;
-            if !directories.take_removal(&directory) {
+            directories.refresh(&directory).await;
+            if directories.has_marker(&directory) {
                 continue;
             }
             let other = child_path(&parent, name)?;

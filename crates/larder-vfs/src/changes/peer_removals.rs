@@ -2,8 +2,8 @@
 //! Keeps programs out of a directory that another node has removed. They still reach it through a
 //! descriptor or a cached name, and a new key would create it again.
 //!
-//! A directory counts as removed only if it has lost its marker and has no entries. One that never
-//! had a marker stays usable when an S3 client empties it.
+//! A directory counts as removed only if it has been empty since its marker was deleted, which
+//! `rmdir` does even if there is none. Otherwise it stays usable when an S3 client empties it.
 
 use std::time::Duration;
 

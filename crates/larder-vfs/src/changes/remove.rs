@@ -131,6 +131,9 @@ impl Vfs {
             }
             return not_empty();
         }
+        if page.entries.is_empty() && !self.is_repeat() {
+            self.check_directory(self.inodes.number(&Inode::Directory(directory.clone()))).await?;
+        }
         if self.is_shared {
             Box::pin(self.directories.keep_if_last(&location.directory, &location.file)).await;
         }

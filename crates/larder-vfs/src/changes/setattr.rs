@@ -130,6 +130,7 @@ impl Vfs {
         let inode = self.inode(number)?;
         if let Inode::Directory(path) = &*inode {
             self.prefetcher.refresh_time(path).await;
+            self.check_directory(number).await?;
         }
         let before = self.stat_of(request, number, &inode);
         let loses_set_id = !matches!(*inode, Inode::Directory(_))

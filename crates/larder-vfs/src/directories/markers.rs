@@ -134,7 +134,8 @@ impl Directories {
     /// last. One with a marker vanishes only if another client removes it, and must not return.
     pub(crate) fn on_removed(self: &Arc<Self>, directory: &Path) {
         self.on_added(directory);
-        if !directory.key.is_root() && !self.has_marker(directory) {
+        let was_marked = self.has_marker(directory) || self.may_be_removed(directory);
+        if !directory.key.is_root() && !was_marked {
             self.emptied.insert(directory);
         }
     }

@@ -87,7 +87,7 @@ struct CachedTime {
     is_unmarked: bool,
     /// Whether a marker was found.
     is_marked: bool,
-    /// Whether the marker has changed or vanished, and was not found since.
+    /// Whether the marker has changed or vanished, and the directory was not found since.
     may_be_removed: bool,
     /// Whether a program has listed the parent since the time was fetched.
     is_wanted: bool,
@@ -151,18 +151,12 @@ impl Directories {
         self.cached(directory).ownership
     }
 
-    pub(super) fn has_marker(&self, directory: &Path) -> bool {
+    pub(crate) fn has_marker(&self, directory: &Path) -> bool {
         matches!(self.cached(directory), CachedTime { is_marked: true, is_checked: true, .. })
     }
 
     pub(crate) fn may_be_removed(&self, directory: &Path) -> bool {
-        self.cached(directory).may_be_removed
-    }
-
-    /// Records that an upload has made `directory` exist, and returns whether it may not have.
-    pub(crate) fn take_removal(&self, directory: &Path) -> bool {
-        let times = &mut self.cache.lock().times;
-        times.get_mut(directory).is_some_and(|it| std::mem::take(&mut it.may_be_removed))
+        self.namespace.settings.is_shared && self.cached(directory).may_be_removed
     }
 
     /// Counts the coming removal of `entry`, and returns whether it is the last in `directory`.
@@ -263,11 +257,12 @@ impl Directories {
             ),
             None => (CachedTime { time: cached.time.or(Some(self.mounted)), ..cached }, TTL_MIN),
         };
+        let is_empty = next.is_unmarked && next.time.is_none();
+        next.may_be_removed |= is_empty && (cached.is_marked || cached.may_be_removed);
         // The removal of its latest file must not take a directory back in time.
         if cached.is_unmarked && next.is_unmarked {
             next.time = next.time.max(cached.time);
         }
-        next.may_be_removed |= next.is_unmarked && (cached.is_marked || cached.may_be_removed);
         self.update(directory, |now| match now.changes == cached.changes {
             true => CachedTime { expires: expiry(ttl), is_checked: true, ..next },
             false if now.is_checked => now,
