@@ -134,6 +134,13 @@ def test_a_directory_that_has_lost_an_entry_stays_renamed(lakes, stored, origin,
     assert stored("d") == {} and os.listdir(lakes[0]) == ["new"]
 
 
+def test_only_one_node_removes_a_directory(lakes, proxy):
+    (lakes[0] / "d").mkdir(), (lakes[1] / "d").stat()
+    proxy.faults({"match": {"method": "DELETE"}, "action": {"delay": {"ms": 500}}})
+    removers = [subprocess.Popen(["rmdir", it / "d"]) for it in lakes]
+    assert sorted(it.wait() for it in removers) == [0, 1]
+
+
 def test_a_directory_that_keeps_an_entry_gets_no_marker(lakes, stored, origin, bucket):
     for key in "d/f", "d/f2":
         origin.s3.put_object(Bucket=bucket, Key=key)

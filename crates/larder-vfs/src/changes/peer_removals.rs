@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use larder_client::Grant;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Path, Result};
 
 use crate::{
     cached_names::SystemCall,
@@ -24,24 +24,27 @@ impl Vfs {
     /// Fails with `NotFound` if another node has removed the directory `number`.
     pub(crate) async fn check_directory(&self, number: u64) -> Result<()> {
         let directory = || self.directory(number).ok().flatten();
-        let Some(path) = directory()
-            .filter(|it| self.follows_renames(it) && self.directories.may_be_removed(it))
-        else {
+        let Some(path) = directory() else { return Ok(()) };
+        let checked = self.check_not_removed(&path).await;
+        // The inode may have followed a rename meanwhile.
+        if checked.is_err() && directory() != Some(path) { Ok(()) } else { checked }
+    }
+
+    /// Like [`Self::check_directory`], by path.
+    pub(super) async fn check_not_removed(&self, path: &Path) -> Result<()> {
+        if !self.directories.may_be_removed(path) || !self.follows_renames(path) {
             return Ok(());
-        };
-        let Some((parent, name)) = split_path(&path) else { return Ok(()) };
+        }
+        let Some((parent, name)) = split_path(path) else { return Ok(()) };
         let is_gone = Box::pin(with_grant(Grant::internal(), async {
             let is_missing = match self.namespace.resolve_nofollow(&parent, name).await {
                 Ok(found) => !matches!(found.inode, Inode::Directory(_)),
                 Err(error) => error.kind() == ErrorKind::NotFound,
             };
-            is_missing && self.has_local_entries(&path).await.is_ok_and(|it| !it)
+            is_missing && self.has_local_entries(path).await.is_ok_and(|it| !it)
         }));
         match self.clock().timeout(STORE_WAIT_MAX, is_gone).await {
-            // The inode may have followed a rename meanwhile.
-            Some(true) if directory().as_ref() == Some(&path) => {
-                Err(Error::not_found(format!("another client has removed {path}")))
-            }
+            Some(true) => Err(Error::not_found(format!("another client has removed {path}"))),
             _ => Ok(()),
         }
     }

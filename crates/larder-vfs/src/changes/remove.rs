@@ -131,11 +131,13 @@ impl Vfs {
             }
             return not_empty();
         }
-        if page.entries.is_empty() && !self.is_repeat() {
-            self.check_directory(self.inodes.number(&Inode::Directory(directory.clone()))).await?;
-        }
+        let mut _turn = None;
         if self.is_shared {
             Box::pin(self.directories.keep_if_last(&location.directory, &location.file)).await;
+            _turn = self.directories.exclude_other_nodes(&directory).await?;
+        }
+        if !self.is_repeat() {
+            self.check_not_removed(&directory).await?;
         }
         // Remove even if no marker was listed: an empty local directory acts as its own marker.
         let removed = self.remove_once(&directory).await;

@@ -184,8 +184,8 @@ impl Directories {
         lock.lock_owned().await
     }
 
-    /// Keeps other nodes from rewriting `marker`, since no precondition covers its metadata.
-    async fn exclude_other_nodes(&self, marker: &Path) -> Result<Option<MoveGuard>> {
+    /// Keeps other nodes from rewriting or removing `marker`. No precondition covers either.
+    pub(crate) async fn exclude_other_nodes(&self, marker: &Path) -> Result<Option<MoveGuard>> {
         if MoveGuard::is_in_scope() || self.filesystem.kind(&marker.mount) != StoreKind::Objects {
             return Ok(None);
         }
