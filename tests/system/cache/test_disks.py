@@ -105,8 +105,10 @@ def test_a_disk_with_io_errors_leaves_service_and_another_takes_its_place(disk, 
 
 def test_a_read_only_disk_leaves_service_and_comes_back_with_its_pages(
         origin, bucket, proxy, make_larder, disk):
+    # A prefetch of the tree would cache the faulty disk's files on the other disk instead.
     larder = make_larder({"lake": f"s3://{bucket}"}, config='[[mount]]\nname = "lake"\n'
-                         f'uri = "s3://{bucket}"\nfreshness = "immutable"\n', capacity="200MiB")
+                         f'uri = "s3://{bucket}"\nfreshness = "immutable"\n'
+                         '[[rules]]\npath = "/lake"\nprefetch = false\n', capacity="200MiB")
     larder.start()
     lake = Lake(origin, bucket, larder)
     cache = disk.path / "cache"
