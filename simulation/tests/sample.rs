@@ -76,7 +76,7 @@ fn sequences_that_have_found_faults_pass() {
     for seed in [1545, 1731, 2564, 2931, 3695, 7458, 7555, 8947, 17_923] {
         assert_mount_passes(&["--first", &seed.to_string(), "--count", "1"]);
     }
-    for seed in [148, 281, 2261, 4688, 6796] {
+    for seed in [148, 281, 2261, 4688, 6796, 15_722] {
         assert_mount_passes(&["--sharing", "--first", &seed.to_string(), "--count", "1"]);
     }
 }

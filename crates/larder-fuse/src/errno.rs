@@ -39,12 +39,14 @@ pub(crate) fn to_errno(error: &Error) -> (ErrnoCode, ErrorLogging) {
         Refusal::NotPermitted => (Errno::EPERM, "EPERM"),
         Refusal::TooManyLinks => (Errno::EMLINK, "EMLINK"),
         Refusal::Busy => (Errno::ETXTBSY, "ETXTBSY"),
+        Refusal::Stranded => (Errno::ESTALE, "ESTALE"),
         Refusal::TooLarge => (Errno::EFBIG, "EFBIG"),
         Refusal::NoSpace => (Errno::ENOSPC, "ENOSPC"),
         Refusal::NoLocks => (Errno::ENOLCK, "ENOLCK"),
         Refusal::Interrupted => (Errno::EINTR, "EINTR"),
     };
-    let is_logged = matches!(refusal, Refusal::NoSpace | Refusal::Busy | Refusal::NoLocks);
+    let is_logged =
+        matches!(refusal, Refusal::NoSpace | Refusal::Busy | Refusal::Stranded | Refusal::NoLocks);
     let logging = if is_logged { ErrorLogging::Log } else { ErrorLogging::Skip };
     (ErrnoCode { errno, name }, logging)
 }

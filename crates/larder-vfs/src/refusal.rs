@@ -3,7 +3,7 @@
 
 use std::{error::Error as StdError, io, sync::Once};
 
-use larder_core::{Error, ErrorKind};
+use larder_core::{Error, ErrorKind, Path};
 use larder_staging::{ChangeCancelled, Draft, WriteRefusal};
 
 /// The cause of an error, where it is more specific than the error's kind.
@@ -23,6 +23,8 @@ pub enum Refusal {
     TooManyLinks,
     /// The kernel reads the file directly, so a write would not reach its readers.
     Busy,
+    /// The kernel reads an earlier version directly, and can't be given the edits made since.
+    Stranded,
     /// The file would become too large.
     TooLarge,
     /// The staging disk is full.
@@ -56,6 +58,15 @@ impl StdError for Refusal {}
 /// Returns the error for a file of a mount that is gone. It makes the kernel repeat the lookup.
 pub(crate) fn unmounted() -> Error {
     Error::stale("the mount was removed or points to another store")
+}
+
+/// Returns the error for an open file that can't follow an edit of `path` on another node.
+pub(crate) fn stranded(path: &Path) -> Error {
+    let message = format!(
+        "{path} was edited on another node, but the kernel still reads its earlier version; open \
+         it again"
+    );
+    Error::stale(message).with_source(Refusal::Stranded)
 }
 
 pub(crate) fn too_long() -> Error {

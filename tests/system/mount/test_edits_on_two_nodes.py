@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A file that another node changes in place stays the same file. One that it replaces does not."""
 
+import errno
 import os
 import subprocess
 import time
@@ -99,6 +100,24 @@ def test_a_file_that_the_kernel_reads_directly_follows_too(nodes, paths):
         until(lambda: read(file) == data + b"end")
         write(paths[0], "r+b", b"start")
         until(lambda: read(file) == b"start" + data[5:] + b"end")
+
+
+def test_a_direct_reader_that_cannot_follow_gets_an_error(nodes, paths):
+    data = os.urandom(1 << 20)
+    nodes[1].s3.put_object(Bucket="lake", Key="f", Body=data)
+    until(lambda: paths[1].read_bytes() and nodes[1].metric("larder_face_requests_total", operation="passthrough"))
+
+    def error_of_fstat():
+        try:
+            os.fstat(file.fileno())
+        except OSError as error:
+            return error.errno
+
+    with open(paths[1], "rb") as file:
+        nodes[1].cli("free", "/lake/f")
+        write(paths[0], "ab", b"end")
+        until(lambda: error_of_fstat() == errno.ESTALE)
+        assert paths[1].read_bytes() == data + b"end"
 
 
 def test_open_files_append_in_turn(paths):

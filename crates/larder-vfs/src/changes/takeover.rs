@@ -50,7 +50,11 @@ impl Vfs {
         number: u64,
         handle: &FileHandle,
     ) -> Result<Option<TakenFile>> {
-        self.wait_for_release(number, RELEASE_CHECKS).await;
+        // A reader that has outlasted one attempt is not about to leave.
+        let has_refused = self.files.io_modes.backing(number).is_some_and(|it| it.has_refused());
+        if !has_refused {
+            self.wait_for_release(number, RELEASE_CHECKS).await;
+        }
         if !self.is_read_directly(number).await {
             return Ok(None);
         }
@@ -60,7 +64,10 @@ impl Vfs {
             earlier => earlier,
         };
         if taken.is_none() {
-            self.wait_for_release(number, CHECKS_MAX).await;
+            if !has_refused {
+                self.files.io_modes.backing(number).inspect(|it| it.record_refusal());
+                self.wait_for_release(number, CHECKS_MAX).await;
+            }
             if self.is_read_directly(number).await {
                 return Err(busy(handle.path()));
             }

@@ -18,7 +18,10 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     os::unix::fs::MetadataExt,
-    sync::{Arc, OnceLock, Weak, atomic::Ordering},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use larder_client::{LocalFile, LocalHold, ReadMedium};
@@ -66,12 +69,22 @@ pub(crate) struct BackingFile {
     /// `None` after an adoption. The file stays intact anyway, because the page store never punches
     /// holes in a file that it has exposed.
     hold: Mutex<Option<LocalHold>>,
+    has_refused: AtomicBool,
 }
 
 impl BackingFile {
     /// Lets the cache evict the file.
     pub(crate) fn unpin(&self) {
         self.hold.lock().take();
+    }
+
+    /// Records that the file could not be taken from the cache.
+    pub(crate) fn record_refusal(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_refused(&self) -> bool {
+        self.has_refused.load(Ordering::Relaxed)
     }
 
     pub(crate) fn replace_taken(&self, file: Option<TakenFile>) -> Option<TakenFile> {
@@ -109,8 +122,9 @@ impl IoModes {
     ) -> Vec<Arc<BackingFile>> {
         let restore = |Record { key, slot }| {
             let (id, kernel) = (u32::try_from(key).ok()?, Arc::clone(&self.kernel));
-            let (on_disk, (file, taken, hold)) = (slot.counter(), Default::default());
-            let backing = BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold };
+            let (on_disk, (file, taken, hold, has_refused)) = (slot.counter(), Default::default());
+            let backing =
+                BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold, has_refused };
             Some((id, Arc::new(backing)))
         };
         let backings: HashMap<_, _> = backings.into_iter().filter_map(restore).collect();
@@ -175,9 +189,18 @@ impl IoModes {
         if let Some(last) = self.journal.last_backing_id() {
             last.store(id.into(), Ordering::Relaxed);
         }
-        let (kernel, taken) = (Arc::clone(&self.kernel), Mutex::default());
+        let (kernel, (taken, has_refused)) = (Arc::clone(&self.kernel), Default::default());
         let (file, hold) = (Some(local.file), Mutex::new(Some(local.hold)));
-        Some(Arc::new(BackingFile { id, kernel, _slot: slot, on_disk, file, taken, hold }))
+        Some(Arc::new(BackingFile {
+            id,
+            kernel,
+            _slot: slot,
+            on_disk,
+            file,
+            taken,
+            hold,
+            has_refused,
+        }))
     }
 
     /// Runs `work` unless `inode` has another backing file than the one that was `taken` over. It

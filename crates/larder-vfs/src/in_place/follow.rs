@@ -9,6 +9,9 @@
 //! | an append | also an overwrite, as by the `copytruncate` of logrotate |
 //! | an open without a lookup, as of a bind mount | any version, unless the inode is open |
 //!
+//! An inode that the kernel reads directly follows only if its backing file can be taken from the
+//! cache. Otherwise it is *stranded*: its reads never reach this process, so `stat` and locks fail.
+//!
 //! Locking: the index is locked before the inode table.
 
 use std::{sync::Arc, time::Duration};
@@ -21,6 +24,7 @@ use larder_staging::{Draft, Lineage, Succession, has_same_content};
 use crate::{
     handles::{DraftHold, has_small_base},
     inodes::{DRAFT_TTL, Inode, InodeKind, Link, ROOT, Stat, UsePosixMetadata},
+    refusal::{Refusal, stranded},
     vfs::Vfs,
 };
 
@@ -85,7 +89,11 @@ impl Vfs {
         number: u64,
         stat: impl Future<Output = Result<Stat>>,
     ) -> Result<Stat> {
-        let (began, exists) = (self.elapsed(), self.try_follow(number).await);
+        let (began, followed) = (self.elapsed(), self.follow_in_time(number).await);
+        let exists = match followed {
+            Err(error) if Refusal::of(&error) == Some(Refusal::Stranded) => return Err(error),
+            followed => followed.ok(),
+        };
         self.name_index.lock().answer(number, began, self.elapsed());
         let stat = stat.await?;
         Ok(match exists {
@@ -97,10 +105,17 @@ impl Vfs {
 
     /// Follows edits, and returns whether the file still exists, or `None` if the store fails.
     pub(crate) async fn try_follow(&self, number: u64) -> Option<bool> {
-        if self.followed_path(&*self.inodes.get(number)?).is_none() {
-            return Some(true);
+        self.follow_in_time(number).await.ok()
+    }
+
+    async fn follow_in_time(&self, number: u64) -> Result<bool> {
+        let inode = self.inodes.get(number).ok_or_else(|| Error::stale("the inode is gone"))?;
+        if self.followed_path(&inode).is_none() {
+            return Ok(true);
         }
-        self.clock().timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited)).await?.ok()
+        let followed =
+            self.clock().timeout(STORE_WAIT_MAX, self.follow(number, Succession::Edited));
+        followed.await.ok_or_else(|| Error::unavailable("the store did not respond in time"))?
     }
 
     /// Fails with `Stale` if another mount is known to have put another file at an inode's path.
@@ -353,13 +368,16 @@ impl Vfs {
         if self.inodes.number(&old) != number
             && self.inodes.get(number).is_some_and(|it| it.is_same(&old))
         {
-            return Err(Error::stale(format!("{path} was renamed and edited; open it again")));
+            return Err(stranded(path));
         }
         let handle = self.namespace.filesystem.reopen(&Caller::larder(), path, base.clone())?;
         let started = self.start_draft(handle, base.clone(), start).await;
         match self.inodes.get(number).as_deref() {
             Some(Inode::Draft(draft)) => Ok(DraftHold::new(self, draft)),
-            _ => started.map(|_| None),
+            _ => match started {
+                Err(error) if Refusal::of(&error) == Some(Refusal::Busy) => Err(stranded(path)),
+                started => started.map(|_| None),
+            },
         }
     }
 

@@ -46,6 +46,8 @@ struct HeldFile {
     access: Access,
     /// Whether the descriptor may have kept an earlier version, as after an overwrite.
     may_lag: bool,
+    /// Whether the kernel reads it from a cache file that the server may be unable to change.
+    may_be_stranded: bool,
 }
 
 /// Runs `scenario`. If it fails, returns its trace.
@@ -77,7 +79,11 @@ impl Run {
             Event::Heal => self.cluster.network.heal(),
             Event::Wait(time) => self.cluster.wait(time),
             Event::Evict(node) => self.kernels[node].evict(),
-            Event::Adopt(node) => self.cluster.nodes[node].crash(),
+            Event::Adopt(node) => {
+                // The cache forgets the files of its last moments, but the kernel still reads them.
+                self.allow_stranding(node);
+                self.cluster.nodes[node].crash();
+            }
             Event::Contest(contest) => self.contest(contest)?,
         }
         FILES.into_iter().try_for_each(|name| {
@@ -211,12 +217,11 @@ impl Run {
         if self.needs_lock {
             self.allow_lag(file);
         }
-        // A direct reader whose name is cached keeps its version, as close-to-open allows.
-        let caches_names = self.cluster.store.settings.kernel.caches_names;
-        for (held, kernel) in self.held.iter_mut().zip(&self.kernels) {
-            let is_direct = kernel.descriptors[HELD].is_some_and(|(_, it)| it.backing.is_some());
-            if let Some(held) = held.as_mut().filter(|it| it.access == Access::Read) {
-                held.may_lag |= held.file == file && is_direct && caches_names;
+        // A direct reader whose old name is cached can't get the draft of the new one.
+        for holder in 0..NODES_MAX {
+            let holds_file = self.held[holder].is_some_and(|it| it.file == file);
+            if holds_file && self.cluster.store.settings.kernel.caches_names {
+                self.allow_stranding(holder);
             }
         }
         self.expect(node, Call::Rename { from, to, replaces: true, is_by_writer: true })
@@ -250,16 +255,27 @@ impl Run {
         };
         let file = self.model.names[name];
         let revision = self.model.revision_of(file);
-        self.held[node] = Some(HeldFile { file, revision, access, may_lag: false });
+        self.held[node] =
+            Some(HeldFile { file, revision, access, may_lag: false, may_be_stranded: false });
         self.expect(node, Call::Open(HELD, name, flags))
     }
 
     /// A descriptor follows the edits of its file, and never shows another file.
     fn read_held(&mut self, node: NodeIndex) -> Checked {
-        let Some(HeldFile { file, may_lag, .. }) = self.held_by(node) else { return Ok(()) };
+        let Some(HeldFile { file, may_lag, may_be_stranded, .. }) = self.held_by(node) else {
+            return Ok(());
+        };
         let may_lag = may_lag || !self.model.is_named(file);
         match self.call(node, Call::Read(HELD)) {
             Ok(Output::Data(data)) if may_lag && self.model.has_had(file, &data) => Ok(()),
+            Ok(Output::Data(data))
+                if may_be_stranded
+                    && data != self.model.data_of(file)
+                    && self.model.has_had(file, &data)
+                    && self.is_told_stale(node) =>
+            {
+                Ok(())
+            }
             Ok(Output::Data(data)) => {
                 let place = format!("the open file on n{node}");
                 compare(&place, Some(&data), Some(self.model.data_of(file)))
@@ -291,6 +307,21 @@ impl Run {
     /// Returns the file that a node holds, if the model can tell what its descriptor leads to.
     fn held_by(&self, node: NodeIndex) -> Option<HeldFile> {
         self.held[node].filter(|held| !self.model.has_twin(held.file, held.revision))
+    }
+
+    /// Returns whether `fstat` of the held file fails with `ESTALE`.
+    fn is_told_stale(&mut self, node: NodeIndex) -> bool {
+        let (inode, _) = self.kernels[node].descriptors[HELD].expect("the file is held");
+        let stat = self.cluster.run(self.kernels[node].stat(inode));
+        stat.is_err_and(|error| error.kind() == ErrorKind::Stale)
+    }
+
+    fn allow_stranding(&mut self, node: NodeIndex) {
+        let descriptor = self.kernels[node].descriptors[HELD];
+        let is_direct = descriptor.is_some_and(|(_, opened)| opened.backing.is_some());
+        if let Some(held) = self.held[node].as_mut().filter(|it| it.access == Access::Read) {
+            held.may_be_stranded |= is_direct;
+        }
     }
 
     fn allow_lag(&mut self, file: FileNumber) {
